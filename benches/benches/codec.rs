@@ -13,25 +13,16 @@ use muster_proto::wire::{Assign, Assigned, Frame, HEADER_BYTES, Header, Reports}
 use muster_proto::{AttemptNo, Digest, Epoch, MasterId, RelPath, Span, TaskId, TemplateId};
 
 const TASKS: usize = 4_096;
-const ATTEMPT_NO: AttemptNo = AttemptNo {
-    epoch: Epoch(3),
-    n: 1,
-};
+const ATTEMPT_NO: AttemptNo = AttemptNo { epoch: Epoch(3), n: 1 };
 
 fn main() -> Result<()> {
-    println!(
-        "{:<34} {:>10} {:>12} {:>12}",
-        "frame", "bytes/task", "encode ns", "decode ns"
-    );
+    println!("{:<34} {:>10} {:>12} {:>12}", "frame", "bytes/task", "encode ns", "decode ns");
     measure(
         "tasks that are their template's",
         // The smallest possible task: it adds nothing to the template.
         &assign_frame(&TaskBody::default()),
     )?;
-    measure(
-        "tasks with words and an input",
-        &assign_frame(&body_with_input()?),
-    )?;
+    measure("tasks with words and an input", &assign_frame(&body_with_input()?))?;
     measure("reports of success", &reports_frame())
 }
 
@@ -54,9 +45,8 @@ fn measure(name: &str, frame: &Frame) -> Result<()> {
 }
 
 fn decode_frame(bytes: &[u8]) -> Result<Frame> {
-    let (header, payload) = bytes
-        .split_first_chunk::<HEADER_BYTES>()
-        .context("a frame has a header")?;
+    let (header, payload) =
+        bytes.split_first_chunk::<HEADER_BYTES>().context("a frame has a header")?;
     Ok(Frame::decode(Header::read(*header)?, payload)?)
 }
 
@@ -85,10 +75,7 @@ fn assign_frame(body: &TaskBody) -> Frame {
 fn body_with_input() -> Result<TaskBody> {
     let input = InputFile {
         name: RelPath::new("photos/p0001.jpg")?,
-        file: FileRef {
-            digest: Digest([7; 32]),
-            bytes: 2 << 20,
-        },
+        file: FileRef { digest: Digest([7; 32]), bytes: 2 << 20 },
         kind: InputKind::Data,
     };
     Ok(TaskBody {
@@ -114,8 +101,5 @@ fn reports_frame() -> Frame {
         attempt_no: ATTEMPT_NO,
         end: AttemptEnd::Ran(Arc::new(result.clone())),
     };
-    Frame::from(Reports {
-        master: MasterId(u64::MAX),
-        reports: task_ids().map(report).collect(),
-    })
+    Frame::from(Reports { master: MasterId(u64::MAX), reports: task_ids().map(report).collect() })
 }

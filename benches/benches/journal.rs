@@ -9,9 +9,7 @@ use muster_store::{Journal, Limits};
 
 /// Approximate size of a finished task's journal record.
 const RECORD_BYTES: usize = 120;
-const LIMITS: Limits = Limits {
-    segment_bytes: 64 << 20,
-};
+const LIMITS: Limits = Limits { segment_bytes: 64 << 20 };
 
 fn main() -> Result<()> {
     println!("{:<10} {:>12} {:>12}", "batch", "records/s", "commits/s");
@@ -26,10 +24,8 @@ fn main() -> Result<()> {
             Ok((dir, journal))
         })?;
         let ns_per_commit = ns_each(elapsed, commits);
-        let (records_per_s, commits_per_s) = (
-            1e9 / ns_per_commit * records_per_commit as f64,
-            1e9 / ns_per_commit,
-        );
+        let (records_per_s, commits_per_s) =
+            (1e9 / ns_per_commit * records_per_commit as f64, 1e9 / ns_per_commit);
         println!("{records_per_commit:<10} {records_per_s:>12.0} {commits_per_s:>12.0}");
     }
     Ok(())

@@ -59,10 +59,7 @@ fn scheduler_with_tasks(children: u32, workers: u32) -> Scheduler {
         sched.set_offer(child, &[(Resources::cores(1), workers)]);
     }
     for task in (1..=TASKS).map(TaskId) {
-        let key = TaskKey {
-            master: MasterId(1),
-            task,
-        };
+        let key = TaskKey { master: MasterId(1), task };
         sched.enqueue(key, class, None);
     }
     sched

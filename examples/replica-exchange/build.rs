@@ -16,14 +16,7 @@ fn main() {
     let mut rustc = Command::new(required_env("RUSTC"));
     rustc
         .args(["--crate-name", "gomodel", "--edition", "2024"])
-        .args([
-            "-C",
-            "opt-level=3",
-            "-C",
-            "strip=symbols",
-            "-C",
-            "panic=abort",
-        ])
+        .args(["-C", "opt-level=3", "-C", "strip=symbols", "-C", "panic=abort"])
         .arg("-o")
         .arg(&program)
         .arg(root.join("src/main.rs"));
@@ -37,10 +30,7 @@ fn main() {
         }
     }
     let status = rustc.status().expect("rustc, which cargo named, starts");
-    assert!(
-        status.success(),
-        "examples/gomodel does not compile: {status}"
-    );
+    assert!(status.success(), "examples/gomodel does not compile: {status}");
 }
 
 fn required_env(variable: &str) -> OsString {

@@ -26,10 +26,7 @@ pub fn frames(input: &[u8]) {
 /// field.
 fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
     let (header, payload) = input.split_first_chunk()?;
-    let header = Header {
-        bytes: payload.len().try_into().ok()?,
-        ..Header::read(*header).ok()?
-    };
+    let header = Header { bytes: payload.len().try_into().ok()?, ..Header::read(*header).ok()? };
     Frame::decode_from(version, header, payload).ok()
 }
 
@@ -96,19 +93,14 @@ fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
 /// flip.
 fn corrupt_file(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
     let entries = fs::read_dir(directory).expect("a directory");
-    let mut paths: Vec<_> = entries
-        .map(|entry| entry.expect("an entry").path())
-        .collect();
+    let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
     paths.sort();
     let path = &paths[usize::from(file) % paths.len()];
     let mut bytes = fs::read(path).expect("a file");
     let offset = usize::from(u16::from_le_bytes([low, high])) % (bytes.len() + 1);
     let end = bytes.len().min(offset + usize::from(value));
     match kind % 5 {
-        0 => bytes[offset..]
-            .iter_mut()
-            .take(1)
-            .for_each(|byte| *byte ^= value),
+        0 => bytes[offset..].iter_mut().take(1).for_each(|byte| *byte ^= value),
         1 => bytes.truncate(offset),
         2 => bytes[offset..end].fill(0),
         3 => drop(bytes.drain(offset..end)),

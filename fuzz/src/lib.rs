@@ -29,9 +29,7 @@ mod tests {
             ("sbatch", sbatch),
         ];
         for (name, target) in targets {
-            let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("seeds")
-                .join(name);
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(name);
             let seeds: Vec<_> = fs::read_dir(directory).expect("seeds").collect();
             assert!(!seeds.is_empty(), "{name}");
             for seed in seeds {

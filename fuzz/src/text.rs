@@ -13,12 +13,7 @@ use muster_workflow::makeflow::{Graph, Makeflow, from_json, parse};
 /// sorted topologically.
 pub fn jx(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let value = evaluate(
-        &text,
-        &Variables::new(),
-        &SameText(&text),
-        Decimals::AsMakeflow,
-    );
+    let value = evaluate(&text, &Variables::new(), &SameText(&text), Decimals::AsMakeflow);
     match value.map(|value| from_json(&value)) {
         Ok(Ok(workflow)) => check_order(&workflow),
         Ok(Err(error)) => assert!(!error.to_string().is_empty()),
@@ -81,10 +76,7 @@ pub fn placeholders(input: &[u8]) {
         Some(Column::parse_nul_ended(rest)),
         Column::parse_array(rest).ok(),
     ];
-    let groups = columns
-        .into_iter()
-        .flatten()
-        .map(|column| Group::of(vec![column]));
+    let groups = columns.into_iter().flatten().map(|column| Group::of(vec![column]));
     let names = Vec::from_iter(names_in_braces(line));
     let table = read_table("table.csv", rest, &TableOptions::default(), &names);
     let groups = groups.chain(table.map(|(table, _)| table));
@@ -99,16 +91,10 @@ pub fn placeholders(input: &[u8]) {
             CommandPattern::shell_line(line, Shell::default(), &sources),
         ];
         for pattern in &patterns {
-            drop((
-                check_notation(pattern, &[], &sources),
-                pattern.shared_words(),
-            ));
+            drop((check_notation(pattern, &[], &sources), pattern.shared_words()));
         }
         let row_indices = [0, sources.len().saturating_sub(1)];
-        for row in row_indices
-            .into_iter()
-            .filter_map(|index| sources.row(index))
-        {
+        for row in row_indices.into_iter().filter_map(|index| sources.row(index)) {
             for pattern in &patterns {
                 drop((pattern.fill(&row), pattern.row_words(&row)));
             }

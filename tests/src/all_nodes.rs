@@ -25,16 +25,11 @@ fn every_node_runs_tasks_with_the_callers_environment() {
         let task = r#"echo >> "$HOST/starts"
             until [ $(wc -l < "$HOST/starts") = 3 ]; do sleep 0.1; done; echo "${NODE:-n0} $STUDY" # {}"#;
 
-        let result = job
-            .run(&["--all-nodes", "--array", "1-3", "--", "sh", "-c", task])
-            .ended_with(0);
+        let result =
+            job.run(&["--all-nodes", "--array", "1-3", "--", "sh", "-c", task]).ended_with(0);
 
         let lines = BTreeSet::from_iter(result.stdout.lines());
-        assert_eq!(
-            lines,
-            ["n0 fold", "n1 fold", "n2 fold"].into(),
-            "{result:?}"
-        );
+        assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{result:?}");
         assert!(result.stderr.contains("workers on 3 nodes"), "{result:?}");
         job.assert_nothing_is_left();
     }
@@ -80,9 +75,7 @@ fn unusable_nodes_fail_with_a_reason() {
     };
     // Unlike `job.run`, this runs without the batch job's environment variables.
     let outside = job.host.run("run --all-nodes true").ended_with(2);
-    let too_large = job
-        .run(&["--all-nodes", "--cores", "2", "true"])
-        .ended_with(7);
+    let too_large = job.run(&["--all-nodes", "--cores", "2", "true"]).ended_with(7);
     let srun = job.host.fixture.path("bin/srun");
     fs::write(srun, "#!/bin/sh\necho 'srun: no such step' >&2; exit 1").expect("a script");
     let refused = job.run(&["--all-nodes", "true"]).ended_with(1);
@@ -105,10 +98,7 @@ until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
     };
     let task = r#"touch "$HOST/started"; sleep 600"#;
 
-    let result = job
-        .run(&["--all-nodes", "--", "sh", "-c", task])
-        .ended_with(1)
-        .reported("MU0203");
+    let result = job.run(&["--all-nodes", "--", "sh", "-c", task]).ended_with(1).reported("MU0203");
 
     assert!(result.stderr.contains("--resume"), "{result:?}");
     job.assert_nothing_is_left();
@@ -138,9 +128,7 @@ impl Job {
 
     fn assert_nothing_is_left(&self) {
         let fixture = &self.host.fixture;
-        until_true("no process is left", SOON, || {
-            with_mark(&fixture.mark()).is_empty()
-        });
+        until_true("no process is left", SOON, || with_mark(&fixture.mark()).is_empty());
         let scratch_dirs = fs::read_dir(fixture.path("state/nodes")).expect("a directory");
         assert_eq!(scratch_dirs.count(), 0);
     }

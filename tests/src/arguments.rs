@@ -18,9 +18,8 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
         let mut bytes = rng.bytes(length);
         // An argument cannot contain a NUL byte.
         bytes.iter_mut().for_each(|byte| *byte = (*byte).max(1));
-        let as_metacharacters = bytes
-            .iter()
-            .map(|byte| metacharacters[usize::from(*byte) % metacharacters.len()]);
+        let as_metacharacters =
+            bytes.iter().map(|byte| metacharacters[usize::from(*byte) % metacharacters.len()]);
         arguments.push(as_metacharacters.collect());
         arguments.push(bytes);
     }

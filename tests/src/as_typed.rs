@@ -21,15 +21,9 @@ fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     };
     let sh_stdout = |text: &str| run_in_bash(&fixture, &format!("/bin/sh -c {text}")).stdout;
 
-    assert_eq!(
-        stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"),
-        "a b1 a b2\n"
-    );
+    assert_eq!(stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"), "a b1 a b2\n");
     // Bash expands `$N{1,2}` to `$N1 $N2`, which are both unset.
-    assert_eq!(
-        stdout_of("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"),
-        "a3 a4\n"
-    );
+    assert_eq!(stdout_of("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"), "a3 a4\n");
     // By default, `echo` treats escapes as the host's `sh` does. `--shell bash` gives plain bash.
     assert_eq!(stdout_of(r#"'echo "a\tb"'"#), sh_stdout(r#"'echo "a\tb"'"#));
     assert_eq!(stdout_of(r#"--shell bash 'echo "a\tb"'"#), "a\\tb\n");
@@ -37,10 +31,7 @@ fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     assert_eq!(stdout_of("sh -c 'echo $0'"), "sh\n");
     assert_eq!(stdout_of("{} ::: 'echo {1..2}' true"), "1 2\n");
     let function = "f() { echo \"<$1>\"; }; export -f f; muster run -q f ::: 'a b'";
-    assert_eq!(
-        expect_clean_stdout(run_in_bash(&fixture, function)),
-        "<a b>\n"
-    );
+    assert_eq!(expect_clean_stdout(run_in_bash(&fixture, function)), "<a b>\n");
     let strict = "muster run -q --shell 'bash -o pipefail' 'false | true'";
     run_in_bash(&fixture, strict).ended_with(1);
 }
@@ -55,20 +46,11 @@ fn u1_worker_without_bash_falls_back_to_sh_with_a_warning() {
     let path = format!("--env PATH={}", fixture.path("bin").display());
 
     for command in ["run -q --on lab", "submit --project lab --wait"] {
-        let result = run_in_bash(
-            &fixture,
-            &format!("muster {command} {path} 'echo $0 {{}}' ::: a b"),
-        )
-        .ended_with(0);
-        assert!(
-            result.stdout.contains("sh a\n") && !result.stdout.contains("bash"),
-            "{result:?}"
-        );
-        assert_eq!(
-            result.stderr.matches("2 tasks ran in sh").count(),
-            1,
-            "{result:?}"
-        );
+        let result =
+            run_in_bash(&fixture, &format!("muster {command} {path} 'echo $0 {{}}' ::: a b"))
+                .ended_with(0);
+        assert!(result.stdout.contains("sh a\n") && !result.stdout.contains("bash"), "{result:?}");
+        assert_eq!(result.stderr.matches("2 tasks ran in sh").count(), 1, "{result:?}");
         let result = run_in_bash(&fixture, &format!("muster {command} 'echo $0'"));
         assert!(expect_clean_stdout(result).ends_with("bash\n"));
     }
@@ -80,15 +62,9 @@ fn legacy_job_log_with_sh_commands_is_resumed() {
     // An earlier release logged the task for `a b` in this form, so only `c` is left to run.
     let logged = r#"sh -c 'muster_1='\''a b'\''; echo "${muster_1}"'"#;
     let header = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand";
-    fixture.write(
-        "log",
-        format!("{header}\n1\tw\t0\t0\t0\t0\t0\t0\t{logged}\n"),
-    );
+    fixture.write("log", format!("{header}\n1\tw\t0\t0\t0\t0\t0\t0\t{logged}\n"));
 
-    let result = run_in_bash(
-        &fixture,
-        "muster run -q --resume --joblog log 'echo {}' ::: 'a b' c",
-    );
+    let result = run_in_bash(&fixture, "muster run -q --resume --joblog log 'echo {}' ::: 'a b' c");
 
     assert_eq!(expect_clean_stdout(result), "c\n");
 }
@@ -106,26 +82,15 @@ fn u1_background_processes_are_reported_and_process_substitutions_finish() {
 
     let line = "muster run --grace 5m --output copy 'echo x | tee >(sleep 1; cat > copy)'";
     let result = run_in_bash(&fixture, line).ended_with(0);
-    assert_eq!(
-        (
-            fixture.read("copy").as_str(),
-            result.stderr.contains("killed")
-        ),
-        ("x\n", false)
-    );
+    assert_eq!((fixture.read("copy").as_str(), result.stderr.contains("killed")), ("x\n", false));
 }
 
 #[test]
 fn u1_wildcard_matches_are_uploaded_except_outputs() {
     let fixture = Fixture::new();
-    for name in [
-        "s1_L1.fq",
-        "s1_L2.fq",
-        "s2_L1.fq",
-        "../up/m_R1.fq",
-        "../up/m_R2.fq",
-        "../up/m_R1.fq.1",
-    ] {
+    for name in
+        ["s1_L1.fq", "s1_L2.fq", "s2_L1.fq", "../up/m_R1.fq", "../up/m_R2.fq", "../up/m_R1.fq.1"]
+    {
         fixture.write(name, "x\n");
     }
     let stdout_of = |line: &str| {
@@ -135,21 +100,12 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
     // In the second round, `s1*` also matches the output `s1.all`, which must not be uploaded.
     for _ in 0..2 {
         stdout_of("--output {}.all 'n=$(cat {}* | wc -l); echo $n > {}.all' ::: s1 s2");
-        assert_eq!(
-            [fixture.read("s1.all"), fixture.read("s2.all")],
-            ["2\n", "1\n"]
-        );
+        assert_eq!([fixture.read("s1.all"), fixture.read("s2.all")], ["2\n", "1\n"]);
     }
     // Files that merely match a wildcard in `--output` are still uploaded.
-    assert_eq!(
-        stdout_of("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
-        "2\n"
-    );
+    assert_eq!(stdout_of("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"), "2\n");
     assert_eq!(stdout_of("'cat ../up/*.fq* | wc -l'"), "3\n");
-    assert_eq!(
-        stdout_of("'cat {=s/R1/R2/=} {}.? | wc -l' ::: $PWD/../up/m_R1.fq"),
-        "2\n"
-    );
+    assert_eq!(stdout_of("'cat {=s/R1/R2/=} {}.? | wc -l' ::: $PWD/../up/m_R1.fq"), "2\n");
     let dry_run =
         stdout_of("--dry-run --files --output {}.all --output-dir out 'cat {}_* > {}.all' ::: s2");
     assert_eq!(
@@ -161,12 +117,7 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
 #[test]
 fn u1_computed_file_names_are_uploaded_or_warned_about() {
     let fixture = Fixture::new();
-    for name in [
-        "../tumor/p.bam",
-        "../normal/p.bam",
-        "raw/a_R1.fq",
-        "raw/a_R2.fq",
-    ] {
+    for name in ["../tumor/p.bam", "../normal/p.bam", "raw/a_R1.fq", "raw/a_R2.fq"] {
         fixture.write(name, format!("{name}\n"));
     }
     // Muster uploads the files of these commands, so a sandbox gives the same output as
@@ -190,32 +141,17 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
     }
     // These commands may not do what the user expects, so Muster warns.
     for (line, warning) in [
-        (
-            "'basename {//}' ::: ../tumor/p.bam",
-            "do not give its directory",
-        ),
+        ("'basename {//}' ::: ../tumor/p.bam", "do not give its directory"),
         ("echo 'raw/{}_*.fq' ::: a", "quote the whole command"),
-        (
-            "'basename $(dirname {})' ::: ../tumor/p.bam",
-            "do not give its directory",
-        ),
+        ("'basename $(dirname {})' ::: ../tumor/p.bam", "do not give its directory"),
         (
             "'s=$(basename {} _R1.fq); cat raw/${s}_R*.fq' ::: raw/a_R1.fq",
             "add --input 'raw/*_R*.fq'",
         ),
-        (
-            "'cat $(echo raw/a)_R2.fq 2>&1 | cat'",
-            "add --input 'raw/a_R2.fq'",
-        ),
-        (
-            "--output e.log 'cat $(echo raw/a)_R2.fq 2> e.log | cat'",
-            "add --input 'raw/a_R2.fq'",
-        ),
+        ("'cat $(echo raw/a)_R2.fq 2>&1 | cat'", "add --input 'raw/a_R2.fq'"),
+        ("--output e.log 'cat $(echo raw/a)_R2.fq 2> e.log | cat'", "add --input 'raw/a_R2.fq'"),
         ("echo {%.fq}.bam ::: a.fq", "with --plus"),
-        (
-            "'echo | tee raw/{}.json | cat' ::: a",
-            "add --output 'raw/*'",
-        ),
+        ("'echo | tee raw/{}.json | cat' ::: a", "add --output 'raw/*'"),
     ] {
         let result = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(result.stderr.contains(warning), "{result:?}");
@@ -241,47 +177,21 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
     }
     let large = File::create(fixture.work().join("big/large.bin")).expect("a file");
     large.set_len(300 << 20).expect("a sparse file");
-    fixture.write(
-        "index.sh",
-        "cat $1.bwt 2> /dev/null; cat $1.txt 2> /dev/null",
-    );
+    fixture.write("index.sh", "cat $1.bwt 2> /dev/null; cat $1.txt 2> /dev/null");
     fixture.write("loud.sh", "cat $1.bwt");
-    fixture.write(
-        "hidden.sh",
-        "echo reading data >&2; cat 'my conf.ini' INCAR",
-    );
+    fixture.write("hidden.sh", "echo reading data >&2; cat 'my conf.ini' INCAR");
     // Each command needs files that Muster does not upload. The columns are the command, a part of
     // the resulting hint, and the output once the suggested options are added.
     for (line, mentioned, expected) in [
-        (
-            "'sh index.sh ref.fa | wc -l'",
-            "ref.fa.bwt, ref.fa.txt",
-            "2\n",
-        ),
-        (
-            "'sh index.sh {1} | wc -l' ::: ref.fa ::: 1 2",
-            "ref.fa.bwt",
-            "2\n2\n",
-        ),
+        ("'sh index.sh ref.fa | wc -l'", "ref.fa.bwt, ref.fa.txt", "2\n"),
+        ("'sh index.sh {1} | wc -l' ::: ref.fa ::: 1 2", "ref.fa.bwt", "2\n2\n"),
         ("'sh hidden.sh | wc -l'", ": INCAR, my conf.ini;", "2\n"),
         ("'ls big 2>&- | wc -l'", "big has more than 256 MiB", "2\n"),
-        (
-            "'ls big/* 2>&- | wc -l'",
-            "big/* matches are more than",
-            "2\n",
-        ),
+        ("'ls big/* 2>&- | wc -l'", "big/* matches are more than", "2\n"),
         ("'ls -d * | grep ^IN | wc -l'", "* matches only", "1\n"),
         ("'find . | grep /IN | wc -l'", ". has only", "1\n"),
-        (
-            "'sh index.sh {1} | wc -l' ::: $PWD/../up/g.fa ::: 1 2",
-            "/up/g.fa.bwt;",
-            "1\n1\n",
-        ),
-        (
-            "'sh loud.sh {} | wc -l' ::: $PWD/../up/g.fa",
-            "/up/g.fa.bwt;",
-            "1\n",
-        ),
+        ("'sh index.sh {1} | wc -l' ::: $PWD/../up/g.fa ::: 1 2", "/up/g.fa.bwt;", "1\n1\n"),
+        ("'sh loud.sh {} | wc -l' ::: $PWD/../up/g.fa", "/up/g.fa.bwt;", "1\n"),
     ] {
         let first_run = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(
@@ -306,14 +216,8 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
 fn u1_suggested_output_options_download_discarded_files() {
     // The columns are a command, and the files that are downloaded once the hint is followed.
     for (line, expected) in [
-        (
-            "mkdir -p results; touch results/{}.json {}.log",
-            ["results/b.json", "a.log"],
-        ),
-        (
-            "mkdir -p out/{}; touch out/{}/stats.1",
-            ["out/a/stats.1", "out/b/stats.1"],
-        ),
+        ("mkdir -p results; touch results/{}.json {}.log", ["results/b.json", "a.log"]),
+        ("mkdir -p out/{}; touch out/{}/stats.1", ["out/a/stats.1", "out/b/stats.1"]),
         ("echo {} > same.txt", ["run1/same.txt", "run2/same.txt"]),
     ] {
         let fixture = Fixture::new();
@@ -322,22 +226,11 @@ fn u1_suggested_output_options_download_discarded_files() {
 
         let run_with_hint = run_in_bash(
             &fixture,
-            &format!(
-                "muster run {} '{line}' ::: a b",
-                suggested_options(&first_run)
-            ),
+            &format!("muster run {} '{line}' ::: a b", suggested_options(&first_run)),
         );
 
-        assert!(
-            !run_with_hint.stderr.contains("add --"),
-            "{run_with_hint:?}"
-        );
-        assert!(
-            expected
-                .iter()
-                .all(|name| fixture.work().join(name).exists()),
-            "{first_run:?}"
-        );
+        assert!(!run_with_hint.stderr.contains("add --"), "{run_with_hint:?}");
+        assert!(expected.iter().all(|name| fixture.work().join(name).exists()), "{first_run:?}");
     }
 }
 
@@ -356,10 +249,7 @@ fn u1_wait_suggests_missing_inputs_and_variables() {
 
     assert_eq!(suggested_options(&result), "--input 'settings.ini'");
     let line = "K=31 muster submit --on lab --wait";
-    assert_eq!(
-        suggested_options(&run_in_bash(&fixture, &format!("{line} 'echo $K'"))),
-        "--env K"
-    );
+    assert_eq!(suggested_options(&run_in_bash(&fixture, &format!("{line} 'echo $K'"))), "--env K");
     assert_eq!(
         expect_clean_stdout(run_in_bash(&fixture, &format!("{line} --env K 'echo $K'")))
             .lines()
@@ -386,14 +276,8 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
         let [line] = Vec::from_iter(result.stderr.lines())[..] else {
             panic!("{result:?}");
         };
-        assert!(
-            line.contains(&format!(" tasks 1-30: {name}: command not found on ")),
-            "{line}"
-        );
-        assert!(
-            line.ends_with(&format!("Did you mean {suggested_name}? (30 tasks)")),
-            "{line}"
-        );
+        assert!(line.contains(&format!(" tasks 1-30: {name}: command not found on ")), "{line}");
+        assert!(line.ends_with(&format!("Did you mean {suggested_name}? (30 tasks)")), "{line}");
     }
 }
 
@@ -409,17 +293,9 @@ fn u1_piped_input_is_read_or_causes_a_warning() {
         )
     };
 
-    assert_eq!(
-        expect_clean_stdout(run_with_pipe("--colsep , echo {2}")),
-        "b\n"
-    );
+    assert_eq!(expect_clean_stdout(run_with_pipe("--colsep , echo {2}")), "b\n");
     assert_eq!(expect_clean_stdout(run_with_pipe("echo :::: -")), "a,b\n");
-    assert!(
-        run_with_pipe("echo")
-            .ended_with(0)
-            .stderr
-            .contains("pipe with data")
-    );
+    assert!(run_with_pipe("echo").ended_with(0).stderr.contains("pipe with data"));
 }
 
 /// Runs a command line in bash, with `muster` bound to the executable under test.
@@ -442,10 +318,7 @@ fn expect_clean_stdout(result: RunResult) -> String {
 
 /// Extracts the options from a hint such as "add --input FILE" on standard error.
 fn suggested_options(result: &RunResult) -> &str {
-    let (_, options) = result
-        .stderr
-        .split_once(" add ")
-        .unwrap_or_else(|| panic!("{result:?}"));
+    let (_, options) = result.stderr.split_once(" add ").unwrap_or_else(|| panic!("{result:?}"));
     let line = options.lines().next().unwrap_or_default();
     line.trim_end_matches(" or --in-place")
 }

@@ -15,10 +15,7 @@ fn backup_preserves_open_tasks_results_and_history() {
     // At the time of the backup, task 1 is delivered, task 2 has an undelivered result, and task 3
     // is open (unfinished). Task 4 is submitted after the backup, so the restore loses it.
     owner.output("submit --wait true");
-    owner.output(format!(
-        "submit --output made -- {}",
-        sh("seq 100000 > made")
-    ));
+    owner.output(format!("submit --output made -- {}", sh("seq 100000 > made")));
     until_true("the result is there", SOON, || {
         owner.status("p").unwrap()["tasks"]["undelivered"] == 1
     });
@@ -42,23 +39,11 @@ fn backup_preserves_open_tasks_results_and_history() {
         "{restore_output}"
     );
     // Start the master with the command that `restore` has printed.
-    let master = owner.start(
-        "restored",
-        restore_output
-            .rsplit_once("with: muster ")
-            .unwrap()
-            .1
-            .trim(),
-    );
+    let master =
+        owner.start("restored", restore_output.rsplit_once("with: muster ").unwrap().1.trim());
     let _worker = owner.start("fresh", format!("worker {}", master.address));
     assert_eq!(owner.output("wait 2"), "");
-    assert_eq!(
-        fs::read_to_string(owner.home.join("made"))
-            .unwrap()
-            .lines()
-            .count(),
-        100_000
-    );
+    assert_eq!(fs::read_to_string(owner.home.join("made")).unwrap().lines().count(), 100_000);
     assert_eq!(owner.output("wait 3"), "of the open task\n");
     assert!(owner.output("status --tasks 1").contains("done"));
     // MU0319 says that the master has lost the task.
@@ -118,30 +103,18 @@ fn damaged_backup_is_rejected_and_nothing_is_overwritten() {
     owner.run("master backup input").ended_with(1);
     assert_eq!(fs::metadata(owner.home.join("input")).unwrap().len(), 4_000);
     // A restore refuses an existing state directory, and a backup of another project.
-    assert!(
-        owner
-            .run("master restore file")
-            .ended_with(1)
-            .stderr
-            .contains("is not empty")
-    );
-    owner
-        .run("master restore file --project q --state-dir new")
-        .ended_with(1);
+    assert!(owner.run("master restore file").ended_with(1).stderr.contains("is not empty"));
+    owner.run("master restore file --project q --state-dir new").ended_with(1);
     let flip_byte =
         |offset: usize| [&backup[..offset], &[!backup[offset]], &backup[offset + 1..]].concat();
-    let offsets = (0..backup.len())
-        .step_by(backup.len() / 12)
-        .chain([backup.len() - 1]);
+    let offsets = (0..backup.len()).step_by(backup.len() / 12).chain([backup.len() - 1]);
     for damaged in offsets
         .flat_map(|offset| [flip_byte(offset), backup[..offset].to_vec()])
         .chain([backup.repeat(2)])
     {
         fs::write(owner.home.join("damaged"), damaged).unwrap();
 
-        owner
-            .run("master restore damaged --state-dir new")
-            .ended_with(1);
+        owner.run("master restore damaged --state-dir new").ended_with(1);
 
         assert!(!owner.home.join("new").exists());
     }

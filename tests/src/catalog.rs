@@ -45,11 +45,8 @@ impl<'a> Replicas<'a> {
         let (host, prefix) = host_of(0);
         let mut founder = Daemon::catalog_at(fixture, "c0", &[], host, prefix);
         let first = founder.address();
-        let mut replicas = Replicas {
-            fixture,
-            daemons: vec![founder],
-            addresses: vec![first.clone()],
-        };
+        let mut replicas =
+            Replicas { fixture, daemons: vec![founder], addresses: vec![first.clone()] };
         for n in 1..count {
             let join = std::slice::from_ref(&first);
             let (host, prefix) = host_of(n);
@@ -57,9 +54,7 @@ impl<'a> Replicas<'a> {
             replicas.addresses.push(other.address());
             replicas.daemons.push(other);
         }
-        until_true("all replicas are voters", SOON, || {
-            replicas.voters() == count
-        });
+        until_true("all replicas are voters", SOON, || replicas.voters() == count);
         replicas
     }
 
@@ -128,14 +123,8 @@ impl Workload<'_> {
             let version = last_versions.get(&key).copied().unwrap_or_default();
             let operation = match rng.below(20) {
                 0..9 => Operation::Get,
-                9..15 => Operation::Put {
-                    value,
-                    expect: None,
-                },
-                15..19 => Operation::Put {
-                    value,
-                    expect: Some(version),
-                },
+                9..15 => Operation::Put { value, expect: None },
+                15..19 => Operation::Put { value, expect: Some(version) },
                 _ => Operation::Delete { expect: None },
             };
             if let Some(call) = self.call(key, operation) {
@@ -154,26 +143,16 @@ impl Workload<'_> {
         let key = format!("k{key}");
         let line = match operation {
             Operation::Get => format!("get {key}"),
-            Operation::Put {
-                value,
-                expect: None,
-            } => format!("put {key} {value}"),
-            Operation::Put {
-                value,
-                expect: Some(version),
-            } => format!("cas {key} {version} {value}"),
+            Operation::Put { value, expect: None } => format!("put {key} {value}"),
+            Operation::Put { value, expect: Some(version) } => {
+                format!("cas {key} {version} {value}")
+            }
             Operation::Delete { .. } => format!("del {key}"),
         };
         let begun = self.clock.now().0;
         let result = run_catalog_command(self.fixture, &self.addresses, &format!("{line} --json"));
         let ended_at = self.clock.now().0;
-        let call = |ended| {
-            Some(Call {
-                operation,
-                begun,
-                ended,
-            })
-        };
+        let call = |ended| Some(Call { operation, begun, ended });
         let completed = |outcome| call(Some((ended_at, outcome)));
         // Exit status 3 means that the operation may or may not have taken effect.
         if result.code == Some(3) {
@@ -317,10 +296,7 @@ fn settings_have_versions_and_watchers() {
     let fixture = Fixture::new();
     let replicas = Replicas::start(&fixture, 1);
     let missing = replicas.run("get a --json").ended_with(1).json();
-    assert_eq!(
-        (&missing["found"], &missing["version"]),
-        (&json!(false), &json!(0))
-    );
+    assert_eq!((&missing["found"], &missing["version"]), (&json!(false), &json!(0)));
     let put = replicas.run("put a 'x y' --json").ended_with(0).json();
     assert_eq!((&put["ok"], &put["version"]), (&json!(true), &json!(1)));
     let initial_revision = put["revision"].as_u64().expect("a revision") - 1;
@@ -329,10 +305,7 @@ fn settings_have_versions_and_watchers() {
     let cas = "cas a 1 z --json";
     assert_eq!(replicas.run(cas).ended_with(0).json()["version"], 2);
     let again = replicas.run(cas).ended_with(1).json();
-    assert_eq!(
-        (&again["ok"], &again["version"]),
-        (&json!(false), &json!(2))
-    );
+    assert_eq!((&again["ok"], &again["version"]), (&json!(false), &json!(2)));
     replicas.run("cas b 0 new").ended_with(0);
     replicas.run("del a --version 7").ended_with(1);
     replicas.run("del a").ended_with(0);
@@ -344,19 +317,9 @@ fn settings_have_versions_and_watchers() {
     let changes = replicas.run(&watch).ended_with(0).json_lines();
     let observed: Vec<(&str, Option<&str>)> = changes
         .iter()
-        .map(|change| {
-            (
-                change["key"].as_str().expect("a key"),
-                change["value"].as_str(),
-            )
-        })
+        .map(|change| (change["key"].as_str().expect("a key"), change["value"].as_str()))
         .collect();
-    let expected = [
-        ("a", Some("x y")),
-        ("a", Some("z")),
-        ("b", Some("new")),
-        ("a", None),
-    ];
+    let expected = [("a", Some("x y")), ("a", Some("z")), ("b", Some("new")), ("a", None)];
     assert_eq!(observed, expected);
 }
 
@@ -366,22 +329,15 @@ fn weights_are_validated_and_the_journal_can_be_exported() {
     let fixture = Fixture::new();
     let replicas = Replicas::start(&fixture, 1);
     replicas.run("put p 2.5 --kind weight").ended_with(0);
-    let weights = replicas
-        .run("list --kind weight --json")
-        .ended_with(0)
-        .json();
+    let weights = replicas.run("list --kind weight --json").ended_with(0).json();
     assert_eq!(weights["items"][0]["weight"], 2.5);
     replicas.run("put p heavy --kind weight").ended_with(2);
     let nowhere = ["127.0.0.1:9".to_owned()];
     let lost = run_catalog_command(&fixture, &nowhere, "get a --timeout 0.5");
     assert!(lost.ended_with(1).stderr.contains("MU0702"));
     let journal = replicas.daemons[0].state_dir().display().to_string();
-    fixture
-        .run(format!("journal verify {journal}"), SOON)
-        .ended_with(0);
-    let export = fixture
-        .run(format!("journal export {journal}"), SOON)
-        .ended_with(0);
+    fixture.run(format!("journal verify {journal}"), SOON).ended_with(0);
+    let export = fixture.run(format!("journal export {journal}"), SOON).ended_with(0);
     assert!(export.json_lines()[0]["event"]["born"].is_array());
 }
 
@@ -442,10 +398,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         replicas.daemons[leader].kill();
         replicas.daemons[other].kill();
         let recovery_time = replicas.wait_until_writable();
-        assert!(
-            recovery_time < Duration::from_secs(5),
-            "writes resume after {recovery_time:?}"
-        );
+        assert!(recovery_time < Duration::from_secs(5), "writes resume after {recovery_time:?}");
         sleep_for(Duration::from_secs(if is_soak() { 20 } else { 1 }));
         replicas.daemons[leader].start();
         replicas.daemons[other].start();
@@ -461,10 +414,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     let put = replicas.run("put healed 2 --timeout 3");
     assert!(matches!(put.code, Some(1 | 3)), "{put:?}");
     let stale = replicas.run("get healed --stale").ended_with(0);
-    assert_eq!(
-        stale.stdout, "1\n",
-        "the last known value is returned on request"
-    );
+    assert_eq!(stale.stdout, "1\n", "the last known value is returned on request");
     for n in 0..3 {
         replicas.daemons[n].start();
     }
@@ -479,18 +429,12 @@ fn a_paused_leader_returns_no_outdated_value() {
     let replicas = Replicas::start(&fixture, 3);
     for round in 0..3 {
         let leader = replicas.leader();
-        let others: Vec<String> = (0..3)
-            .filter(|n| *n != leader)
-            .map(|n| replicas.addresses[n].clone())
-            .collect();
+        let others: Vec<String> =
+            (0..3).filter(|n| *n != leader).map(|n| replicas.addresses[n].clone()).collect();
         replicas.run("put x old").ended_with(0);
         replicas.daemons[leader].signal(Signal::STOP);
-        run_catalog_command(
-            &fixture,
-            &others,
-            &format!("put x new-{round} --timeout 10"),
-        )
-        .ended_with(0);
+        run_catalog_command(&fixture, &others, &format!("put x new-{round} --timeout 10"))
+            .ended_with(0);
         // Send the request before the old leader resumes.
         let old = std::slice::from_ref(&replicas.addresses[leader]);
         let read = thread::scope(|scope| {
@@ -542,9 +486,7 @@ fn replicas_are_added_and_removed_by_hand() {
     assert_eq!(replicas.voters(), 3);
     let removed = replicas.leader();
     replicas.run(&format!("remove c{removed} --timeout 20"));
-    until_true("two replicas are left", SOON, || {
-        node_ids(&replicas).len() == 2
-    });
+    until_true("two replicas are left", SOON, || node_ids(&replicas).len() == 2);
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     let wrong = replicas.run("remove unknown").ended_with(2);
     assert!(wrong.stderr.contains("MU0711"), "{wrong:?}");
@@ -571,9 +513,7 @@ fn assert_replicas_agree(replicas: &Replicas<'_>, count: usize) {
         let status = replicas.status();
         let applied: Vec<&Value> = status.iter().map(|replica| &replica["applied"]).collect();
         let is_same = applied.len() == count
-            && applied
-                .iter()
-                .all(|index| index.is_u64() && *index == applied[0]);
+            && applied.iter().all(|index| index.is_u64() && *index == applied[0]);
         is_same.then_some(status)
     });
     for replica in &all {

@@ -18,16 +18,10 @@ const COUNT_TO_FOUR: &str = "n=$(cat state 2>/dev/null || echo 0); n=$((n + 1));
 #[test]
 fn exit_status_85_restarts_the_task_with_its_files() {
     let fixture = Fixture::new();
-    let line = format!(
-        "run --quiet --checkpoint state --output log -- {}",
-        sh(COUNT_TO_FOUR)
-    );
+    let line = format!("run --quiet --checkpoint state --output log -- {}", sh(COUNT_TO_FOUR));
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n");
-    assert!(
-        !fixture.work().join("state").exists(),
-        "the checkpoint file is not downloaded"
-    );
+    assert!(!fixture.work().join("state").exists(), "the checkpoint file is not downloaded");
 }
 
 #[test]
@@ -70,21 +64,14 @@ fn outputs_and_streams_survive_interruptions() {
 
     let result = fixture.run(line, SOON).ended_with(0);
 
-    assert_eq!(
-        result.stdout,
-        (1000..4000)
-            .map(|n| n.to_string() + "\n")
-            .collect::<String>()
-    );
+    assert_eq!(result.stdout, (1000..4000).map(|n| n.to_string() + "\n").collect::<String>());
     assert!(result.stderr.contains("e1\ne2\ne3\n"), "{}", result.stderr);
     assert_eq!(
         ["part1", "part2", "part3", "good"].map(|name| fixture.read(name)),
         ["1\n", "2\n", "3\n", "1\n2\n3\n"]
     );
     assert_eq!(
-        std::fs::read_dir(fixture.work().join("many"))
-            .unwrap()
-            .count(),
+        std::fs::read_dir(fixture.work().join("many")).unwrap().count(),
         // 150 files from each of the three attempts, and the directory `empty`.
         451
     );
@@ -117,10 +104,7 @@ fn snapshot_includes_a_renamed_input() {
     let script = format!(
         "set -e; [ -e state ] || mv packed unpacked; {COUNT_ATTEMPTS}; cat *packed; [ $n = 2 ] || exit 85"
     );
-    let line = format!(
-        "run --quiet --input packed --checkpoint state -- {}",
-        sh(&script)
-    );
+    let line = format!("run --quiet --input packed --checkpoint state -- {}", sh(&script));
 
     // Each attempt prints one line. If `packed` came back, the second attempt would print two.
     assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "data\ndata\n");
@@ -131,17 +115,11 @@ fn unchanged_input_does_not_count_as_output_after_resume() {
     let fixture = Fixture::new();
     fixture.write("result", "yesterday\n");
     let script = format!("{COUNT_ATTEMPTS}; [ $n = 2 ] || exit 85");
-    let line = format!(
-        "run --input result --checkpoint state --output result -- {}",
-        sh(&script)
-    );
+    let line = format!("run --input result --checkpoint state --output result -- {}", sh(&script));
 
     let result = fixture.run(line, SOON).ended_with(1);
 
-    assert!(
-        result.stderr.contains("did not write its output result"),
-        "{result:?}"
-    );
+    assert!(result.stderr.contains("did not write its output result"), "{result:?}");
 }
 
 #[test]
@@ -151,9 +129,8 @@ fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
     // Each start appends one byte to `starts`, and writes the same checkpoint again.
     let script = format!("echo >> {}; echo same > a.chk; exit 85", starts.display());
 
-    let result = fixture
-        .run(format!("run --checkpoint '*.chk' -- {}", sh(&script)), SOON)
-        .ended_with(1);
+    let result =
+        fixture.run(format!("run --checkpoint '*.chk' -- {}", sh(&script)), SOON).ended_with(1);
 
     assert!(result.stderr.contains("checkpoint *.chk"), "{result:?}");
     assert_eq!(
@@ -176,22 +153,14 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
         marker.display()
     );
     fixture
-        .run(
-            format!("submit --checkpoint state --grace 0.2 -- {}", sh(&script)),
-            SOON,
-        )
+        .run(format!("submit --checkpoint state --grace 0.2 -- {}", sh(&script)), SOON)
         .ended_with(0);
-    until_true("the task has half written its state", SOON, || {
-        marker.exists()
-    });
+    until_true("the task has half written its state", SOON, || marker.exists());
 
     assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "1\n2\n"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "1\n2\n");
 }
 
 #[test]
@@ -220,10 +189,7 @@ fn worker_shutdown_waits_for_a_slow_save_in_a_child_process() {
     assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "saved\n"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "saved\n");
 }
 
 #[test]
@@ -235,33 +201,17 @@ fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
         "[ -e state ] && exec echo second; trap 'echo > state; exit 0' TERM; echo first; sleep 1; echo $$ > {}; while :; do sleep 0.01; done",
         fixture.work().join("pid").display()
     );
-    fixture
-        .run(
-            format!("submit --checkpoint state -- {}", sh(&script)),
-            SOON,
-        )
-        .ended_with(0);
-    let read = || {
-        std::fs::read_to_string(fixture.work().join("pid"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()
-    };
+    fixture.run(format!("submit --checkpoint state -- {}", sh(&script)), SOON).ended_with(0);
+    let read = || std::fs::read_to_string(fixture.work().join("pid")).ok()?.trim().parse().ok();
     let pid = Pid::from_raw(crate::wait::until("the task runs", SOON, read)).unwrap();
 
     // The task saves its state and exits with status 0, which must not be taken for success.
     kill_process(pid, Signal::TERM).unwrap();
-    until_true("the task has exited", SOON, || {
-        rustix::process::test_kill_process(pid).is_err()
-    });
+    until_true("the task has exited", SOON, || rustix::process::test_kill_process(pid).is_err());
     assert!(first_worker.stop().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "first\nsecond\n"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "first\nsecond\n");
 }
 
 /// A script that prints the number of its attempt and finishes in the third. Attempts 1 and 2
@@ -289,17 +239,8 @@ fn periodic_checkpoint_survives_a_worker_crash() {
     master.kill_and_start();
     worker.kill_and_start();
 
-    assert_eq!(
-        fixture
-            .run("wait last", crate::wait::LONG)
-            .ended_with(0)
-            .stdout,
-        "1\n2\n3\n"
-    );
-    assert!(
-        !work.join("1").exists(),
-        "the first attempt is not repeated"
-    );
+    assert_eq!(fixture.run("wait last", crate::wait::LONG).ended_with(0).stdout, "1\n2\n3\n");
+    assert!(!work.join("1").exists(), "the first attempt is not repeated");
 }
 
 #[test]
@@ -310,20 +251,13 @@ fn a_time_limit_keeps_the_checkpoint_while_retries_are_left() {
             "--checkpoint state --time-limit 1 --retries {retries} --env MARKS={}",
             fixture.work().display()
         );
-        fixture.run(
-            format!("run --quiet {options} -- {}", sh(SAVE_ON_SIGTERM)),
-            SOON,
-        )
+        fixture.run(format!("run --quiet {options} -- {}", sh(SAVE_ON_SIGTERM)), SOON)
     };
 
     // Attempts 1 and 2 run into the time limit, so the task needs two retries.
     assert_eq!(run(2).ended_with(0).stdout, "1\n2\n3\n");
     assert!(run(1).ended_with(1).stderr.contains("--time-limit"));
-    assert_eq!(
-        fixture.read("state"),
-        "2\n",
-        "the failed task returns its state"
-    );
+    assert_eq!(fixture.read("state"), "2\n", "the failed task returns its state");
 }
 
 #[test]
@@ -355,13 +289,7 @@ fn task_resumes_after_site_stop_but_not_after_cancel() {
     let _elsewhere = Daemon::worker(&fixture, "w2", &master.address(), 1);
 
     fixture
-        .run(
-            format!(
-                "site stop --now --state-dir {}",
-                upper.state_dir().display()
-            ),
-            SOON,
-        )
+        .run(format!("site stop --now --state-dir {}", upper.state_dir().display()), SOON)
         .ended_with(0);
     until_true("the task resumes on w2", SOON, || work.join("2").exists());
     fixture.run("cancel last", SOON).ended_with(0);
@@ -386,31 +314,15 @@ fn resumed_task_has_an_identical_directory() {
         ("--input f --output r", "echo more >> f", "cat f > r"),
         ("--input f --output r", "gzip f", "gunzip f.gz; cat f > r"),
         ("--output a --output r", "echo 1 > a; ln a r", "echo 2 >> a"),
-        (
-            "--input f --output f --output r",
-            "ln -s f r",
-            "echo more >> f",
-        ),
-        (
-            "--output later --output r",
-            "ln -s later r",
-            "echo more > later",
-        ),
-        (
-            "--output r --output o",
-            "truncate -s 20M o; echo x >> o",
-            "touch r",
-        ),
+        ("--input f --output f --output r", "ln -s f r", "echo more >> f"),
+        ("--output later --output r", "ln -s later r", "echo more > later"),
+        ("--output r --output o", "truncate -s 20M o; echo x >> o", "touch r"),
         (
             "--output r --output d",
             "mkdir -p d/e; echo > d/e/x; ln -s /none d/l; chmod 750 d",
             "touch r",
         ),
-        (
-            "--output r --output 'o/*/s'",
-            "mkdir -p o/1 o/2; touch o/1/s",
-            "touch o/2/s r",
-        ),
+        ("--output r --output 'o/*/s'", "mkdir -p o/1 o/2; touch o/1/s", "touch o/2/s r"),
     ] {
         // Run once without interruption (`true 85` does nothing), and once with a checkpoint.
         let listings = ["true 85", "exit 85"].map(|end| {
@@ -449,9 +361,7 @@ fn stopping_worker_uploads_its_snapshot_to_a_restarted_master() {
 
     master.kill();
     worker.signal(Signal::TERM);
-    until_true("the worker shuts down", SOON, || {
-        worker.log().contains("shutting down")
-    });
+    until_true("the worker shuts down", SOON, || worker.log().contains("shutting down"));
     master.start();
 
     assert!(worker.stop().success());
@@ -471,10 +381,7 @@ fn cancel_returns_last_complete_checkpoint_and_logs_are_not_repeated() {
         started_marker.display()
     );
     fixture
-        .run(
-            format!("submit --checkpoint state --grace 1s -- {}", sh(&script)),
-            SOON,
-        )
+        .run(format!("submit --checkpoint state --grace 1s -- {}", sh(&script)), SOON)
         .ended_with(0);
     let follower = crate::fixture::Running::start(fixture.muster("logs --follow 1"));
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
@@ -500,9 +407,7 @@ fn long_task_waits_for_a_worker_with_enough_time() {
     );
     fixture.run("submit --wait true", SOON).ended_with(0);
 
-    fixture
-        .run("submit --time-limit 1h true", SOON)
-        .ended_with(0);
+    fixture.run("submit --time-limit 1h true", SOON).ended_with(0);
 
     until_true("the reason is named", SOON, || {
         fixture.run("explain 2", SOON).stdout.contains("their time")
@@ -533,10 +438,7 @@ fn pipeline_loses_no_output_at_a_checkpoint() {
         .ended_with(0);
 
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n5\n6\n");
-    assert_eq!(
-        fixture.run("run --quiet -- zcat log.gz", SOON).stdout,
-        fixture.read("log")
-    );
+    assert_eq!(fixture.run("run --quiet -- zcat log.gz", SOON).stdout, fixture.read("log"));
 }
 
 #[test]
@@ -564,13 +466,9 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     // Imitate a batch system, which signals both the task's supervisor and its process group. The
     // test sends the signal, because the task is not allowed to.
     let processes = || std::fs::read_to_string(&marker).unwrap_or_default();
-    until_true("the task has named its processes", SOON, || {
-        processes().ends_with('\n')
-    });
+    until_true("the task has named its processes", SOON, || processes().ends_with('\n'));
     let mut kill = std::process::Command::new("sh");
-    let killed = kill
-        .args(["-c", &format!("kill -TERM {}", processes())])
-        .status();
+    let killed = kill.args(["-c", &format!("kill -TERM {}", processes())]).status();
     assert!(killed.expect("a shell").success());
     fixture.run("wait all", SOON).ended_with(0);
 
@@ -587,21 +485,10 @@ fn the_targets_of_links_and_read_only_directories_are_in_the_snapshot() {
                   mkdir -p out/$n; echo $n > out/$n/x; chmod 555 out/$n; chmod 755 out/1/x; [ $n = 1 ] && chmod 0 out/1/x; [ $n = 3 ] || exit 85";
 
     fixture
-        .run(
-            format!(
-                "run --quiet --checkpoint latest --output out -- {}",
-                sh(script)
-            ),
-            SOON,
-        )
+        .run(format!("run --quiet --checkpoint latest --output out -- {}", sh(script)), SOON)
         .ended_with(0);
 
-    assert_eq!(
-        [1, 2, 3]
-            .map(|n| fixture.read(&format!("out/{n}/x")))
-            .concat(),
-        "1\n2\n3\n"
-    );
+    assert_eq!([1, 2, 3].map(|n| fixture.read(&format!("out/{n}/x"))).concat(), "1\n2\n3\n");
 }
 
 #[test]
@@ -612,18 +499,13 @@ fn resumed_task_sums_its_run_times_and_counts_once() {
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
     let script = format!("{COUNT_ATTEMPTS}; [ $n = 3 ] && exit; sleep 0.5; exit 85");
 
-    let result = fixture.run(
-        format!("submit --wait --json --checkpoint state -- {}", sh(&script)),
-        SOON,
-    );
+    let result =
+        fixture.run(format!("submit --wait --json --checkpoint state -- {}", sh(&script)), SOON);
 
     assert!(result.ended_with(0).last_json()["seconds"].as_f64() >= Some(1.0));
     assert!(foreman.stop().success());
     let usage = fixture
-        .run(
-            format!("usage --by site --csv {}", foreman.state_dir().display()),
-            SOON,
-        )
+        .run(format!("usage --by site --csv {}", foreman.state_dir().display()), SOON)
         .ended_with(0)
         .stdout;
     // Site `a` counts the three attempts as one task.
@@ -636,13 +518,8 @@ fn task_that_modifies_a_parent_directory_input_fails_instead_of_resuming() {
     std::fs::write(fixture.path("above"), "0\n").unwrap();
     let script = format!("{COUNT_ATTEMPTS}; echo $n >> ../above; [ $n = 3 ] || exit 85");
 
-    let result = fixture.run(
-        format!(
-            "run --quiet --checkpoint state --input ../above -- {}",
-            sh(&script)
-        ),
-        SOON,
-    );
+    let result = fixture
+        .run(format!("run --quiet --checkpoint state --input ../above -- {}", sh(&script)), SOON);
 
     assert!(result.ended_with(1).stderr.contains("state"));
 }

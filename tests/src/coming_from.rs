@@ -19,9 +19,7 @@ fn example_commands() -> Vec<(String, String)> {
     let rows = rows.skip(1).take_while(|line| line.starts_with('|'));
     let command = |cell: &str| cell.trim().trim_matches('`').replace("\\|", "|");
     rows.map(|row| {
-        let (left, right) = row[1..row.len() - 1]
-            .split_once("` | `")
-            .expect("two commands");
+        let (left, right) = row[1..row.len() - 1].split_once("` | `").expect("two commands");
         (command(left), command(right))
     })
     .collect()
@@ -36,10 +34,7 @@ fn create_sample_files(dir: &Path) {
         ("pairs.csv", "name,size\nx,1\ny,2\n"),
         ("list.lst", "p\nq\n"),
         ("commands.lst", "echo one > one\necho two > two\n"),
-        (
-            "Makefile",
-            "%.out: %.txt\n\t@sort -r $< > $@; echo made $@\n",
-        ),
+        ("Makefile", "%.out: %.txt\n\t@sort -r $< > $@; echo made $@\n"),
     ] {
         fs::write(dir.join(name), contents).expect("a file");
     }

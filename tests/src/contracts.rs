@@ -20,19 +20,11 @@ fn the_exit_code_of_run_shows_its_result() {
     for (code, message, line) in [
         (0, "", "--array 1-3 -- true"),
         (0, "", "-- true :::"),
-        (
-            1,
-            "exit code 3",
-            "--array 1-3 -- sh -c 'exit $(({} == 2 ? 3 : 0))'",
-        ),
+        (1, "exit code 3", "--array 1-3 -- sh -c 'exit $(({} == 2 ? 3 : 0))'"),
         (1, "command not found", "-- no-such-program"),
         (1, "signal 15", "-- sh -c 'kill -TERM $$'"),
         (1, "--time-limit", "--time-limit 1s -- sleep 1000"),
-        (
-            1,
-            "did not leave its output wanted",
-            "--output wanted -- true",
-        ),
+        (1, "did not leave its output wanted", "--output wanted -- true"),
         (2, "", "--no-such-option -- true"),
         (2, "", "--array nonsense -- true"),
         (2, "../up", "--output ../up -- true"),
@@ -51,17 +43,10 @@ fn a_failed_task_is_retried_as_often_as_requested() {
     let fixture = Fixture::new();
     let tries = fixture.path("tries");
     // The script fails twice, and succeeds on its third attempt.
-    let script = format!(
-        "echo $MUSTER_ATTEMPT >> {0}; test $(wc -l < {0}) -ge 3",
-        tries.display()
-    );
-    fixture
-        .run(format!("run --retries 1 -- {}", sh(&script)), SOON)
-        .ended_with(1);
+    let script = format!("echo $MUSTER_ATTEMPT >> {0}; test $(wc -l < {0}) -ge 3", tries.display());
+    fixture.run(format!("run --retries 1 -- {}", sh(&script)), SOON).ended_with(1);
     fs::write(&tries, "").expect("the file is emptied");
-    fixture
-        .run(format!("run --retries 2 -- {}", sh(&script)), SOON)
-        .ended_with(0);
+    fixture.run(format!("run --retries 2 -- {}", sh(&script)), SOON).ended_with(0);
     let attempts = fs::read_to_string(&tries).expect("the file");
     assert_eq!(attempts.lines().count(), 3, "three attempts: {attempts}");
 }
@@ -75,10 +60,7 @@ fn cancelled_tasks_are_killed_and_wait_reports_them() {
     let ledger = Ledger::new(&fixture);
     fixture
         .run(
-            format!(
-                "submit --project p --array 1-3 -- {}",
-                sh(&ledger.script("sleep 1000"))
-            ),
+            format!("submit --project p --array 1-3 -- {}", sh(&ledger.script("sleep 1000"))),
             SOON,
         )
         .ended_with(0);
@@ -95,12 +77,8 @@ fn cancelled_tasks_are_killed_and_wait_reports_them() {
 fn wait_has_a_timeout_and_refuses_unknown_projects() {
     let fixture = Fixture::new();
     let _master = Daemon::master(&fixture, "p");
-    fixture
-        .run("submit --project p -- true", SOON)
-        .ended_with(0);
-    fixture
-        .run("wait --project p --timeout 1s", SOON)
-        .ended_with(4);
+    fixture.run("submit --project p -- true", SOON).ended_with(0);
+    fixture.run("wait --project p --timeout 1s", SOON).ended_with(4);
     fixture.run("wait --project unknown", SOON).ended_with(3);
     let status = fixture.status("--project p");
     assert_eq!(status["schema"], "muster.status/1");
@@ -131,9 +109,7 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
     let address = master.address();
     // A worker has no port file, so wait for its connection to know that it has locked its state
     // directory.
-    until_true("the worker is connected", SOON, || {
-        count_links(&fixture) == 2
-    });
+    until_true("the worker is connected", SOON, || count_links(&fixture) == 2);
     for (running_daemon, line) in [
         (&master, "master --project p".to_owned()),
         (&foreman, format!("foreman --site s --parent {address}")),
@@ -143,16 +119,9 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
         let line = format!("{line} --listen 127.0.0.1:0 --state-dir {state}");
         let result = fixture.run(line, SOON).ended_with(1);
         let message = result.stderr.lines().last().unwrap_or_default();
-        assert!(
-            message.starts_with("muster: ") && message.contains(&state),
-            "{result:#?}"
-        );
+        assert!(message.starts_with("muster: ") && message.contains(&state), "{result:#?}");
     }
-    assert_eq!(
-        count_links(&fixture),
-        2,
-        "the first processes stay connected"
-    );
+    assert_eq!(count_links(&fixture), 2, "the first processes stay connected");
 }
 
 #[test]
@@ -163,9 +132,7 @@ fn workers_that_start_at_once_get_separate_state_directories() {
     let _workers: Vec<_> = (0..12)
         .map(|_| Running::start(fixture.muster(format!("worker {address} --cores 1"))))
         .collect();
-    until_true("all workers are connected", SOON, || {
-        count_links(&fixture) == 12
-    });
+    until_true("all workers are connected", SOON, || count_links(&fixture) == 12);
 }
 
 #[test]
@@ -173,9 +140,7 @@ fn journals_are_verified() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    fixture
-        .run("submit --project p --wait --array 1-50 -- true", SOON)
-        .ended_with(0);
+    fixture.run("submit --project p --wait --array 1-50 -- true", SOON).ended_with(0);
     drop(worker);
     assert!(master.stop().success());
     let state = master.state_dir();
@@ -200,11 +165,7 @@ fn journals_are_verified() {
     let result = verify().ended_with(0);
     assert!(result.stdout.contains("unacknowledged"), "{result:#?}");
     master.start();
-    assert!(
-        master.log().contains("removed an incomplete write"),
-        "{}",
-        master.log()
-    );
+    assert!(master.log().contains("removed an incomplete write"), "{}", master.log());
     assert!(master.stop().success());
     verify().ended_with(0);
 
@@ -214,34 +175,21 @@ fn journals_are_verified() {
     bytes[used_bytes / 2] ^= 0x40;
     fs::write(&segment, bytes).expect("the segment is written");
     let result = verify().ended_with(4);
-    assert!(
-        result.stderr.contains(&segment.display().to_string()),
-        "{result:#?}"
-    );
+    assert!(result.stderr.contains(&segment.display().to_string()), "{result:#?}");
     let line = format!("master --project p --listen 127.0.0.1:0 --state-dir {state_path}");
     let again = fixture.run(line, SOON);
     assert_ne!(again.code, Some(0), "{again:#?}");
-    assert!(
-        again.stderr.contains(&segment.display().to_string()),
-        "{again:#?}"
-    );
+    assert!(again.stderr.contains(&segment.display().to_string()), "{again:#?}");
 }
 
 #[test]
 fn chaos_reports_have_their_fields() {
     let fixture = Fixture::new();
-    let report = fixture
-        .run("sim chaos --seeds 3 --json", LONG)
-        .ended_with(0)
-        .json();
+    let report = fixture.run("sim chaos --seeds 3 --json", LONG).ended_with(0).json();
     assert_eq!(report["schema"], "muster.sim.storm/1");
     assert_eq!(report["seeds"], 3);
     assert_eq!(report["failures"], Value::Array(Vec::new()));
-    assert!(
-        report["wall_s"]
-            .as_f64()
-            .is_some_and(|seconds| seconds > 0.0)
-    );
+    assert!(report["wall_s"].as_f64().is_some_and(|seconds| seconds > 0.0));
 }
 
 #[test]
@@ -257,10 +205,7 @@ fn bench_reports_have_their_fields() {
         assert_eq!(bench["tasks"], 200);
         assert_eq!(bench["failed"], 0);
         for field in ["seconds", "tasks_per_s"] {
-            assert!(
-                bench[field].as_f64().is_some_and(|value| value > 0.0),
-                "{field}: {bench}"
-            );
+            assert!(bench[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {bench}");
         }
     }
     for compared in ["spawn_limit_per_s", "ratio"] {
@@ -269,9 +214,7 @@ fn bench_reports_have_their_fields() {
             "no process was started: {without_processes}"
         );
         assert!(
-            with_processes[compared]
-                .as_f64()
-                .is_some_and(|value| value > 0.0),
+            with_processes[compared].as_f64().is_some_and(|value| value > 0.0),
             "{compared}: {with_processes}"
         );
     }
@@ -281,14 +224,10 @@ fn bench_reports_have_their_fields() {
 fn an_interrupted_wait_leaves_the_tasks_alone() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    fixture
-        .run("submit --project p -- true", SOON)
-        .ended_with(0);
+    fixture.run("submit --project p -- true", SOON).ended_with(0);
     let mut waiting = Running::start(fixture.muster("wait --project p"));
     let pid = Pid::from_child(waiting.child());
-    until_true("muster wait handles SIGINT", SOON, || {
-        proc::catches(pid, Signal::INT)
-    });
+    until_true("muster wait handles SIGINT", SOON, || proc::catches(pid, Signal::INT));
     kill_process(pid, Signal::INT).expect("muster wait is running");
     waiting.finish(SOON).ended_with(130);
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -304,9 +243,7 @@ fn count_links(fixture: &Fixture) -> usize {
 
 /// Returns the last segment of the journal in a state directory.
 fn last_segment(state: &Path) -> PathBuf {
-    let entries = fs::read_dir(state.join("journal"))
-        .expect("a journal")
-        .flatten();
+    let entries = fs::read_dir(state.join("journal")).expect("a journal").flatten();
     let files = entries.map(|entry| entry.path());
     let non_empty = files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 100));
     non_empty.max().expect("a segment")

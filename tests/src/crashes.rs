@@ -22,10 +22,8 @@ fn every_task_has_one_outcome_although_processes_are_killed() {
     let (tasks, faults) = if is_soak() { (2_000, 20) } else { (400, 6) };
     let mut scenario = Scenario::begin(&fixture, tasks);
     let mut rng = Rng::from_env_or(2);
-    for kind in [Fault::KillMaster, Fault::KillForeman, Fault::KillWorker]
-        .into_iter()
-        .cycle()
-        .take(faults)
+    for kind in
+        [Fault::KillMaster, Fault::KillForeman, Fault::KillWorker].into_iter().cycle().take(faults)
     {
         scenario.check_status_for(Duration::from_millis(200 + rng.below(1_000)));
         scenario.inject(kind, &mut rng);
@@ -36,10 +34,7 @@ fn every_task_has_one_outcome_although_processes_are_killed() {
         for (note, finished) in finished_at_kill {
             let started_later = started_after(ledger, note);
             let repeated: Vec<&u64> = started_later.intersection(finished).collect();
-            assert!(
-                repeated.is_empty(),
-                "finished tasks started again after {note}: {repeated:?}"
-            );
+            assert!(repeated.is_empty(), "finished tasks started again after {note}: {repeated:?}");
         }
         assert_eq!(ledger.ends().len() as u64, tasks, "each task ended");
     });
@@ -53,12 +48,7 @@ fn no_task_runs_twice_when_masters_and_foremen_are_killed_or_paused() {
     let (tasks, faults) = if is_soak() { (1_000, 12) } else { (200, 4) };
     let mut scenario = Scenario::begin(&fixture, tasks);
     let mut rng = Rng::from_env_or(5);
-    let kinds = [
-        Fault::KillMaster,
-        Fault::KillForeman,
-        Fault::PauseMaster,
-        Fault::PauseForeman,
-    ];
+    let kinds = [Fault::KillMaster, Fault::KillForeman, Fault::PauseMaster, Fault::PauseForeman];
     for kind in kinds.into_iter().cycle().take(faults) {
         scenario.check_status_for(Duration::from_millis(200 + rng.below(800)));
         scenario.inject(kind, &mut rng);
@@ -72,9 +62,7 @@ fn submitted_tasks_survive_a_kill_of_the_master() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     for round in 1..=5 {
-        fixture
-            .run("submit --project p --array 1-100 -- true", SOON)
-            .ended_with(0);
+        fixture.run("submit --project p --array 1-100 -- true", SOON).ended_with(0);
         master.kill();
         master.start();
         let status = fixture.status("--project p");
@@ -112,9 +100,8 @@ impl<'a> Scenario<'a> {
         let ledger = Ledger::new(fixture);
         let mut master = Daemon::master(fixture, "p");
         let parents = [master.address()];
-        let mut foremen: Vec<Daemon<'_>> = ["a", "b"]
-            .map(|site| Daemon::foreman(fixture, site, &parents))
-            .into();
+        let mut foremen: Vec<Daemon<'_>> =
+            ["a", "b"].map(|site| Daemon::foreman(fixture, site, &parents)).into();
         let mut workers = Vec::new();
         for n in 0..4 {
             let parent = foremen[n % 2].address();
@@ -123,15 +110,10 @@ impl<'a> Scenario<'a> {
         let array = format!("1-{tasks}");
         let script = ledger.script("sleep 0.05");
         fixture
-            .run(
-                format!("submit --project p --array {array} -- {}", sh(&script)),
-                SOON,
-            )
+            .run(format!("submit --project p --array {array} -- {}", sh(&script)), SOON)
             .ended_with(0);
         let waiting = Running::start(fixture.muster("wait --project p --json"));
-        until_true("the first task has started", SOON, || {
-            !ledger.starts().is_empty()
-        });
+        until_true("the first task has started", SOON, || !ledger.starts().is_empty());
         Scenario {
             fixture,
             ledger,
@@ -162,10 +144,8 @@ impl<'a> Scenario<'a> {
         let pause = Duration::from_millis(500 + rng.below(1_000));
         let (foreman, worker) = (rng.below(2) as usize, rng.below(4) as usize);
         // The ledger's line count makes each note unique.
-        let note = format!(
-            "{} {fault:?} foreman {foreman} worker {worker}",
-            self.ledger.lines().len()
-        );
+        let note =
+            format!("{} {fault:?} foreman {foreman} worker {worker}", self.ledger.lines().len());
         self.ledger.note(&note);
         match fault {
             Fault::KillMaster => {
@@ -174,8 +154,7 @@ impl<'a> Scenario<'a> {
                 // count as repeats.
                 let note = format!("{note}, dead");
                 self.ledger.note(&note);
-                self.finished_at_kill
-                    .push((note, self.finished_in_journal()));
+                self.finished_at_kill.push((note, self.finished_in_journal()));
                 self.master.start();
             }
             Fault::KillForeman => self.foremen[foreman].kill_and_start(),
@@ -188,18 +167,10 @@ impl<'a> Scenario<'a> {
     /// Returns the tasks that have an outcome (an `accounted` event) in the master's journal.
     fn finished_in_journal(&self) -> BTreeSet<u64> {
         let state = self.master.state_dir().display().to_string();
-        let export = self
-            .fixture
-            .run(format!("journal export {state}"), SOON)
-            .ended_with(0);
+        let export = self.fixture.run(format!("journal export {state}"), SOON).ended_with(0);
         let lines = export.json_lines();
-        let accounted = lines
-            .iter()
-            .filter_map(|line| line["event"]["accounted"].as_array());
-        accounted
-            .flatten()
-            .filter_map(|outcome| outcome["task"].as_u64())
-            .collect()
+        let accounted = lines.iter().filter_map(|line| line["event"]["accounted"].as_array());
+        accounted.flatten().filter_map(|outcome| outcome["task"].as_u64()).collect()
     }
 
     /// Waits for all tasks, checks that each has exactly one outcome, and then calls
@@ -209,9 +180,7 @@ impl<'a> Scenario<'a> {
         let mut outcome_counts: BTreeMap<u64, u64> = BTreeMap::new();
         for outcome in waited.json_lines() {
             assert_eq!(outcome["ok"], true, "{outcome}");
-            *outcome_counts
-                .entry(outcome["task"].as_u64().expect("a task"))
-                .or_default() += 1;
+            *outcome_counts.entry(outcome["task"].as_u64().expect("a task")).or_default() += 1;
         }
         let expected: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
         assert_eq!(outcome_counts, expected, "one outcome for each task");
@@ -237,11 +206,7 @@ fn assert_sums(status: &Value) {
         count("waiting") + count("leased") + count("accounted"),
         "{status}"
     );
-    assert_eq!(
-        count("accounted"),
-        count("delivered") + count("undelivered"),
-        "{status}"
-    );
+    assert_eq!(count("accounted"), count("delivered") + count("undelivered"), "{status}");
 }
 
 /// Returns the tasks that started after `note` was written to the ledger.

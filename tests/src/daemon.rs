@@ -165,11 +165,8 @@ impl<'a> Daemon<'a> {
                 .arg("--port-file")
                 .arg(self.port_file());
         }
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path())
-            .expect("a log");
+        let log =
+            OpenOptions::new().create(true).append(true).open(self.log_path()).expect("a log");
         command.stderr(log);
         self.child = Some(command.spawn().expect("the program starts"));
         if self.listens {
@@ -181,16 +178,8 @@ impl<'a> Daemon<'a> {
     pub fn address(&mut self) -> String {
         let file = self.port_file();
         let port = until(&format!("{} is ready", self.name), SOON, || {
-            let ended = self
-                .child
-                .as_mut()
-                .and_then(|child| child.try_wait().expect("a child"));
-            assert!(
-                ended.is_none(),
-                "{} ended ({ended:?}): {}",
-                self.name,
-                self.log()
-            );
+            let ended = self.child.as_mut().and_then(|child| child.try_wait().expect("a child"));
+            assert!(ended.is_none(), "{} ended ({ended:?}): {}", self.name, self.log());
             fs::read_to_string(&file).ok()?.trim().parse::<u16>().ok()
         });
         format!("{}:{port}", self.host)
@@ -227,9 +216,7 @@ impl<'a> Daemon<'a> {
     pub fn stop_with(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
         let mut child = self.child.take().expect("the daemon was started");
-        until(&format!("{} leaves", self.name), SOON, || {
-            child.try_wait().expect("a child")
-        })
+        until(&format!("{} leaves", self.name), SOON, || child.try_wait().expect("a child"))
     }
 
     pub fn signal(&self, signal: Signal) {

@@ -28,10 +28,8 @@ fn worker<'a>(fixture: &'a Fixture, name: &str, site: &str, catalog: &str) -> Da
 
 /// Returns the name and slot count of each foreman or worker connected to the project's master.
 fn slots_by_peer(fixture: &Fixture, project: &str, catalog: &str) -> Vec<(String, u64)> {
-    let result = fixture.run(
-        format!("status --project {project} --catalog {catalog} --json"),
-        SOON,
-    );
+    let result =
+        fixture.run(format!("status --project {project} --catalog {catalog} --json"), SOON);
     if result.code != Some(0) {
         return Vec::new();
     }
@@ -108,10 +106,7 @@ fn processes_connect_in_any_start_order() {
         println!("{order:?}: found after {} ms", clock.now().0 / 1_000);
         for project in ["p1", "p2"] {
             fixture
-                .run(
-                    format!("run --on {project} --catalog {address} -- echo {{}} ::: x y"),
-                    LONG,
-                )
+                .run(format!("run --on {project} --catalog {address} -- echo {{}} ::: x y"), LONG)
                 .ended_with(0);
         }
     }
@@ -131,9 +126,7 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     });
     let old_address = first.address();
     assert!(first.stop().success());
-    until_true("the project is unregistered", SOON, || {
-        projects(&fixture, &address).is_empty()
-    });
+    until_true("the project is unregistered", SOON, || projects(&fixture, &address).is_empty());
     // Prevent the master from reusing its previous port.
     std::fs::remove_file(first.state_dir().join("port")).expect("the master saved its port");
     first.start();
@@ -144,9 +137,8 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     // Restart the same state directory under another project name.
     assert!(first.stop().success());
     let state = first.state_dir().display().to_string();
-    let mut renamed = fixture.muster(format!(
-        "master --project p9 --catalog {address} --state-dir {state}"
-    ));
+    let mut renamed =
+        fixture.muster(format!("master --project p9 --catalog {address} --state-dir {state}"));
     renamed.args(["--listen", "127.0.0.1:0"]);
     let mut renamed = crate::fixture::Running::start(renamed);
     until_true("the site serves the renamed project", SOON, || {
@@ -181,10 +173,7 @@ fn work_continues_without_the_catalog() {
     let master_address = master.address();
     let run_tasks = |count: &str| {
         fixture
-            .run(
-                format!("run --master {master_address} --array {count} -- true"),
-                LONG,
-            )
+            .run(format!("run --master {master_address} --array {count} -- true"), LONG)
             .ended_with(0);
     };
     run_tasks("1-50");
@@ -270,10 +259,7 @@ fn a_token_has_the_advertised_address_of_a_master_without_a_catalog() {
     master.address();
     let invited = fixture.run("key invite --role foreman --json", SOON);
     let token: serde_json::Value = serde_json::from_str(&invited.stdout).unwrap();
-    assert_eq!(
-        token["addresses"],
-        serde_json::json!(["gate.example.org:19123"])
-    );
+    assert_eq!(token["addresses"], serde_json::json!(["gate.example.org:19123"]));
 }
 
 /// If the registered foreman of a site cannot be reached, its workers work for a master.
@@ -308,19 +294,14 @@ fn the_list_of_projects_is_served_over_http() {
     let mut catalog = Daemon::listening(&fixture, "catalog-c", line);
     let address = catalog.address();
     let _master = master(&fixture, "shown", &address);
-    until_true("the project is registered", SOON, || {
-        !projects(&fixture, &address).is_empty()
-    });
+    until_true("the project is registered", SOON, || !projects(&fixture, &address).is_empty());
     let log = catalog.log();
     let line = log.lines().find(|line| line.contains("over HTTP"));
-    let http = line
-        .and_then(|line| line.split("address=").nth(1))
-        .expect("the log has the address");
+    let http =
+        line.and_then(|line| line.split("address=").nth(1)).expect("the log has the address");
     let send_request = |request: &str| {
         let mut stream = std::net::TcpStream::connect(http.trim()).expect("HTTP is served");
-        stream
-            .write_all(request.as_bytes())
-            .expect("a sent request");
+        stream.write_all(request.as_bytes()).expect("a sent request");
         let mut text = String::new();
         stream.read_to_string(&mut text).expect("a response");
         text
@@ -331,14 +312,7 @@ fn the_list_of_projects_is_served_over_http() {
     let records: Value = serde_json::from_str(body).expect("the body is JSON");
     assert_eq!(records[0]["type"], "wq_master");
     assert_eq!(records[0]["project"], "shown");
-    for field in [
-        "owner",
-        "tasks_waiting",
-        "tasks_running",
-        "workers",
-        "port",
-        "name",
-    ] {
+    for field in ["owner", "tasks_waiting", "tasks_running", "workers", "port", "name"] {
         assert!(!records[0][field].is_null(), "{field}: {records}");
     }
     let filter =
@@ -379,9 +353,7 @@ fn copy_of_a_registered_master_needs_take_over() {
     let mut command = std::process::Command::new("cp");
     let copied = command.arg("-a").arg(first.state_dir()).arg(&copy).status();
     assert!(copied.expect("cp runs").success());
-    until_true("the project is registered", SOON, || {
-        projects(&fixture, &catalog) == ["p"]
-    });
+    until_true("the project is registered", SOON, || projects(&fixture, &catalog) == ["p"]);
     let copy = copy.display();
     let line =
         format!("master --project p --catalog {catalog} --listen 127.0.0.1:0 --state-dir {copy}");

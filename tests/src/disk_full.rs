@@ -43,12 +43,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
         ))
         .spawn()
         .expect("the program starts");
-    let started_count = || {
-        fs::read_to_string(&ledger)
-            .unwrap_or_default()
-            .lines()
-            .count()
-    };
+    let started_count = || fs::read_to_string(&ledger).unwrap_or_default().lines().count();
     until_true("both tasks run", SOON, || started_count() == 2);
     disk.fill();
     fs::write(ledger.with_extension("go"), "").expect("the file that releases the tasks");
@@ -65,10 +60,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
     });
     assert!(ended.is_some_and(|status| status.success()));
     for task in ["a", "b"] {
-        assert_eq!(
-            fixture.read(&format!("{task}.out")),
-            format!("result {task}")
-        );
+        assert_eq!(fixture.read(&format!("{task}.out")), format!("result {task}"));
     }
     assert_eq!(started_count(), 2, "no task has run twice");
     let status = fixture.run(format!("status --master {address}"), SOON);
@@ -92,20 +84,13 @@ fn a_master_whose_journal_is_full_refuses_submits() {
         format!("submit --master {address} --array 1-4000 -- echo {{}} {long_argument}");
     let blocked_submit = Running::start(fixture.muster(large_submit));
     let warning = "the journal cannot be written";
-    let status = || {
-        fixture
-            .run(format!("status --master {address}"), SOON)
-            .stdout
-    };
+    let status = || fixture.run(format!("status --master {address}"), SOON).stdout;
     until_true("the status warns", LONG, || status().contains(warning));
     let small_submit = format!("submit --master {address} -- true");
     let clock = Clock::start();
     let refused = fixture.run(small_submit.as_str(), SOON).ended_with(1);
     assert!(refused.stderr.contains("MU0304"), "{refused:?}");
-    assert!(
-        clock.now() < Time(2_000_000),
-        "the submit is refused within 2 s"
-    );
+    assert!(clock.now() < Time(2_000_000), "the submit is refused within 2 s");
     disk.free();
     // The large submit was blocked all this time, and now succeeds.
     blocked_submit.finish(LONG).ended_with(0);
@@ -131,25 +116,16 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
     let address = master.address();
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&address));
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 2);
-    fixture
-        .run(format!("run --master {address} -- true"), SOON)
-        .ended_with(0);
+    fixture.run(format!("run --master {address} -- true"), SOON).ended_with(0);
     disk.fill();
     // At 8 KiB each, the results exceed the journal's reserved space.
     let (tasks, script) = (1_200, "printf %4096s {}; printf %4096s {} >&2");
     let all = format!("1-{tasks}");
     fixture
-        .run(
-            format!("submit --master {address} --array {all} -- {}", sh(script)),
-            SOON,
-        )
+        .run(format!("submit --master {address} --array {all} -- {}", sh(script)), SOON)
         .ended_with(0);
     let warning = "the journal cannot be written";
-    let status = || {
-        fixture
-            .run(format!("status --master {address}"), SOON)
-            .stdout
-    };
+    let status = || fixture.run(format!("status --master {address}"), SOON).stdout;
     until_true("the status warns", LONG, || status().contains(warning));
     disk.free();
     let ended = fixture.run(format!("wait --master {address} all --json"), LONG);
@@ -292,16 +268,10 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
     // Each of the six 8 MiB inputs fits on the disk, but this 48 MiB input does not.
     fixture.write("large", contents(9).repeat(6));
 
-    let result = fixture
-        .run(format!("run -k cksum ::: {} large", names.join(" ")), LONG)
-        .ended_with(1);
-    assert_eq!(
-        result.stdout,
-        String::from_iter(names.iter().map(|name| fixture.cksum_of(name)))
-    );
-    let refusal = ClientError::NoRoom {
-        path: "large".into(),
-    };
+    let result =
+        fixture.run(format!("run -k cksum ::: {} large", names.join(" ")), LONG).ended_with(1);
+    assert_eq!(result.stdout, String::from_iter(names.iter().map(|name| fixture.cksum_of(name))));
+    let refusal = ClientError::NoRoom { path: "large".into() };
     assert!(result.stderr.contains(&refusal.to_string()), "{result:?}");
 
     // Outputs may also add up to more than the disk's size.
@@ -321,13 +291,8 @@ fn a_task_that_fills_the_disk_with_temporary_files_or_its_stream_fails() {
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
 
-    for command in [
-        "seq 3000000 | sort -S 1M | wc -l",
-        "yes | head -c 20M; true",
-    ] {
-        let result = fixture
-            .run(format!("run --on p '{command}'"), LONG)
-            .ended_with(1);
+    for command in ["seq 3000000 | sort -S 1M | wc -l", "yes | head -c 20M; true"] {
+        let result = fixture.run(format!("run --on p '{command}'"), LONG).ended_with(1);
         assert!(result.stderr.contains("disk space"), "{result:?}");
     }
 }
@@ -364,10 +329,7 @@ fn site_outputs_do_not_block_a_full_site() {
     }
 
     // Each 4,000,000-byte file has 2,000,000 lines if it is complete.
-    assert_eq!(
-        fixture.run("wait", LONG).ended_with(0).stdout,
-        "2000000\n".repeat(8)
-    );
+    assert_eq!(fixture.run("wait", LONG).ended_with(0).stdout, "2000000\n".repeat(8));
 }
 
 /// Runs eight tasks, each with its own input of 8 MiB, and checks that they read the right bytes.
@@ -385,7 +347,5 @@ fn read_eight_inputs(fixture: &Fixture, master: &str) {
 
 /// Returns 8 MiB that differ for each `n`.
 fn contents(n: u8) -> Vec<u8> {
-    (0..8_u32 << 20)
-        .map(|offset| (offset.wrapping_mul(2_654_435_761) >> 24) as u8 ^ n)
-        .collect()
+    (0..8_u32 << 20).map(|offset| (offset.wrapping_mul(2_654_435_761) >> 24) as u8 ^ n).collect()
 }

@@ -25,18 +25,10 @@ struct Federation<'a> {
 fn start(fixture: &Fixture) -> Federation<'_> {
     let mut master = Daemon::master(fixture, "p");
     let link = UdpProxy::start(master.address().parse().unwrap(), 1).unwrap();
-    link.set(NetworkConditions {
-        delay: Span::millis(10),
-        ..NetworkConditions::GOOD
-    });
+    link.set(NetworkConditions { delay: Span::millis(10), ..NetworkConditions::GOOD });
     let mut foreman = Daemon::foreman(fixture, "far", &[link.address().to_string()]);
     let worker = Daemon::worker(fixture, "w", &foreman.address(), 4);
-    Federation {
-        _master: master,
-        link,
-        foreman,
-        worker,
-    }
+    Federation { _master: master, link, foreman, worker }
 }
 
 impl<'a> Federation<'a> {
@@ -98,9 +90,7 @@ fn disconnected_site_finishes_chains_without_repeats() {
     }
     // Messages arrive in order, so the site has all earlier leases once it has run this task.
     fixture.run("submit --wait true", SOON).ended_with(0);
-    until_true("each chain is at step 3", SOON, || {
-        logged_runs(&fixture).len() == 2 * chains
-    });
+    until_true("each chain is at step 3", SOON, || logged_runs(&fixture).len() == 2 * chains);
 
     federation.link.cut();
     open_gate(&fixture);
@@ -188,10 +178,7 @@ fn recomputing_nondeterministic_intermediates_terminates() {
 
     fixture.run(line, LONG).ended_with(0);
 
-    assert_eq!(
-        fixture.read("both"),
-        fixture.read("left") + &fixture.read("right")
-    );
+    assert_eq!(fixture.read("both"), fixture.read("left") + &fixture.read("right"));
 }
 
 #[test]
@@ -208,9 +195,7 @@ fn consumers_rerun_if_a_recomputed_file_differs() {
     );
     fixture.write("Makeflow", rules);
     let running = Running::start(fixture.muster("makeflow --on p --gc ref_cnt"));
-    until_true("the first reader has ended", SOON, || {
-        fixture.work().join("early").exists()
-    });
+    until_true("the first reader has ended", SOON, || fixture.work().join("early").exists());
     let checksum_before_loss = fixture.read("early");
 
     federation.lose_files(&fixture);
@@ -236,19 +221,14 @@ fn a_workflow_resumes_after_losing_an_intermediate_file() {
         );
         fixture.write("Makeflow", rules);
         // The first run creates `x` and `early`. `late` fails, because the gate is closed.
-        fixture
-            .run("makeflow --on p --gc ref_cnt", LONG)
-            .ended_with(1);
+        fixture.run("makeflow --on p --gc ref_cnt", LONG).ended_with(1);
         federation.lose_files(&fixture);
         open_gate(&fixture);
         let line = format!("makeflow --on p {options}");
         if recompute_fails_once {
             fs::write(&broken, "").unwrap();
             let failed = fixture.run(line.as_str(), LONG).ended_with(1);
-            assert!(
-                failed.stderr.contains("First failure: rule x"),
-                "{failed:?}"
-            );
+            assert!(failed.stderr.contains("First failure: rule x"), "{failed:?}");
             fs::remove_file(&broken).unwrap();
         }
 
@@ -270,10 +250,7 @@ fn recomputed_directory_is_not_mixed_with_the_lost_version() {
         fixture.run(line, LONG).ended_with(0);
         federation.lose_files(&fixture);
 
-        let line = format!(
-            "submit --wait --input-from 1:d -- {}",
-            sh("ls d; cat d/index")
-        );
+        let line = format!("submit --wait --input-from 1:d -- {}", sh("ls d; cat d/index"));
         let result = fixture.run(line, LONG).ended_with(0);
 
         // `submit` prints the new task's ID, 2. The lost directory was recomputed as task 3, so it
@@ -284,11 +261,8 @@ fn recomputed_directory_is_not_mixed_with_the_lost_version() {
 
 #[test]
 fn consumers_stay_consistent_if_only_directory_metadata_differs() {
-    for make in [
-        "mkdir d/$n",
-        "echo > d/a; ln -s a d/$n",
-        "echo > d/1; echo > d/2; chmod +x d/$n",
-    ] {
+    for make in ["mkdir d/$n", "echo > d/a; ln -s a d/$n", "echo > d/1; echo > d/2; chmod +x d/$n"]
+    {
         let fixture = Fixture::new();
         let _federation = start(&fixture);
         // Sets `n` to 1, 2 and 1 in the rule's first three runs, so that each run's `d` differs
@@ -303,14 +277,10 @@ fn consumers_stay_consistent_if_only_directory_metadata_differs() {
             "Makeflow",
             "d: make.sh\n\tsh make.sh\none: d\n\tls -F d > one\ntwo: d\n\tls -F d > two\n",
         );
-        fixture
-            .run("makeflow --on p --gc ref_cnt", LONG)
-            .ended_with(0);
+        fixture.run("makeflow --on p --gc ref_cnt", LONG).ended_with(0);
         fs::remove_file(fixture.work().join("two")).unwrap();
 
-        fixture
-            .run("makeflow --on p --gc ref_cnt", LONG)
-            .ended_with(0);
+        fixture.run("makeflow --on p --gc ref_cnt", LONG).ended_with(0);
 
         assert_eq!(fixture.read("one"), fixture.read("two"), "{make}");
     }
@@ -326,10 +296,7 @@ fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
     assert_eq!(bench["schema"], "muster.bench.wide-area/1");
     let lower_bound = bench["least_seconds"].as_f64().unwrap();
     for field in ["seconds", "simulated_seconds"] {
-        assert!(
-            bench[field].as_f64() > Some(lower_bound),
-            "{field}: {bench}"
-        );
+        assert!(bench[field].as_f64() > Some(lower_bound), "{field}: {bench}");
     }
 }
 
@@ -348,9 +315,7 @@ fn large_uploads_and_downloads_survive_a_lossy_link() {
     let three_segments = 3 * muster_transfer::SEGMENT_BYTES;
     let inputs = [("a", three_segments), ("b", 17_000_001), ("c", 10)]
         .map(|(name, bytes)| (name, Rng::new(bytes).bytes(bytes)));
-    inputs
-        .iter()
-        .for_each(|(name, contents)| fixture.write(name, contents));
+    inputs.iter().for_each(|(name, contents)| fixture.write(name, contents));
 
     let line = format!(
         "submit --master {} --wait --output {{}}.2 {} ::: a b c",

@@ -38,10 +38,7 @@ fn commands_wait_for_the_election() {
     assert_eq!(run.stdout, "ran\n");
     // The epoch goes up whenever a master restarts or takes over, and neither has happened.
     assert_eq!(status.json()["epoch"], 1);
-    assert_eq!(
-        std::fs::read(colleague.home.join("out")).unwrap(),
-        b"made\n"
-    );
+    assert_eq!(std::fs::read(colleague.home.join("out")).unwrap(), b"made\n");
 }
 
 #[test]
@@ -55,9 +52,7 @@ fn command_waits_for_election_and_standby_takeover() {
     owner.output("master allow-standby second --project p");
     let _standby = standby_host.start("p", "master --project p --standby");
     until_true("the standby is in sync", LONG, || {
-        owner
-            .status("p")
-            .is_some_and(|status| status["standby"]["state"] == "in_sync")
+        owner.status("p").is_some_and(|status| status["standby"]["state"] == "in_sync")
     });
 
     signal_majority(&replicas, Signal::STOP);
@@ -95,9 +90,7 @@ fn start_catalog(hosts: &Hosts) -> (Host<'_>, [Process<'_>; 3]) {
     });
     until_true("all replicas vote", SOON, || {
         let status = owner.run("catalog status --json").json();
-        status["replicas"][0]["voters"]
-            .as_array()
-            .is_some_and(|voters| voters.len() == 3)
+        status["replicas"][0]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
     (owner, [first, second, third])
 }

@@ -16,9 +16,7 @@ fn checksums_from_two_sites_equal_local_ones() {
     fs::create_dir(fixture.work().join("in")).expect("a directory");
     let mut rng = Rng::from_env_or(1);
     for name in &names {
-        let bytes: Vec<u8> = (0..rng.below(20_000))
-            .map(|_| rng.below(256) as u8)
-            .collect();
+        let bytes: Vec<u8> = (0..rng.below(20_000)).map(|_| rng.below(256) as u8).collect();
         fixture.write(name, bytes);
     }
 
@@ -28,10 +26,7 @@ fn checksums_from_two_sites_equal_local_ones() {
     let result = run_to_end(command, LONG).ended_with(0);
     assert_eq!((result.stdout.as_str(), result.stderr.as_str()), ("", ""));
 
-    let local = Command::new("sha256sum")
-        .args(&names)
-        .current_dir(fixture.work())
-        .output();
+    let local = Command::new("sha256sum").args(&names).current_dir(fixture.work()).output();
     let local = String::from_utf8(local.expect("sha256sum runs").stdout).expect("text");
     assert_eq!(local.lines().count(), names.len());
     for (name, line) in names.iter().zip(local.lines()) {
@@ -51,11 +46,7 @@ fn keep_order_prints_output_in_argument_order() {
     let script = sh("sleep 0.0$((20 - {})); echo {}; echo to {} >&2");
     let line = format!("run --quiet --workers 2 --keep-order --array 1-20 -- {script}");
     let result = fixture.run(line, LONG).ended_with(0);
-    let numbers = |prefix: &str| {
-        (1..=20)
-            .map(|n| format!("{prefix}{n}\n"))
-            .collect::<String>()
-    };
+    let numbers = |prefix: &str| (1..=20).map(|n| format!("{prefix}{n}\n")).collect::<String>();
     assert_eq!(result.stdout, numbers(""));
     assert_eq!(result.stderr, numbers("to "));
 }

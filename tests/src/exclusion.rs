@@ -29,18 +29,12 @@ fn tasks_stay_away_from_an_excluded_site_and_from_a_worker_behind_a_foreman() {
     };
 
     assert_eq!(workers_of(&run("--exclude north")), ["node3"]);
-    assert_eq!(
-        workers_of(&run("--exclude south --exclude node1")),
-        ["node2"]
-    );
+    assert_eq!(workers_of(&run("--exclude south --exclude node1")), ["node2"]);
     let with_range = run("--exclude node[2-3]");
     assert_eq!(workers_of(&with_range), ["node1"]);
     assert!(!with_range.stderr.contains("warning"), "{with_range:?}");
     let misspelt = run("--exclude nroth");
-    assert!(
-        misspelt.stderr.contains("did you mean north?"),
-        "{misspelt:?}"
-    );
+    assert!(misspelt.stderr.contains("did you mean north?"), "{misspelt:?}");
     // With both sites excluded, the task cannot start, and `muster explain` must say why.
     host.output("submit --exclude north,south -- true");
     until_true("the reason is given", SOON, || {
@@ -72,16 +66,11 @@ fn changing_exclusions_on_resume_keeps_results() {
     host.output("run echo ::: a");
 
     // Task `a` does not run again, so only `b` prints.
-    assert_eq!(
-        host.output("run --resume --exclude far echo ::: a b"),
-        "b\n"
-    );
+    assert_eq!(host.output("run --resume --exclude far echo ::: a b"), "b\n");
 }
 
 fn workers_of(result: &RunResult) -> Vec<String> {
     let outcomes = result.json_lines();
-    let names = outcomes
-        .iter()
-        .map(|outcome| outcome["worker"].as_str().unwrap());
+    let names = outcomes.iter().map(|outcome| outcome["worker"].as_str().unwrap());
     Vec::from_iter(BTreeSet::from_iter(names.map(str::to_owned)))
 }

@@ -16,9 +16,7 @@ pub fn script(fixture: &Fixture, text: &str) -> Command {
     command.args(["-c", text]).current_dir(fixture.work());
     let variables = muster.get_envs();
     command.envs(variables.filter_map(|(name, value)| Some((name, value?))));
-    command
-        .env("MUSTER", muster.get_program())
-        .stdin(Stdio::null());
+    command.env("MUSTER", muster.get_program()).stdin(Stdio::null());
     command
 }
 
@@ -43,10 +41,7 @@ fn exec_forwards_streams_and_exit_codes() {
     // exit statuses follow: the task's own 7, 137 for SIGKILL, 127 for a missing program, and 125
     // for Muster's own error.
     let expected = "x\ny\na\nb\n1\n2\n3\n4\n5\n7\n137\n127\n125\nsame\n";
-    assert_eq!(
-        (result.stdout.as_str(), result.stderr.as_str()),
-        (expected, "wrong\n")
-    );
+    assert_eq!((result.stdout.as_str(), result.stderr.as_str()), (expected, "wrong\n"));
 }
 
 #[test]
@@ -60,20 +55,14 @@ fn in_place_tasks_use_the_users_directory_and_environment() {
     let mut command = script(&fixture, text);
     command.env("MASTER", &address);
     let result = run_to_end(command, SOON).ended_with(0);
-    let work = fixture
-        .work()
-        .canonicalize()
-        .expect("the working directory exists");
+    let work = fixture.work().canonicalize().expect("the working directory exists");
     assert_eq!(result.stdout, format!("{0}\n{0}\n", work.display()));
     for name in ["a", "b"] {
         assert_eq!(fixture.read(name), "mine\n0027\n");
     }
     let mut command = fixture.muster(format!("exec --master {address} -- cat"));
     command.stdin(File::open(fixture.work().join("a")).expect("a file"));
-    assert_eq!(
-        run_to_end(command, SOON).ended_with(0).stdout,
-        "mine\n0027\n"
-    );
+    assert_eq!(run_to_end(command, SOON).ended_with(0).stdout, "mine\n0027\n");
 }
 
 #[test]
@@ -81,15 +70,11 @@ fn an_interrupted_run_returns_what_its_tasks_save() {
     let fixture = Fixture::new();
     let task =
         "trap 'echo {} > {}.saved; exit' TERM; touch $DIR/{}.began; while :; do sleep 0.01; done";
-    let mut command = fixture.muster(format!(
-        "run --workers 1 --output {{}}.saved -- {} ::: a",
-        sh(task)
-    ));
+    let mut command =
+        fixture.muster(format!("run --workers 1 --output {{}}.saved -- {} ::: a", sh(task)));
     command.env("DIR", fixture.work());
     let mut running = Running::start(command);
-    until_true("the task runs", SOON, || {
-        fixture.work().join("a.began").exists()
-    });
+    until_true("the task runs", SOON, || fixture.work().join("a.began").exists());
     let pid = rustix::process::Pid::from_child(running.child());
     rustix::process::kill_process(pid, Signal::INT).expect("muster run is running");
     let result = running.finish(SOON).ended_with(130);

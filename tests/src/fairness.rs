@@ -18,10 +18,7 @@ fn finished_labels(fixture: &Fixture) -> Vec<String> {
 
 fn submit(fixture: &Fixture, project: &str, options: &str, label: &str, seconds: f64) {
     let log_path = fixture.path("ran");
-    let script = sh(&format!(
-        "sleep {seconds}; echo {label} >> {}",
-        log_path.display()
-    ));
+    let script = sh(&format!("sleep {seconds}; echo {label} >> {}", log_path.display()));
     let line = format!("submit --project {project} {options} -- {script}");
     fixture.run(line, SOON).ended_with(0);
 }
@@ -31,24 +28,14 @@ fn wide_task_is_not_starved_by_small_tasks() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 4);
-    submit(
-        &fixture,
-        "p",
-        "--array 1-100 --category small",
-        "small",
-        0.2,
-    );
-    until_true("some small tasks have run", SOON, || {
-        finished_labels(&fixture).len() > 8
-    });
+    submit(&fixture, "p", "--array 1-100 --category small", "small", 0.2);
+    until_true("some small tasks have run", SOON, || finished_labels(&fixture).len() > 8);
     submit(&fixture, "p", "--cores 4 --priority 1", "wide", 0.0);
     until_true("the wide task has run", LONG, || {
         finished_labels(&fixture).contains(&"wide".to_owned())
     });
     // A starved task would finish after all 100 small tasks.
-    let wide_position = finished_labels(&fixture)
-        .iter()
-        .position(|label| label == "wide");
+    let wide_position = finished_labels(&fixture).iter().position(|label| label == "wide");
     assert!(
         wide_position.is_some_and(|wide_position| wide_position < 30),
         "{wide_position:?} of 100"
@@ -65,21 +52,12 @@ fn site_shares_follow_weights_regardless_of_task_length() {
         let projects = ["a", "b"];
         let mut masters = projects.map(|project| Daemon::master(&fixture, project));
         let parents: Vec<String> = masters.iter_mut().map(Daemon::address).collect();
-        let parents: String = parents
-            .iter()
-            .map(|parent| format!(" --parent {parent}"))
-            .collect();
+        let parents: String = parents.iter().map(|parent| format!(" --parent {parent}")).collect();
         let shares = format!("--weight a={} --weight b={}", weights[0], weights[1]);
         let line = format!("foreman --site campus{parents} {shares}");
         let mut foreman = Daemon::listening(&fixture, "campus", line);
         for (project, tenths) in projects.into_iter().zip(tenths) {
-            submit(
-                &fixture,
-                project,
-                "--array 1-600",
-                project,
-                f64::from(tenths) / 10.0,
-            );
+            submit(&fixture, project, "--array 1-600", project, f64::from(tenths) / 10.0);
         }
         let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 8);
         let used_tenths = || {

@@ -41,18 +41,10 @@ impl Campuses {
             .expect("Python runs");
         let input = script.stdin.take();
         let output = BufReader::new(script.stdout.take().expect("a pipe"));
-        let mut campuses = Campuses {
-            subnet,
-            script,
-            input,
-            output,
-        };
+        let mut campuses = Campuses { subnet, script, input, output };
         let is_ready = campuses.read_reply() == "ready\n";
         if !is_ready {
-            skip(
-                "creating networks",
-                "it needs network namespaces, iproute2 and nftables",
-            );
+            skip("creating networks", "it needs network namespaces, iproute2 and nftables");
         }
         is_ready.then_some(campuses)
     }
@@ -73,9 +65,7 @@ impl Campuses {
     /// Returns the prefix that runs a command in the network namespace of `campus`.
     fn command_prefix(&self, campus: &str) -> Vec<String> {
         let namespace = format!("far{}-{campus}", self.subnet);
-        ["ip", "netns", "exec", &namespace]
-            .map(str::to_owned)
-            .into()
+        ["ip", "netns", "exec", &namespace].map(str::to_owned).into()
     }
 }
 
@@ -95,25 +85,18 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
     let mut fixture = Fixture::with_idle_timeout(Duration::from_secs(2));
     let subnet = campuses.subnet;
     let proxy = format!("https_proxy=http://10.{}.2.1:8888", subnet + 1);
-    let proxied_prefix = [
-        campuses.command_prefix("two"),
-        vec!["env".to_owned(), proxy],
-    ]
-    .concat();
+    let proxied_prefix = [campuses.command_prefix("two"), vec!["env".to_owned(), proxy]].concat();
     fixture.set_prefix(campuses.command_prefix("home"));
     let line = "master --project p --listen 0.0.0.0:9123 --listen-tcp 0.0.0.0:443";
     let master = Daemon::mute(&fixture, "master", line);
     let mut daemons = Vec::new();
-    for (name, port, prefix) in [
-        ("one", 9_123, campuses.command_prefix("one")),
-        ("two", 443, proxied_prefix),
-    ] {
+    for (name, port, prefix) in
+        [("one", 9_123, campuses.command_prefix("one")), ("two", 443, proxied_prefix)]
+    {
         let campus = if name == "one" { 1 } else { 2 };
         let address = format!("10.{subnet}.{campus}.1:{port}");
         let invite = format!("key invite --role foreman --site {name} --address {address}");
-        until_true("the master is ready", SOON, || {
-            master.log().contains("ready")
-        });
+        until_true("the master is ready", SOON, || master.log().contains("ready"));
         let token = fixture.run(invite, SOON).ended_with(0).stdout;
         fixture.write(name, token);
         let keys = fixture.path(&format!("keys-{name}")).display().to_string();
@@ -135,12 +118,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
         links.iter().filter(|link| link["slots"] == 4).count() == 2
     });
     let ledger = fixture.path("ledger").display().to_string();
-    let started_count = || {
-        std::fs::read_to_string(&ledger)
-            .unwrap_or_default()
-            .lines()
-            .count()
-    };
+    let started_count = || std::fs::read_to_string(&ledger).unwrap_or_default().lines().count();
     fixture.write("data", "some input");
     let numbers: String = (1..=1_000).map(|n| format!(" {n}")).collect();
     let line = format!(

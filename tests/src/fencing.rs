@@ -42,9 +42,7 @@ fn a_master_that_the_catalog_replaces_exits_and_does_not_start_again() {
     assert!(master.wait_for_failure().contains("the catalog names"));
     assert_eq!(owner.output("run --on p echo followed"), "followed\n");
     successor.stop();
-    let refused = owner
-        .run("master --project p --listen 127.0.0.1:0")
-        .ended_with(1);
+    let refused = owner.run("master --project p --listen 127.0.0.1:0").ended_with(1);
     // MU0209 is the error "This master is replaced".
     assert!(refused.stderr.contains("MU0209"), "{refused:?}");
 }
@@ -61,18 +59,15 @@ fn catalog_rejects_a_stale_copy_but_accepts_a_new_project() {
     // standby to be in sync.
     let mut standby = owner.start("standby", "master --project p --state-dir mirror --standby");
     until_true("the standby is in sync", LONG, || {
-        owner
-            .status("p")
-            .is_some_and(|status| status["standby"]["state"] == "in_sync")
+        owner.status("p").is_some_and(|status| status["standby"]["state"] == "in_sync")
     });
     standby.stop();
     owner.output("submit true");
     master.stop();
     assert!(!owner.output("projects").contains("127.0.0.1"));
 
-    let refused = owner
-        .run("master --project p --state-dir copy --listen 127.0.0.1:0")
-        .ended_with(1);
+    let refused =
+        owner.run("master --project p --state-dir copy --listen 127.0.0.1:0").ended_with(1);
 
     assert!(refused.stderr.contains("with epoch 2"), "{refused:?}");
     let _new = owner.start("new", "master --project p --state-dir new");
@@ -101,9 +96,7 @@ fn foreman_switches_to_the_successor_and_stops_the_old_master() {
         );
         let master_option = format!("--master {}", master.address);
         until_true("the site is linked", SOON, || {
-            owner
-                .output(format!("status --verbose {master_option}"))
-                .contains("lab/")
+            owner.output(format!("status --verbose {master_option}")).contains("lab/")
         });
 
         if is_paused {
@@ -128,26 +121,13 @@ fn master_exits_without_acknowledging_after_losing_its_lock() {
     let mut master = owner.start("p", "master --project p");
     owner.output("submit true");
     // Pretend that another process took the lock. The file holds a PID, a host name and a boot ID.
-    let (lock, holder) = (
-        owner.master_dir("p").join("journal/lock"),
-        "77\nother-host\nboot\n",
-    );
+    let (lock, holder) = (owner.master_dir("p").join("journal/lock"), "77\nother-host\nboot\n");
 
     fs::write(&lock, holder).unwrap();
 
     let mut submit = Running::start(owner.muster("submit true"));
-    assert!(
-        master
-            .wait_for_failure()
-            .contains("process 77 on other-host")
-    );
-    assert!(
-        submit
-            .child()
-            .try_wait()
-            .unwrap()
-            .is_none_or(|status| !status.success())
-    );
+    assert!(master.wait_for_failure().contains("process 77 on other-host"));
+    assert!(submit.child().try_wait().unwrap().is_none_or(|status| !status.success()));
     assert_eq!(fs::read_to_string(lock).unwrap(), holder);
 }
 
@@ -185,10 +165,7 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
 
     let refused = owner.run(restart_command).ended_with(1);
 
-    assert!(
-        refused.stderr.contains("--take-over is ignored"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("--take-over is ignored"), "{refused:?}");
     assert!(owner.status("p").is_some());
 }
 
@@ -205,9 +182,5 @@ fn master_exits_when_another_project_takes_its_name() {
 
     let _other = owner.start("other", "master --project p --state-dir other --take-over");
 
-    assert!(
-        replaced
-            .wait_for_failure()
-            .contains("this master is replaced")
-    );
+    assert!(replaced.wait_for_failure().contains("this master is replaced"));
 }

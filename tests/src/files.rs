@@ -44,13 +44,7 @@ impl<'a> Site<'a> {
         let mut sum = Command::new("cksum");
         let sum = sum.arg("large").current_dir(fixture.work()).output();
         let sum = String::from_utf8(sum.expect("cksum runs").stdout).expect("text");
-        Site {
-            fixture,
-            master_address: address,
-            _master: master,
-            foreman,
-            input_checksum: sum,
-        }
+        Site { fixture, master_address: address, _master: master, foreman, input_checksum: sum }
     }
 
     /// Runs `count` tasks that read the input, and checks what they have read.
@@ -64,9 +58,7 @@ impl<'a> Site<'a> {
     }
 
     fn status(&self) -> Value {
-        let status = self
-            .fixture
-            .status(&format!("--master {}", self.master_address));
+        let status = self.fixture.status(&format!("--master {}", self.master_address));
         status["sites"][0].clone()
     }
 }
@@ -82,10 +74,8 @@ fn damage(dir: &Path) -> usize {
             let file = OpenOptions::new().read(true).write(true).open(&path);
             let file = file.expect("the test owns the file");
             let mut byte = [0];
-            file.read_exact_at(&mut byte, 9_999_999)
-                .expect("the offset is inside the file");
-            file.write_all_at(&[byte[0] ^ 1], 9_999_999)
-                .expect("the byte is written");
+            file.read_exact_at(&mut byte, 9_999_999).expect("the offset is inside the file");
+            file.write_all_at(&[byte[0] ^ 1], 9_999_999).expect("the byte is written");
             damaged += 1;
         }
     }
@@ -115,17 +105,12 @@ fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     let foreman = site.foreman.address();
-    let _workers: Vec<Daemon<'_>> = ["w1", "w2", "w3", "w4"]
-        .map(|name| Daemon::worker(&fixture, name, &foreman, 1))
-        .into();
+    let _workers: Vec<Daemon<'_>> =
+        ["w1", "w2", "w3", "w4"].map(|name| Daemon::worker(&fixture, name, &foreman, 1)).into();
     site.read_input(12);
     let status = site.status();
     for counter in ["sent_bytes", "fetched_bytes"] {
-        let section = if counter == "sent_bytes" {
-            &status
-        } else {
-            &status["cache"]
-        };
+        let section = if counter == "sent_bytes" { &status } else { &status["cache"] };
         let moved = section[counter].as_u64().expect("a number");
         assert!(
             (INPUT_BYTES as u64..INPUT_BYTES as u64 * 3 / 2).contains(&moved),
@@ -166,20 +151,14 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
     // the number returns to zero when the workers exit.
     let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / INPUT_BYTES as f64;
     let copies_for_six = copies();
-    assert!(
-        (2.0..2.5).contains(&copies_for_six),
-        "{copies_for_six} copies"
-    );
+    assert!((2.0..2.5).contains(&copies_for_six), "{copies_for_six} copies");
     for mut worker in workers {
         assert!(worker.stop().success());
     }
     let _late = worker("late");
     site.read_input(1);
     let copies_for_one = copies();
-    assert!(
-        (1.0..1.2).contains(&copies_for_one),
-        "{copies_for_one} copies"
-    );
+    assert!((1.0..1.2).contains(&copies_for_one), "{copies_for_one} copies");
 }
 
 /// Submits a script and waits for its outcome.
@@ -213,10 +192,7 @@ fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
     let make = "head -c 9000000 /dev/urandom > large; cksum < large";
     let producer = submit("--prefer b --output-at-site large", make);
     // For each output that stays at the site, `staying` has a name that `--input` accepts.
-    let input = format!(
-        "{}=in",
-        producer["staying"]["large"].as_str().expect("a name")
-    );
+    let input = format!("{}=in", producer["staying"]["large"].as_str().expect("a name"));
     let same_site = submit(&format!("--input {input}"), "cksum < in");
     assert_eq!(
         (&same_site["site"], &same_site["stdout"]),
@@ -263,10 +239,7 @@ fn a_lost_output_of_a_site_is_computed_again() {
     let read = submit(&format!("--input {name}=in"), "cksum < in");
     assert_eq!(read["stdout"], producer["stdout"]);
     let tasks = fixture.status(&format!("--master {address}"))["tasks"].clone();
-    assert_eq!(
-        tasks["submitted"], 3,
-        "the master added a task to recompute the output: {tasks}"
-    );
+    assert_eq!(tasks["submitted"], 3, "the master added a task to recompute the output: {tasks}");
 }
 
 /// A damaged file in a site's or worker's cache is detected, counted and fetched again.
@@ -315,11 +288,7 @@ fn a_site_downloads_a_large_input_from_its_url() {
                               later_responses: Vec<Reply>,
                               expected_offsets: &[usize],
                               from_master: usize| {
-        let pages = [
-            vec![Reply::Whole(Arc::clone(file_contents))],
-            later_responses,
-        ]
-        .concat();
+        let pages = [vec![Reply::Whole(Arc::clone(file_contents))], later_responses].concat();
         let web = WebServer::serve(pages);
         fixture.write("data", file_contents.as_slice());
         let line = url_task_command(&address, &web);
@@ -327,42 +296,27 @@ fn a_site_downloads_a_large_input_from_its_url() {
         assert_eq!(result.stdout, fixture.cksum_of("data"));
         assert_eq!(web.asked(), expected_offsets);
         let before = sent;
-        sent = status()["links"][0]["sent_bytes"]
-            .as_u64()
-            .expect("a number");
+        sent = status()["links"][0]["sent_bytes"].as_u64().expect("a number");
         let transferred = sent - before;
         let overhead = transferred.saturating_sub(from_master as u64);
-        assert!(
-            (1..500_000).contains(&overhead),
-            "{transferred} bytes were sent"
-        );
+        assert!((1..500_000).contains(&overhead), "{transferred} bytes were sent");
     };
     let (intact, resumable, unresumable) = (contents(), contents(), contents());
     let (changed, gone) = (contents(), contents());
     check_download(&intact, vec![Reply::Whole(Arc::clone(&intact))], &[0, 0], 0);
-    let cut_once = vec![
-        Reply::Cut(Arc::clone(&resumable), 9_000_000),
-        Reply::Whole(Arc::clone(&resumable)),
-    ];
+    let cut_once =
+        vec![Reply::Cut(Arc::clone(&resumable), 9_000_000), Reply::Whole(Arc::clone(&resumable))];
     // The download resumes at the first chunk that was not verified.
     let resume_offset = 9_000_000 / VERIFIED_CHUNK_BYTES * VERIFIED_CHUNK_BYTES;
     check_download(&resumable, cut_once, &[0, 0, resume_offset], 0);
-    let cut_then_missing = vec![
-        Reply::Cut(Arc::clone(&unresumable), 9_000_000),
-        Reply::Missing,
-    ];
+    let cut_then_missing = vec![Reply::Cut(Arc::clone(&unresumable), 9_000_000), Reply::Missing];
     check_download(
         &unresumable,
         cut_then_missing,
         &[0, 0, resume_offset],
         INPUT_BYTES - resume_offset,
     );
-    check_download(
-        &changed,
-        vec![Reply::Whole(contents())],
-        &[0, 0],
-        INPUT_BYTES,
-    );
+    check_download(&changed, vec![Reply::Whole(contents())], &[0, 0], INPUT_BYTES);
     check_download(&gone, vec![Reply::Missing], &[0, 0], INPUT_BYTES);
 }
 
@@ -383,11 +337,7 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     // The submitter downloads the whole file. The site's download pauses halfway until
     // `gate.wait()`, and the worker must receive a quarter of the file before that.
     let gate = Arc::new(Barrier::new(2));
-    let halted = Reply::Paused(
-        Arc::clone(&file_contents),
-        INPUT_BYTES / 2,
-        Arc::clone(&gate),
-    );
+    let halted = Reply::Paused(Arc::clone(&file_contents), INPUT_BYTES / 2, Arc::clone(&gate));
     let web = WebServer::serve(vec![Reply::Whole(Arc::clone(&file_contents)), halted]);
     fixture.write("data", file_contents.as_slice());
     let running = Running::start(fixture.muster(url_task_command(&address, &web)));
@@ -397,10 +347,7 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     assert_eq!(result.stdout, fixture.cksum_of("data"));
     let status = fixture.status(&format!("--master {address}"));
     let sent = status["links"][0]["sent_bytes"].as_u64();
-    assert!(
-        sent.is_some_and(|sent| sent < INPUT_BYTES as u64 / 4),
-        "{sent:?}"
-    );
+    assert!(sent.is_some_and(|sent| sent < INPUT_BYTES as u64 / 4), "{sent:?}");
 }
 
 /// Transfers of large and small files respect the limit of a link in both directions.
@@ -465,10 +412,7 @@ fn a_small_file_overtakes_large_ones() {
 #[test]
 fn an_invalid_link_rate_is_refused() {
     let fixture = Fixture::new();
-    for (rate, message) in [
-        ("3", "the minimum is 16K per second"),
-        ("fast", "expected a size"),
-    ] {
+    for (rate, message) in [("3", "the minimum is 16K per second"), ("fast", "expected a size")] {
         let result = fixture.run(format!("master --project p --link-rate {rate}"), SOON);
         assert!(result.ended_with(2).stderr.contains(message), "{rate}");
     }
@@ -483,21 +427,9 @@ fn input_patterns_upload_matches_and_failures_name_unsent_files() {
     let listed = fixture.run("run --input nt.* -- ls", LONG).ended_with(0);
     assert_eq!(listed.stdout, "nt.nhr\nnt.nin\n");
     let refused = fixture.run("run --input nr.* -- ls", LONG).ended_with(2);
-    assert!(
-        refused.stderr.contains("no file matches"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("no file matches"), "{}", refused.stderr);
     fixture.write("read-index", "cat \"$1.fai\"\n");
-    let failed = fixture
-        .run("run -- sh read-index genome.fa", LONG)
-        .ended_with(1);
-    assert!(
-        failed.stderr.contains("not sent: genome.fa.fai"),
-        "{}",
-        failed.stderr
-    );
-    fixture
-        .run("run --input genome.* -- sh read-index genome.fa", LONG)
-        .ended_with(0);
+    let failed = fixture.run("run -- sh read-index genome.fa", LONG).ended_with(1);
+    assert!(failed.stderr.contains("not sent: genome.fa.fai"), "{}", failed.stderr);
+    fixture.run("run --input genome.* -- sh read-index genome.fa", LONG).ended_with(0);
 }

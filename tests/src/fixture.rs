@@ -243,9 +243,7 @@ impl RunResult {
     /// Parses each line of standard output as JSON.
     pub fn json_lines(&self) -> Vec<Value> {
         let lines = self.stdout.lines().map(serde_json::from_str);
-        lines
-            .collect::<Result<_, _>>()
-            .unwrap_or_else(|error| panic!("{error}: {self:#?}"))
+        lines.collect::<Result<_, _>>().unwrap_or_else(|error| panic!("{error}: {self:#?}"))
     }
 }
 
@@ -257,10 +255,7 @@ pub fn is_soak() -> bool {
 /// Runs `command` to completion. Kills it and panics after `limit`.
 pub fn run_to_end(mut command: Command, limit: Duration) -> RunResult {
     let description = format!("{command:?}");
-    let child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     Running::new(child.expect("the program starts"), description).finish(limit)
 }
 
@@ -274,10 +269,7 @@ pub struct Running {
 impl Running {
     pub fn start(mut command: Command) -> Running {
         let description = format!("{command:?}");
-        let child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         Running::new(child.expect("the program starts"), description)
     }
 
@@ -290,11 +282,7 @@ impl Running {
     fn new(mut child: Child, description: String) -> Running {
         let stdout = child.stdout.take().map(spawn_reader);
         let stderr = child.stderr.take().map(spawn_reader);
-        Running {
-            child,
-            description,
-            output_readers: stdout.into_iter().chain(stderr).collect(),
-        }
+        Running { child, description, output_readers: stdout.into_iter().chain(stderr).collect() }
     }
 
     pub fn child(&mut self) -> &mut Child {
@@ -303,13 +291,9 @@ impl Running {
 
     /// Waits for the command to exit. Panics after `limit`.
     pub fn finish(mut self, limit: Duration) -> RunResult {
-        let status = until(&self.description, limit, || {
-            self.child.try_wait().expect("a child")
-        });
-        let mut texts = self
-            .output_readers
-            .drain(..)
-            .map(|stream| stream.join().expect("no panic"));
+        let status = until(&self.description, limit, || self.child.try_wait().expect("a child"));
+        let mut texts =
+            self.output_readers.drain(..).map(|stream| stream.join().expect("no panic"));
         RunResult {
             code: status.code(),
             stdout: texts.next().unwrap_or_default(),
@@ -348,15 +332,8 @@ fn binary() -> &'static Path {
 /// dependency is compiled twice.
 fn build_binary() -> PathBuf {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let args = [
-        "build",
-        "--workspace",
-        "--bin",
-        "muster",
-        "--examples",
-        "--message-format",
-        "json",
-    ];
+    let args =
+        ["build", "--workspace", "--bin", "muster", "--examples", "--message-format", "json"];
     // Remove cargo's package variables, because a change in them reruns some build scripts and
     // rebuilds dependencies.
     let is_package_variable =
@@ -371,20 +348,13 @@ fn build_binary() -> PathBuf {
         .stderr(Stdio::inherit())
         .output()
         .expect("cargo starts");
-    assert!(
-        built.status.success(),
-        "the program under test cannot be built"
-    );
+    assert!(built.status.success(), "the program under test cannot be built");
     let text = String::from_utf8_lossy(&built.stdout).into_owned();
-    let messages = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let programs = messages.filter(|message| message["target"]["name"] == "muster");
     let mut paths =
         programs.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
-    paths
-        .next_back()
-        .expect("cargo names the program it has built")
+    paths.next_back().expect("cargo names the program it has built")
 }
 
 /// How many times to search for and kill leftover processes. The second round catches forks during

@@ -18,23 +18,17 @@ use crate::wait::SOON;
 /// Writes a journal into `dir`. `records` names golden files in `crates/ROLE/tests/golden`, each of
 /// which holds one encoded record.
 fn write_journal(dir: &Path, role: &str, records: &[&str]) {
-    let limits = Limits {
-        segment_bytes: 1 << 20,
-    };
+    let limits = Limits { segment_bytes: 1 << 20 };
     let (mut journal, _) = Journal::open(dir, limits, |_, _| {}).expect("a new journal");
     let golden = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../crates/{role}/tests"));
     for name in records {
-        journal.append(&golden::read_hex(
-            &golden.join(format!("golden/{name}.hex")),
-        ));
+        journal.append(&golden::read_hex(&golden.join(format!("golden/{name}.hex"))));
     }
     journal.commit().expect("the records are durable");
 }
 
 fn assert_golden(name: &str, actual: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("golden")
-        .join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
     let advice = "programs read these names; keep them by #[serde(rename)]";
     golden::assert_golden(&path, actual, advice);
 }
@@ -76,9 +70,7 @@ fn exported_journals_keep_their_names() {
         let dir = fixture.path(role);
         write_journal(&dir, role, records);
         let dir = dir.display().to_string();
-        let result = fixture
-            .run(format!("journal export {dir}"), SOON)
-            .ended_with(0);
+        let result = fixture.run(format!("journal export {dir}"), SOON).ended_with(0);
         assert_golden(&format!("{role}-journal.jsonl"), &result.stdout);
     }
 }

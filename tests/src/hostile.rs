@@ -40,18 +40,14 @@ fn peers_without_a_valid_certificate_are_refused() {
     ] {
         let close_reason =
             block_on_with_timeout(dial_with(&fixture, address, certificate.as_ref()));
-        assert!(
-            matches!(close_reason, CloseReason::Refused { .. }),
-            "{case}: {close_reason:?}"
-        );
+        assert!(matches!(close_reason, CloseReason::Refused { .. }), "{case}: {close_reason:?}");
         refusals.assert_one_more(case, "refused a peer");
     }
     // Catalog replicas have valid certificates, but may not connect to masters.
     let catalog = issue(&fixture, Role::Catalog);
     let close_reason = block_on_with_timeout(async {
-        let link = dial(address, &catalog, LinkKind::Control, &[Role::Master])
-            .await
-            .expect("a handshake");
+        let link =
+            dial(address, &catalog, LinkKind::Control, &[Role::Master]).await.expect("a handshake");
         link.closed().await
     });
     assert_eq!(close_reason, CloseReason::Closed(CloseCode::WrongRole));
@@ -64,10 +60,7 @@ fn peers_that_break_the_protocol_are_disconnected() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address().parse().expect("an address");
     let mut refusals = RefusalLog::new(&fixture, &master);
-    for violation in protocol_violations()
-        .into_iter()
-        .chain(invalid_output_names())
-    {
+    for violation in protocol_violations().into_iter().chain(invalid_output_names()) {
         let credentials = issue(&fixture, violation.role);
         let close_reason = block_on_with_timeout(send(address, &credentials, &violation.bytes));
         let case = violation.case;
@@ -81,10 +74,7 @@ fn peers_that_break_the_protocol_are_disconnected() {
         refusals.assert_one_more(case, "");
     }
     let status = fixture.status("--project p");
-    assert_eq!(
-        status["tasks"]["submitted"], 0,
-        "no task was accepted: {status}"
-    );
+    assert_eq!(status["tasks"]["submitted"], 0, "no task was accepted: {status}");
 }
 
 #[test]
@@ -103,10 +93,7 @@ fn a_peer_that_never_reads_delays_no_other() {
         while !flood.is_finished() {
             let status = fixture.run("status --project p --json", STATUS_TIMEOUT);
             let rss_bytes = status.ended_with(0).json()["rss_bytes"].as_u64();
-            assert!(
-                rss_bytes.is_some_and(|bytes| bytes < RSS_BYTES_MAX),
-                "memory: {rss_bytes:?}"
-            );
+            assert!(rss_bytes.is_some_and(|bytes| bytes < RSS_BYTES_MAX), "memory: {rss_bytes:?}");
         }
         // Ignore the result, because the master may either disconnect the peer or just stop
         // reading.
@@ -123,11 +110,7 @@ struct Violation {
 }
 
 fn violation(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
-    Violation {
-        case,
-        role,
-        bytes: bytes.concat(),
-    }
+    Violation { case, role, bytes: bytes.concat() }
 }
 
 fn protocol_violations() -> Vec<Violation> {
@@ -135,13 +118,8 @@ fn protocol_violations() -> Vec<Violation> {
     let (hello, status) = (hello(), encoded(Status {}));
     // A frame starts with a 4-byte length and a 2-byte type. Replace them in a valid frame.
     let oversized = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
-    let unknown_type = [
-        &4_u32.to_le_bytes()[..],
-        &999_u16.to_le_bytes(),
-        &status[6..],
-        b"abcd",
-    ]
-    .concat();
+    let unknown_type =
+        [&4_u32.to_le_bytes()[..], &999_u16.to_le_bytes(), &status[6..], b"abcd"].concat();
     let garbage = vec![0xa5; 4_096];
     vec![
         violation("random bytes instead of a greeting", user, &[&garbage]),
@@ -150,26 +128,10 @@ fn protocol_violations() -> Vec<Violation> {
         violation("a second greeting", user, &[&hello, &hello]),
         violation("a frame of two gigabytes", user, &[&hello, &oversized]),
         violation("an unknown frame", user, &[&hello, &unknown_type]),
-        violation(
-            "a worker that submits",
-            worker,
-            &[&hello, &encoded(submit("out"))],
-        ),
-        violation(
-            "a worker that watches",
-            worker,
-            &[&hello, &encoded(watch())],
-        ),
-        violation(
-            "a worker that requests the status",
-            worker,
-            &[&hello, &status],
-        ),
-        violation(
-            "a foreman that submits",
-            foreman,
-            &[&hello, &encoded(submit("out"))],
-        ),
+        violation("a worker that submits", worker, &[&hello, &encoded(submit("out"))]),
+        violation("a worker that watches", worker, &[&hello, &encoded(watch())]),
+        violation("a worker that requests the status", worker, &[&hello, &status]),
+        violation("a foreman that submits", foreman, &[&hello, &encoded(submit("out"))]),
     ]
 }
 
@@ -201,11 +163,7 @@ struct RefusalLog<'a> {
 
 impl<'a> RefusalLog<'a> {
     fn new(fixture: &'a Fixture, master: &'a Daemon<'a>) -> RefusalLog<'a> {
-        RefusalLog {
-            fixture,
-            master,
-            checked_warnings: 0,
-        }
+        RefusalLog { fixture, master, checked_warnings: 0 }
     }
 
     /// Checks that `case` logged exactly one new warning, which contains `expected_text`, and that
@@ -214,10 +172,7 @@ impl<'a> RefusalLog<'a> {
         let line = until(&format!("a line for {case}"), SOON, || {
             self.lines().get(self.checked_warnings).cloned()
         });
-        assert!(
-            line.contains(expected_text) && line.contains("peer="),
-            "{case}: {line}"
-        );
+        assert!(line.contains(expected_text) && line.contains("peer="), "{case}: {line}");
         self.fixture.run("status --project p", SOON).ended_with(0);
         self.checked_warnings += 1;
         assert_eq!(
@@ -230,9 +185,7 @@ impl<'a> RefusalLog<'a> {
 
     fn lines(&self) -> Vec<String> {
         let log = self.master.log();
-        let lines = log
-            .lines()
-            .filter(|line| line.contains("WARN") || line.contains("ERROR"));
+        let lines = log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR"));
         lines.map(str::to_owned).collect()
     }
 }
@@ -245,11 +198,7 @@ fn user() -> Peer {
 fn peer(role: Role) -> Peer {
     static PEERS: AtomicU32 = AtomicU32::new(0);
     let number = PEERS.fetch_add(1, Ordering::Relaxed);
-    Peer {
-        role,
-        site: "home".to_owned(),
-        name: format!("hostile-{role}-{number}"),
-    }
+    Peer { role, site: "home".to_owned(), name: format!("hostile-{role}-{number}") }
 }
 
 /// Issues a valid certificate for `role`.
@@ -259,9 +208,7 @@ fn issue(fixture: &Fixture, role: Role) -> Credentials {
 }
 
 async fn open_control_link(address: SocketAddr, credentials: &Credentials) -> Link {
-    dial(address, credentials, LinkKind::Control, &[Role::Master])
-        .await
-        .expect("a handshake")
+    dial(address, credentials, LinkKind::Control, &[Role::Master]).await.expect("a handshake")
 }
 
 /// Opens the control stream, sends `bytes`, and returns how the connection ended.
@@ -277,10 +224,7 @@ async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> C
 async fn send_and_never_read(address: SocketAddr, credentials: &Credentials) -> CloseReason {
     let link = open_control_link(address, credentials).await;
     let (mut send_stream, _unread) = link.open().await.expect("the stream");
-    send_stream
-        .write_all(&hello())
-        .await
-        .expect("the Hello is sent");
+    send_stream.write_all(&hello()).await.expect("the Hello is sent");
     let requests = encoded(Status {}).repeat(4_096);
     while send_stream.write_all(&requests).await.is_ok() {}
     link.closed().await
@@ -295,9 +239,7 @@ async fn dial_with(
     let trusted =
         fs::read(fixture.keys().join("authority.pem")).expect("the authority's certificate");
     let mut roots = rustls::RootCertStore::empty();
-    roots
-        .add(CertificateDer::from_pem_slice(&trusted).expect("a certificate"))
-        .expect("a root");
+    roots.add(CertificateDer::from_pem_slice(&trusted).expect("a certificate")).expect("a root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -308,36 +250,24 @@ async fn dial_with(
             let pem = credentials.to_pem();
             let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
             let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).expect("a key");
-            builder
-                .with_client_auth_cert(vec![leaf], key)
-                .expect("the key matches the certificate")
+            builder.with_client_auth_cert(vec![leaf], key).expect("the key matches the certificate")
         }
         None => builder.with_no_client_auth(),
     };
     crypto.alpn_protocols = vec![b"muster/1".to_vec()];
-    let config = quinn::ClientConfig::new(Arc::new(
-        QuicClientConfig::try_from(crypto).expect("ciphers"),
-    ));
+    let config =
+        quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto).expect("ciphers")));
     let endpoint = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).expect("a socket");
-    match endpoint
-        .connect_with(config, address, SERVER_NAME)
-        .expect("an address")
-        .await
-    {
+    match endpoint.connect_with(config, address, SERVER_NAME).expect("an address").await {
         Ok(connection) => connection.closed().await.into(),
         Err(error) => error.into(),
     }
 }
 
 fn block_on_with_timeout<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let limited = async { timeout(REPLY_TIMEOUT, future).await };
-    runtime
-        .expect("a runtime")
-        .block_on(limited)
-        .expect("the future completes in time")
+    runtime.expect("a runtime").block_on(limited).expect("the future completes in time")
 }
 
 fn encoded(frame: impl Into<Frame>) -> Vec<u8> {
@@ -347,17 +277,11 @@ fn encoded(frame: impl Into<Frame>) -> Vec<u8> {
 }
 
 fn hello() -> Vec<u8> {
-    encoded(Hello {
-        oldest: VERSIONS.0,
-        newest: VERSIONS.1,
-        release: "hostile".to_owned(),
-    })
+    encoded(Hello { oldest: VERSIONS.0, newest: VERSIONS.1, release: "hostile".to_owned() })
 }
 
 fn watch() -> Watch {
-    Watch {
-        ranges: vec![(TaskId(1), TaskId(9))],
-    }
+    Watch { ranges: vec![(TaskId(1), TaskId(9))] }
 }
 
 /// Returns a valid request for one task with one output.

@@ -62,10 +62,7 @@ impl Hosts {
             muster_testkit::skip("", "libfaketime is not installed");
             return None;
         }
-        let hosts = Hosts {
-            clock_library,
-            ..Hosts::new()
-        };
+        let hosts = Hosts { clock_library, ..Hosts::new() };
         hosts.write_day(0);
         Some(hosts)
     }
@@ -111,12 +108,7 @@ impl Hosts {
         for dir in [&home, &home.join("tmp")] {
             chown(dir, uid, uid).unwrap();
         }
-        Host {
-            hosts: self,
-            home,
-            uid,
-            catalog: None,
-        }
+        Host { hosts: self, home, uid, catalog: None }
     }
 }
 
@@ -131,23 +123,15 @@ impl<'a> Host<'a> {
             .env("PATH", "/usr/bin:/bin")
             .env("HOME", &self.home)
             .env("TMPDIR", self.home.join("tmp"))
-            .envs(
-                self.catalog
-                    .iter()
-                    .map(|address| ("MUSTER_CATALOG", address)),
-            )
+            .envs(self.catalog.iter().map(|address| ("MUSTER_CATALOG", address)))
             .stdin(Stdio::null());
         if let Some(library) = &self.hosts.clock_library {
             command
                 .env("LD_PRELOAD", library)
                 .env("FAKETIME_TIMESTAMP_FILE", self.hosts.fixture.path("clock"))
                 .envs(
-                    [
-                        "FAKETIME_CACHE_DURATION",
-                        "FAKETIME_DONT_FAKE_MONOTONIC",
-                        "NO_FAKE_STAT",
-                    ]
-                    .map(|name| (name, "1")),
+                    ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"]
+                        .map(|name| (name, "1")),
                 );
         }
         if let Some(uid) = self.uid {
@@ -219,17 +203,10 @@ impl Process<'_> {
     pub fn start(&mut self) {
         let port_file = self.host.home.join(format!("{}.port", self.name));
         fs::remove_file(&port_file).ok();
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path());
+        let log = OpenOptions::new().create(true).append(true).open(self.log_path());
         let mut command = self.host.muster(&*self.line);
-        command
-            .args(["--listen", &self.address, "--port-file"])
-            .arg(&port_file);
-        let child = self
-            .child
-            .insert(command.stderr(log.unwrap()).spawn().unwrap());
+        command.args(["--listen", &self.address, "--port-file"]).arg(&port_file);
+        let child = self.child.insert(command.stderr(log.unwrap()).spawn().unwrap());
         let port: u16 = until(&format!("{} is ready", self.name), SOON, || {
             assert_eq!(child.try_wait().unwrap(), None, "{} has ended", self.name);
             fs::read_to_string(&port_file).ok()?.trim().parse().ok()
@@ -241,9 +218,7 @@ impl Process<'_> {
     pub fn stop(&mut self) {
         let child = self.child.as_mut().expect("the daemon was started");
         kill_process(Pid::from_child(child), Signal::TERM).unwrap();
-        let status = until(&format!("{} leaves", self.name), SOON, || {
-            child.try_wait().unwrap()
-        });
+        let status = until(&format!("{} leaves", self.name), SOON, || child.try_wait().unwrap());
         assert!(status.success(), "{}: {status}", self.name);
         self.child = None;
     }
@@ -257,19 +232,14 @@ impl Process<'_> {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(
-            Pid::from_child(self.child.as_ref().expect("the daemon was started")),
-            signal,
-        )
-        .unwrap();
+        kill_process(Pid::from_child(self.child.as_ref().expect("the daemon was started")), signal)
+            .unwrap();
     }
 
     /// Waits for the daemon to exit with status 1, and returns its log.
     pub fn wait_for_failure(&mut self) -> String {
         let child = self.child.as_mut().expect("the daemon was started");
-        let status = until(&format!("{} ends", self.name), SOON, || {
-            child.try_wait().unwrap()
-        });
+        let status = until(&format!("{} ends", self.name), SOON, || child.try_wait().unwrap());
         assert_eq!(status.code(), Some(1), "{}", self.name);
         self.child = None;
         self.log()

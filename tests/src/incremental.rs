@@ -39,18 +39,10 @@ impl Rule {
     }
 
     fn text(&self) -> String {
-        let Rule {
-            number,
-            command_version: version,
-            env_value: variable,
-            ..
-        } = self;
+        let Rule { number, command_version: version, env_value: variable, .. } = self;
         let (output, inputs) = (self.output(), self.inputs.join(" "));
         let (make, file) = match self.output_kind {
-            1 => (
-                format!("mkdir {output} && "),
-                format!("{output}/part{version}"),
-            ),
+            1 => (format!("mkdir {output} && "), format!("{output}/part{version}")),
             2 => (format!("mkdir own{number} && "), output.clone()),
             _ => (String::new(), output.clone()),
         };
@@ -102,11 +94,7 @@ fn results(dir: &Path) -> BTreeMap<String, String> {
 
 fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> RunResult {
     // Write the newest rule first, so that adding a rule renumbers all the others.
-    fs::write(
-        dir.join("Makeflow"),
-        String::from_iter(rules.iter().rev().map(Rule::text)),
-    )
-    .unwrap();
+    fs::write(dir.join("Makeflow"), String::from_iter(rules.iter().rev().map(Rule::text))).unwrap();
     let mut command = fixture.muster(format!("makeflow {options}"));
     command.current_dir(dir);
     run_to_end(command, LONG)
@@ -177,26 +165,17 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
         }
         run_in(&fixture, &dir, &rules, "").ended_with(0);
         let again = run_in(&fixture, &dir, &rules, "").ended_with(0);
-        assert!(
-            again.stderr.contains("nothing left to do"),
-            "seed {seed}: {again:?}"
-        );
+        assert!(again.stderr.contains("nothing left to do"), "seed {seed}: {again:?}");
         for name in ["source0", "source1"] {
             fs::copy(dir.join(name), clean.join(name)).unwrap();
         }
         run_in(&fixture, &clean, &rules, "").ended_with(0);
         assert_eq!(results(&dir), results(&clean), "seed {seed}");
-        assert!(
-            notes.iter().all(|note| dir.join(note).exists()),
-            "seed {seed}: {notes:?}"
-        );
+        assert!(notes.iter().all(|note| dir.join(note).exists()), "seed {seed}: {notes:?}");
         kept_notes += notes.len();
     }
     // Make sure that the seeds exercised both faults and notes.
-    assert!(
-        failed_runs > 20 && kept_notes > 3,
-        "{failed_runs} faults, {kept_notes} notes"
-    );
+    assert!(failed_runs > 20 && kept_notes > 3, "{failed_runs} faults, {kept_notes} notes");
 }
 
 #[test]
@@ -204,19 +183,14 @@ fn user_files_in_an_output_directory_are_kept() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.work().join("data")).unwrap();
     fixture.write("data/mine", "precious");
-    for (command, code) in [
-        ("echo a >> data/made", 0),
-        ("echo b >> data/made; false", 1),
-        ("echo c >> data/made", 0),
-    ] {
+    for (command, code) in
+        [("echo a >> data/made", 0), ("echo b >> data/made; false", 1), ("echo c >> data/made", 0)]
+    {
         fixture.write("Makeflow", format!("data:\n\t{command}\n"));
         fixture.run("makeflow", LONG).ended_with(code);
     }
     // Each rerun first removed the rule's own file, so only the last line is left in it.
-    assert_eq!(
-        [fixture.read("data/mine"), fixture.read("data/made")],
-        ["precious", "c\n"]
-    );
+    assert_eq!([fixture.read("data/mine"), fixture.read("data/made")], ["precious", "c\n"]);
 }
 
 #[test]
@@ -238,9 +212,7 @@ fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
     let rules = "a:\n\techo >> runs; until [ -e go ]; do sleep 0.05; done; touch a\n";
     fixture.write("Makeflow", format!("MEMORY=10\n{rules}"));
     let first = Running::start(fixture.muster("makeflow"));
-    until_true("the rule runs", LONG, || {
-        fixture.work().join("runs").exists()
-    });
+    until_true("the rule runs", LONG, || fixture.work().join("runs").exists());
     for concurrent_command in ["makeflow", "makeflow --clean"] {
         assert!(
             fixture
@@ -271,10 +243,7 @@ fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
     // That log has no commands, so the first two runs keep `a`. The third run edits the command,
     // which rebuilds `a`.
     for (word, expected) in [("one", "theirs"), ("one", "theirs"), ("two", "two")] {
-        fixture.write(
-            "Makeflow",
-            format!("b: a\n\tcat a > b\na:\n\tprintf {word} >> a\n"),
-        );
+        fixture.write("Makeflow", format!("b: a\n\tcat a > b\na:\n\tprintf {word} >> a\n"));
         fixture.run("makeflow", LONG).ended_with(0);
         assert_eq!(fixture.read("b"), expected);
     }
@@ -295,10 +264,7 @@ fn legacy_workflow_keeps_its_number_format_until_cleaned() {
     };
     let outputs =
         ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(run_and_list_outputs);
-    assert_eq!(
-        outputs,
-        [[true, false], [true, false], [false, false], [false, true]]
-    );
+    assert_eq!(outputs, [[true, false], [true, false], [false, false], [false, true]]);
 }
 
 #[test]
@@ -310,12 +276,7 @@ fn nested_workflows_run_concurrently_and_rerun_on_new_arguments() {
     );
     fixture.write("Makeflow", r#"{"rules": [{"workflow": "inner", "args": {"T": T, "O": o}, "outputs": [o]} for o in ["a", "b"]]}"#);
     for value in [1, 2] {
-        fixture
-            .run(format!("makeflow -j 2 --jx-define T={value}"), LONG)
-            .ended_with(0);
-        assert_eq!(
-            fixture.read("a") + &fixture.read("b"),
-            format!("{value}\n{value}\n")
-        );
+        fixture.run(format!("makeflow -j 2 --jx-define T={value}"), LONG).ended_with(0);
+        assert_eq!(fixture.read("a") + &fixture.read("b"), format!("{value}\n{value}\n"));
     }
 }

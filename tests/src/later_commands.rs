@@ -11,95 +11,48 @@ use crate::wait::{SOON, until_true};
 #[test]
 fn logs_and_explain_show_a_task_after_its_delivery() {
     let fixture = Fixture::new();
-    fixture
-        .run(
-            "run 'echo out {}; echo err {} >&2; test {} = a' ::: a b",
-            SOON,
-        )
-        .ended_with(1);
-    assert_eq!(
-        fixture.run("logs 2 --stderr", SOON).ended_with(0).stdout,
-        "err b\n"
-    );
-    assert!(
-        fixture
-            .run("explain 2", SOON)
-            .ended_with(0)
-            .stdout
-            .contains("task 2 of run 1")
-    );
+    fixture.run("run 'echo out {}; echo err {} >&2; test {} = a' ::: a b", SOON).ended_with(1);
+    assert_eq!(fixture.run("logs 2 --stderr", SOON).ended_with(0).stdout, "err b\n");
+    assert!(fixture.run("explain 2", SOON).ended_with(0).stdout.contains("task 2 of run 1"));
 
     // Run 2 goes to a project, whose task numbers start at 1 again.
     let _daemons = start_project(&fixture, "");
-    fixture
-        .run("submit --output x 'seq 100000; touch x'", SOON)
-        .ended_with(0);
+    fixture.run("submit --output x 'seq 100000; touch x'", SOON).ended_with(0);
     fixture.run("wait all", SOON).ended_with(0);
 
     let logs = fixture.run("logs 1", SOON).ended_with(0);
     // Only the last 64 KiB of the output are kept.
     assert!(logs.stdout.len() == 64 << 10 && logs.stdout.ends_with("\n100000\n"));
-    assert!(
-        logs.stderr.contains("wrote 588895 bytes"),
-        "{}",
-        logs.stderr
-    );
+    assert!(logs.stderr.contains("wrote 588895 bytes"), "{}", logs.stderr);
     let explained = fixture.run("explain 1", SOON).ended_with(0).stdout;
     assert!(
         explained.contains("of run 2, delivered") && explained.contains(" to x\n"),
         "{explained}"
     );
-    assert_eq!(
-        fixture.run("logs --run 1 1", SOON).ended_with(0).stdout,
-        "out a\n"
-    );
+    assert_eq!(fixture.run("logs --run 1 1", SOON).ended_with(0).stdout, "out a\n");
 }
 
 #[test]
 fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
     for (producer, consumer, expected) in [
-        (
-            "--output {}.mid 'echo {} > {}.mid'",
-            "--after-each last 'cat {}.mid' ::: a b",
-            "a\nb\n",
-        ),
-        (
-            "--output {}.mid 'echo {} > {}.mid'",
-            "--after last 'cat *.mid'",
-            "a\nb\n",
-        ),
-        (
-            "--output {}.mid 'echo {} > {}.mid'",
-            "--after last dd status=none if=b.mid",
-            "b\n",
-        ),
-        (
-            "--output d/{} 'mkdir -p d; echo {} > d/{}'",
-            "--after last grep -rh . d",
-            "a\nb\n",
-        ),
+        ("--output {}.mid 'echo {} > {}.mid'", "--after-each last 'cat {}.mid' ::: a b", "a\nb\n"),
+        ("--output {}.mid 'echo {} > {}.mid'", "--after last 'cat *.mid'", "a\nb\n"),
+        ("--output {}.mid 'echo {} > {}.mid'", "--after last dd status=none if=b.mid", "b\n"),
+        ("--output d/{} 'mkdir -p d; echo {} > d/{}'", "--after last grep -rh . d", "a\nb\n"),
         (
             "--output-dir d --output {} 'echo {} > {}'",
             "--after-each last cat d/{} ::: a b",
             "a\nb\n",
         ),
-        (
-            "--output '*.new' 'echo {} > {}.new'",
-            "--after-each last cat {}.new ::: a b",
-            "a\nb\n",
-        ),
+        ("--output '*.new' 'echo {} > {}.new'", "--after-each last cat {}.new ::: a b", "a\nb\n"),
     ] {
         let fixture = Fixture::new();
         for name in ["a.mid", "b.mid", "d/a", "d/b"] {
             fixture.write(name, "old\n");
         }
         let _daemons = start_project(&fixture, "");
-        fixture
-            .run(format!("submit {producer} ::: a b"), SOON)
-            .ended_with(0);
-        fixture
-            .run(format!("submit {consumer}"), SOON)
-            .ended_with(0);
+        fixture.run(format!("submit {producer} ::: a b"), SOON).ended_with(0);
+        fixture.run(format!("submit {consumer}"), SOON).ended_with(0);
 
         let stdout = fixture.run("wait last", SOON).ended_with(0).stdout;
 
@@ -113,23 +66,14 @@ fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
 fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture, "");
-    fixture
-        .run("submit --output x 'echo made > x'", SOON)
-        .ended_with(0);
+    fixture.run("submit --output x 'echo made > x'", SOON).ended_with(0);
     // An in-place task would look for `x` in the user's directory, where it has not arrived yet.
-    let refused = fixture
-        .run("submit --in-place --after 1 cat x", SOON)
-        .ended_with(2);
-    assert!(
-        refused.stderr.contains("x is an output of t1"),
-        "{refused:?}"
-    );
+    let refused = fixture.run("submit --in-place --after 1 cat x", SOON).ended_with(2);
+    assert!(refused.stderr.contains("x is an output of t1"), "{refused:?}");
     fixture.run("wait 1", SOON).ended_with(0);
     fixture.write("x", "edited");
 
-    let result = fixture
-        .run("run --on p --after 1 cat x", SOON)
-        .ended_with(0);
+    let result = fixture.run("run --on p --after 1 cat x", SOON).ended_with(0);
 
     assert_eq!(result.stdout, "edited");
 }
@@ -152,10 +96,7 @@ fn rerun_gets_all_checkpoint_files_or_none() {
         let result = fixture.run(line, SOON).ended_with(0);
 
         assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{mentioned_file}");
-        assert_eq!(
-            result.stderr.contains("state is not sent"),
-            is_trace_deleted
-        );
+        assert_eq!(result.stderr.contains("state is not sent"), is_trace_deleted);
     }
 }
 
@@ -167,10 +108,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
         // Exit status 85 asks for a restart from the checkpoint.
         write_steps(&fixture, "trap 'exit 85' TERM; sleep 600 & wait");
         fixture
-            .run(
-                format!("submit {limit_option} --checkpoint state --output trace sh steps"),
-                SOON,
-            )
+            .run(format!("submit {limit_option} --checkpoint state --output trace sh steps"), SOON)
             .ended_with(0);
         let ledger = || fs::read_to_string(fixture.path("ledger")).unwrap_or_default();
         if limit_option.is_empty() {
@@ -181,19 +119,10 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
         // The script sources this file, so the retry would exceed the old limit of one second.
         fixture.write("repaired", "sleep 2");
 
-        fixture
-            .run(
-                format!("retry {selection} --continue --time-limit 1m"),
-                SOON,
-            )
-            .ended_with(0);
+        fixture.run(format!("retry {selection} --continue --time-limit 1m"), SOON).ended_with(0);
 
         fixture.run("wait last", SOON).ended_with(0);
-        assert_eq!(
-            [fixture.read("trace"), ledger()],
-            ["1\n2\n3\n4\n"; 2],
-            "{selection}"
-        );
+        assert_eq!([fixture.read("trace"), ledger()], ["1\n2\n3\n4\n"; 2], "{selection}");
     }
 }
 
@@ -203,10 +132,7 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
     let _daemons = start_project(&fixture, "");
     let repaired = fixture.work().join("repaired");
     let line = |rate| {
-        format!(
-            "run --on p --output fit 'test -e {} && echo {rate} > fit'",
-            repaired.display()
-        )
+        format!("run --on p --output fit 'test -e {} && echo {rate} > fit'", repaired.display())
     };
     fixture.run(line(1), SOON).ended_with(1);
     fixture.write("repaired", "");
@@ -221,10 +147,7 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
     assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "3\n");
     fixture.run("wait last", SOON).ended_with(0);
 
-    assert_eq!(
-        [fixture.read("fit"), fixture.read("fit.t3")],
-        ["2\n", "1\n"]
-    );
+    assert_eq!([fixture.read("fit"), fixture.read("fit.t3")], ["2\n", "1\n"]);
 }
 
 #[test]
@@ -237,10 +160,7 @@ fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
     let go = fixture.work().join("go");
     for line in [
         "--output a sh first".to_owned(),
-        format!(
-            "--output b 'until [ -e {} ]; do sleep 0.05; done; seq 9999 > b'",
-            go.display()
-        ),
+        format!("--output b 'until [ -e {} ]; do sleep 0.05; done; seq 9999 > b'", go.display()),
         "--after 1-2 'cat a b | wc -l'".to_owned(),
     ] {
         fixture.run(format!("submit {line}"), SOON).ended_with(0);
@@ -252,10 +172,7 @@ fn master_keeps_inputs_needed_to_retry_a_dependent_task() {
 
     fixture.run("retry 1", SOON).ended_with(0);
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "10000\n"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "10000\n");
 }
 
 #[test]
@@ -263,9 +180,7 @@ fn a_retry_names_the_file_that_it_cannot_read_again() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture, "");
     fixture.write("table", "");
-    fixture
-        .run("submit --wait --input table false", SOON)
-        .ended_with(1);
+    fixture.run("submit --wait --input table false", SOON).ended_with(1);
     fs::remove_file(fixture.work().join("table")).expect("a file");
 
     let retried = fixture.run("retry", SOON).ended_with(0);

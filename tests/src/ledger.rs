@@ -45,12 +45,8 @@ impl Ledger {
 
     /// Appends a note.
     pub fn note(&self, text: &str) {
-        let mut file = OpenOptions::new()
-            .append(true)
-            .open(&self.path)
-            .expect("the ledger");
-        file.write_all(format!("driver {text}\n").as_bytes())
-            .expect("a line is written");
+        let mut file = OpenOptions::new().append(true).open(&self.path).expect("the ledger");
+        file.write_all(format!("driver {text}\n").as_bytes()).expect("a line is written");
     }
 
     /// Returns all lines in order.
@@ -79,16 +75,8 @@ impl Ledger {
     pub fn assert_each_once(&self, tasks: u64) {
         let once: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
         let (starts, ends) = (self.starts(), self.ends());
-        assert!(
-            starts == once,
-            "each starts once:\n{}",
-            self.explain(&once, &starts)
-        );
-        assert!(
-            ends == once,
-            "each ends once:\n{}",
-            self.explain(&once, &ends)
-        );
+        assert!(starts == once, "each starts once:\n{}", self.explain(&once, &starts));
+        assert!(ends == once, "each ends once:\n{}", self.explain(&once, &ends));
     }
 
     /// Formats a failure message with all notes, and the lines for tasks whose `expected` and
@@ -102,31 +90,25 @@ impl Ledger {
         });
         let absent = expected.keys().filter(|task| !actual.contains_key(task));
         let absent = absent.map(|task| format!("task {task} is missing\n"));
-        relevant
-            .map(|(index, line)| format!("{index}: {line:?}\n"))
-            .chain(absent)
-            .collect()
+        relevant.map(|(index, line)| format!("{index}: {line:?}\n")).chain(absent).collect()
     }
 }
 
 fn parse_line(text: &str) -> Line {
     match text.split(' ').collect::<Vec<_>>()[..] {
         ["driver", ..] => Line::Note(text.to_owned()),
-        [task, attempt, "start"] => Line::Start {
-            task: parse_task_id(task),
-            attempt: attempt.to_owned(),
-        },
-        [task, attempt, "end"] => Line::End {
-            task: parse_task_id(task),
-            attempt: attempt.to_owned(),
-        },
+        [task, attempt, "start"] => {
+            Line::Start { task: parse_task_id(task), attempt: attempt.to_owned() }
+        }
+        [task, attempt, "end"] => {
+            Line::End { task: parse_task_id(task), attempt: attempt.to_owned() }
+        }
         _ => panic!("invalid line: {text:?}"),
     }
 }
 
 fn parse_task_id(text: &str) -> u64 {
-    text.parse()
-        .unwrap_or_else(|_| panic!("invalid task: {text:?}"))
+    text.parse().unwrap_or_else(|_| panic!("invalid task: {text:?}"))
 }
 
 fn count_by_task(lines: Vec<Line>, task_of: impl Fn(Line) -> Option<u64>) -> BTreeMap<u64, u64> {

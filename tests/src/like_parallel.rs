@@ -59,12 +59,8 @@ fn u1_generated_commands_match_gnu_parallel_or_report_the_difference() {
 fn compare(seed: u64) -> Verdict {
     let (fixture, case) = (Fixture::new(), Case::generate(seed));
     let mut parallel = Command::new("parallel");
-    parallel
-        .args(["--will-cite", "-k"])
-        .args(case.arguments(&case.parallel_command));
-    parallel
-        .env("PARALLEL_SHELL", "bash")
-        .env("HOME", fixture.path("tmp"));
+    parallel.args(["--will-cite", "-k"]).args(case.arguments(&case.parallel_command));
+    parallel.env("PARALLEL_SHELL", "bash").env("HOME", fixture.path("tmp"));
     let (expected, stderr) = run(parallel, &case, &fixture.path("parallel"));
     assert!(
         expected.code == Some(0) || case.difference_message.is_some(),
@@ -110,31 +106,19 @@ fn run(mut command: Command, case: &Case, root: &Path) -> (Effects, String) {
     }
     let before = files(&directory);
     let [stdout, stderr] = ["stdout", "stderr"].map(|name| root.join(name));
-    command
-        .current_dir(&directory)
-        .env("LC_ALL", "C")
-        .stdin(std::process::Stdio::null());
+    command.current_dir(&directory).env("LC_ALL", "C").stdin(std::process::Stdio::null());
     command.stdout(fs::File::create(&stdout).expect("a file"));
     command.stderr(fs::File::create(&stderr).expect("a file"));
     let code = Running::start_without_capture(command).finish(SOON).code;
     let escape = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let read = |path| escape(&fs::read(path).expect("a stream"));
-    let written = files(&directory)
-        .into_iter()
-        .filter(|(path, contents)| before.get(path) != Some(contents));
-    let files = written.map(|(path, contents)| {
-        (
-            escape(path.as_os_str().as_encoded_bytes()),
-            escape(&contents),
-        )
-    });
+    let written =
+        files(&directory).into_iter().filter(|(path, contents)| before.get(path) != Some(contents));
+    let files = written
+        .map(|(path, contents)| (escape(path.as_os_str().as_encoded_bytes()), escape(&contents)));
     let (stdout, files) = (read(stdout), files.collect());
     (
-        Effects {
-            code,
-            stdout,
-            files,
-        },
+        Effects { code, stdout, files },
         String::from_utf8_lossy(&fs::read(stderr).expect("a stream")).into_owned(),
     )
 }

@@ -21,12 +21,8 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
     let line = format!("submit --project p --output notes -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
     let logs = |options: &str| fixture.run(format!("logs 1 --project p {options}"), LONG);
-    until_true("the task has printed a line", SOON, || {
-        logs("").stdout == "one\n"
-    });
-    until_true("the task's file can be read", SOON, || {
-        logs("--file notes").stdout == "draft\n"
-    });
+    until_true("the task has printed a line", SOON, || logs("").stdout == "one\n");
+    until_true("the task's file can be read", SOON, || logs("--file notes").stdout == "draft\n");
     assert_eq!(logs("--stderr").ended_with(0).stdout, "");
     // A path outside the task's directory is a usage error. A missing file is an ordinary failure.
     logs("--file ../out").ended_with(2);
@@ -35,10 +31,7 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
     assert_eq!(logs("--follow").ended_with(0).stdout, "one\ntwo\n");
     assert_eq!(logs("").ended_with(0).stdout, "one\ntwo\n");
     assert_eq!(logs("--file notes").ended_with(0).stdout, "draft\n");
-    assert_eq!(
-        fixture.run("wait 1 --project p", LONG).ended_with(0).stdout,
-        "one\ntwo\n"
-    );
+    assert_eq!(fixture.run("wait 1 --project p", LONG).ended_with(0).stdout, "one\ntwo\n");
     // The output stays readable after `wait` has collected the result.
     assert_eq!(logs("").ended_with(0).stdout, "one\ntwo\n");
 }

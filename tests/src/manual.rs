@@ -57,14 +57,7 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     symlink(muster.get_program(), bin.join("muster")).expect("a link");
     // Stub out this host's service managers and batch systems, so that `muster up` does not use
     // them.
-    for name in [
-        "systemctl",
-        "crontab",
-        "squeue",
-        "qstat",
-        "qselect",
-        "condor_q",
-    ] {
+    for name in ["systemctl", "crontab", "squeue", "qstat", "qselect", "condor_q"] {
         symlink("/bin/false", bin.join(name)).expect("a link");
     }
 
@@ -96,9 +89,8 @@ fn check_page_output_or_skip(page: &str, directory: &str, count: usize) {
         return;
     };
     let expected_blocks = page.split("\n```text\n").skip(1);
-    let expected_blocks: Vec<&str> = expected_blocks
-        .filter_map(|text| text.split("\n```").next())
-        .collect();
+    let expected_blocks: Vec<&str> =
+        expected_blocks.filter_map(|text| text.split("\n```").next()).collect();
     assert_eq!(expected_blocks.len(), count);
     for expected in expected_blocks {
         assert!(stdout.contains(expected), "not {expected}\nbut {stdout}");
@@ -114,9 +106,7 @@ fn the_readme_prints_what_it_shows() {
 #[test]
 fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
     let readme = include_str!("../../README.md");
-    let line = readme
-        .lines()
-        .find_map(|line| line.strip_prefix("cargo run -- "));
+    let line = readme.lines().find_map(|line| line.strip_prefix("cargo run -- "));
     let (fixture, program) = (Fixture::new(), "examples/first-steps/simulate");
     fixture.write("README.md", readme);
     fixture.write("examples/first-steps/cold.conf", "");
@@ -125,10 +115,7 @@ fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
 
     let result = fixture.run(line.unwrap(), LONG).ended_with(0);
 
-    assert!(
-        readme.contains(&format!("```text\n{}```", result.stdout)),
-        "{result:?}"
-    );
+    assert!(readme.contains(&format!("```text\n{}```", result.stdout)), "{result:?}");
     // Standard error may have progress lines on a slow host, so check only for warnings and hints.
     for unwanted in ["README.md", "--input", "warning"] {
         assert!(!result.stderr.contains(unwanted), "{result:?}");
@@ -146,10 +133,7 @@ fn the_first_run_prints_what_its_page_shows() {
 
 #[test]
 fn the_page_about_several_computers_runs_as_typed() {
-    run_page_or_skip(
-        include_str!("../../docs/start/several-computers.md"),
-        "examples/first-steps",
-    );
+    run_page_or_skip(include_str!("../../docs/start/several-computers.md"), "examples/first-steps");
 }
 
 /// The second pass runs with the results of the first pass present.
@@ -167,23 +151,16 @@ fn the_guides_about_local_runs_run_as_typed_twice() {
 #[test]
 fn the_guides_about_a_running_master_run_as_typed() {
     let submit = include_str!("../../docs/guides/submit.md");
-    let (begin, end) = submit
-        .split_once("This ends the processes")
-        .expect("submit.md has a shutdown section");
+    let (begin, end) =
+        submit.split_once("This ends the processes").expect("submit.md has a shutdown section");
     let maintenance = include_str!("../../docs/operation/maintenance.md");
     let jobs = include_str!("../../docs/operation/batch-jobs.md");
-    run_page_or_skip(
-        &[begin, maintenance, jobs, end].concat(),
-        "examples/first-steps",
-    );
+    run_page_or_skip(&[begin, maintenance, jobs, end].concat(), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_the_catalog_runs_as_typed() {
-    run_page_or_skip(
-        include_str!("../../docs/operation/catalog.md"),
-        "examples/first-steps",
-    );
+    run_page_or_skip(include_str!("../../docs/operation/catalog.md"), "examples/first-steps");
 }
 
 #[test]
@@ -214,10 +191,7 @@ fn the_pages_about_steps_and_repeats_run_as_typed() {
 
 #[test]
 fn the_page_about_the_simulator_runs_as_typed() {
-    run_page_or_skip(
-        include_str!("../../docs/guides/simulator.md"),
-        "examples/first-steps",
-    );
+    run_page_or_skip(include_str!("../../docs/guides/simulator.md"), "examples/first-steps");
 }
 
 #[test]

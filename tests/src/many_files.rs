@@ -34,18 +34,10 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         let (large, small) = (run("--input data"), run("--input data/1"));
 
         // The options only decide about user namespaces, so a root worker mounts in every case.
-        let mounts = if expects_overlay || is_root {
-            "1\n"
-        } else {
-            "0\n"
-        };
+        let mounts = if expects_overlay || is_root { "1\n" } else { "0\n" };
         assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
         let has_overlay_hint = |result: &RunResult| result.stderr.contains("--overlay never");
-        assert_eq!(
-            has_overlay_hint(&large),
-            expects_overlay && !is_root,
-            "{options}: {large:?}"
-        );
+        assert_eq!(has_overlay_hint(&large), expects_overlay && !is_root, "{options}: {large:?}");
         assert!(!has_overlay_hint(&small), "{options}: {small:?}");
     }
 }
@@ -59,20 +51,14 @@ fn directory_from_another_task_keeps_its_permissions() {
     let list = "find e -type f -printf '%m\\n' -o -empty -printf '%m\\n' | sort | uniq -c";
     let make =
         "mkdir -p e/s e/empty; for n in $(seq 300); do echo $n > e/s/$n; done; chmod 700 e/s/1";
-    let line = format!(
-        "submit --wait --output e -- {}",
-        sh(&format!("{make}; {list}"))
-    );
+    let line = format!("submit --wait --output e -- {}", sh(&format!("{make}; {list}")));
     let produced = fixture.run(line, SOON).ended_with(0);
 
     let line = format!("run --on p --input-from 1:e -- {}", sh(list));
     let consumer = fixture.run(line, SOON).ended_with(0);
 
     assert_eq!(consumer.stdout.lines().count(), 3);
-    assert!(
-        produced.stdout.ends_with(&consumer.stdout),
-        "{produced:?} {consumer:?}"
-    );
+    assert!(produced.stdout.ends_with(&consumer.stdout), "{produced:?} {consumer:?}");
 }
 
 #[test]
@@ -108,18 +94,10 @@ fn makeflow_rule_can_have_over_4096_inputs() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let names = Vec::from_iter((1..=4_200).map(|number| format!("p{number}")));
     let (produced, existing) = names.split_at(3);
-    existing
-        .iter()
-        .for_each(|name| fixture.write(name, format!("{name}\n")));
-    let rules = String::from_iter(
-        produced
-            .iter()
-            .map(|name| format!("{name}:\n\techo {name} > {name}\n")),
-    );
-    let merge = format!(
-        "total: {}\n\tcat p* | sort -u | wc -l > total\n",
-        names.join(" ")
-    );
+    existing.iter().for_each(|name| fixture.write(name, format!("{name}\n")));
+    let rules =
+        String::from_iter(produced.iter().map(|name| format!("{name}:\n\techo {name} > {name}\n")));
+    let merge = format!("total: {}\n\tcat p* | sort -u | wc -l > total\n", names.join(" "));
     fixture.write("Makeflow", rules + &merge);
 
     fixture.run("makeflow --on p", SOON).ended_with(0);
@@ -133,15 +111,9 @@ fn a_task_beyond_a_limit_is_refused_with_the_limit_and_its_value() {
     let _master = Daemon::master(&fixture, "p");
     let outputs = String::from_iter((0..4_100).map(|number| format!("--output o{number} ")));
 
-    let result = fixture
-        .run(format!("submit --on p {outputs} true"), SOON)
-        .ended_with(1);
+    let result = fixture.run(format!("submit --on p {outputs} true"), SOON).ended_with(1);
 
-    assert!(
-        result.stderr.contains("4100 outputs; the limit is 4096"),
-        "{}",
-        result.stderr
-    );
+    assert!(result.stderr.contains("4100 outputs; the limit is 4096"), "{}", result.stderr);
 }
 
 #[test]
@@ -151,21 +123,13 @@ fn megabyte_command_lines_are_supported() {
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let words = Vec::from_iter((0..10_000).map(|number| format!("{number:099}")));
     fixture.write("words", words.join("\n"));
-    fixture.write(
-        "line",
-        format!(
-            "printf '%s\\n' {} | wc -l",
-            vec![words.join(" "); 3].join(" ")
-        ),
-    );
+    fixture.write("line", format!("printf '%s\\n' {} | wc -l", vec![words.join(" "); 3].join(" ")));
 
     let arguments = format!("run -q --on p -- sh -c 'echo $#' sh {}", words.join(" "));
     let arguments = fixture.run(arguments, SOON).ended_with(0);
     // Use the long timeout, because searching 30 000 words for file names takes seconds of CPU
     // time.
-    let line = fixture
-        .run("run -q --on p -- sh -c {} :::: line", crate::wait::LONG)
-        .ended_with(0);
+    let line = fixture.run("run -q --on p -- sh -c {} :::: line", crate::wait::LONG).ended_with(0);
 
     assert_eq!([arguments.stdout, line.stdout], ["10000\n", "30000\n"]);
     fixture.run("status --tasks all", SOON).ended_with(0);
@@ -182,12 +146,7 @@ fn task_reads_outputs_of_2000_predecessors() {
     let inputs =
         (1..=2_000).map(|task| format!("--input-from {task}:{} ", name(&task.to_string())));
     let merge = sh("cat part* | sort -u | wc -l");
-    fixture
-        .run(
-            format!("submit {} -- {merge}", String::from_iter(inputs)),
-            SOON,
-        )
-        .ended_with(0);
+    fixture.run(format!("submit {} -- {merge}", String::from_iter(inputs)), SOON).ended_with(0);
 
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
 
@@ -205,10 +164,7 @@ fn status_reports_disk_used_by_per_slot_input_copies() {
     // Keep the file small enough that even a root worker copies it instead of mounting an overlay.
     fixture.write("database", vec![1; 12 << 20]);
 
-    let line = format!(
-        "run -q --on p --input database --array 1-4 -- {}",
-        sh("sleep 2; : {}")
-    );
+    let line = format!("run -q --on p --input database --array 1-4 -- {}", sh("sleep 2; : {}"));
     fixture.run(line, SOON).ended_with(0);
 
     crate::wait::until("the status shows the size of the copies", SOON, || {

@@ -19,35 +19,17 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
     eve.output("submit --array 1-2 true");
     bob.output("submit true");
     // A revocation cannot be written to the catalog directly. It needs `key revoke`.
-    owner
-        .run("catalog put eve lost --kind revocation")
-        .ended_with(2);
+    owner.run("catalog put eve lost --kind revocation").ended_with(2);
 
     // Unset `MUSTER_CATALOG`, so that the owner must find the catalog from the invitations that it
     // issued.
     owner.catalog = None;
     let revoked = owner.run("key revoke eve --reason stolen").ended_with(0);
 
-    assert!(
-        revoked.stderr.contains("Confirmed: home/master/fold"),
-        "{revoked:?}"
-    );
-    assert!(
-        revoked
-            .stderr
-            .contains("2 unfinished tasks in project fold"),
-        "{revoked:?}"
-    );
-    assert!(
-        eve.run("submit --project fold true")
-            .stderr
-            .contains("stolen")
-    );
-    assert!(
-        owner
-            .output("key revoke eve --cancel-tasks")
-            .contains("cancelled 2 tasks")
-    );
+    assert!(revoked.stderr.contains("Confirmed: home/master/fold"), "{revoked:?}");
+    assert!(revoked.stderr.contains("2 unfinished tasks in project fold"), "{revoked:?}");
+    assert!(eve.run("submit --project fold true").stderr.contains("stolen"));
+    assert!(owner.output("key revoke eve --cancel-tasks").contains("cancelled 2 tasks"));
     // Bob's own task is unaffected.
     assert_eq!(bob.status("fold").unwrap()["tasks"]["waiting"], 1);
 }
@@ -68,22 +50,15 @@ fn project_creator_owns_its_tasks_and_its_name() {
     // the project and may cancel Eve's task 1.
     assert_eq!(eve.output("cancel --project fold 2"), "0\n");
     assert_eq!(bob.output("cancel 1"), "1\n");
-    let name_conflict = eve
-        .run("master --project fold --listen 127.0.0.1:0")
-        .ended_with(1);
-    assert!(
-        name_conflict.stderr.contains("is in use"),
-        "{name_conflict:?}"
-    );
+    let name_conflict = eve.run("master --project fold --listen 127.0.0.1:0").ended_with(1);
+    assert!(name_conflict.stderr.contains("is in use"), "{name_conflict:?}");
 
     master.kill();
     master.address = muster_testkit::reserve_address();
     master.start();
-    until_true(
-        "the restarted master registers the project name",
-        SOON,
-        || owner.status("fold").is_some(),
-    );
+    until_true("the restarted master registers the project name", SOON, || {
+        owner.status("fold").is_some()
+    });
 }
 
 #[test]
@@ -102,9 +77,7 @@ fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
     follow.stdout(fs::File::create(eve.home.join("seen")).unwrap());
     let follower = Running::start_without_capture(follow);
     let followed_output = || fs::read_to_string(eve.home.join("seen")).unwrap();
-    until_true("the observer sees the first line", SOON, || {
-        followed_output() == "first\n"
-    });
+    until_true("the observer sees the first line", SOON, || followed_output() == "first\n");
 
     owner.write("go", "");
 
@@ -138,17 +111,13 @@ fn p7_a_master_is_reached_after_its_clock_was_ahead() {
     let owner = hosts.host("owner");
     let _master = owner.start("p", "master --project p");
     hosts.set_day(365);
-    until_true(
-        "the master replies with the clock a year ahead",
-        SOON,
-        || owner.status("p").is_some(),
-    );
+    until_true("the master replies with the clock a year ahead", SOON, || {
+        owner.status("p").is_some()
+    });
 
     hosts.set_day(0);
 
-    until_true("the master replies after the clock is reset", SOON, || {
-        owner.status("p").is_some()
-    });
+    until_true("the master replies after the clock is reset", SOON, || owner.status("p").is_some());
 }
 
 #[test]
@@ -173,9 +142,7 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
     // A master's certificate lasts 30 days.
     hosts.set_day(24);
     until_true("the status warns of the expiry", SOON, || {
-        bob.run("status")
-            .stdout
-            .contains("warning: a certificate expires in")
+        bob.run("status").stdout.contains("warning: a certificate expires in")
     });
     assert!(owner.output("key list").contains("warning: expires in"));
 
@@ -232,11 +199,7 @@ fn key_list_shows_members_revoked_by_rotation() {
     owner.output("key rotate");
     // Carol has not contacted the federation since the rotation began, so finishing it revokes her.
     owner.output("key rotate --finish --yes");
-    assert!(
-        owner
-            .output("key list")
-            .contains("revoked by a key rotation")
-    );
+    assert!(owner.output("key list").contains("revoked by a key rotation"));
 }
 
 #[test]
@@ -245,39 +208,23 @@ fn nested_site_has_its_own_data_and_rules() {
     let owner = hosts.host("owner");
     owner.write("data/x", "of the lab\n");
     let master = owner.start("p", "master --project p");
-    let upper = owner.start(
-        "upper",
-        format!("foreman --site upper --parent {}", master.address),
-    );
+    let upper = owner.start("upper", format!("foreman --site upper --parent {}", master.address));
     let lower = owner.start(
         "lab",
-        format!(
-            "foreman --site lab --parent {} --data d=data --state-dir lab",
-            upper.address
-        ),
+        format!("foreman --site lab --parent {} --data d=data --state-dir lab", upper.address),
     );
     let _worker = owner.start("w", format!("worker {} --site lab", lower.address));
     owner.output("submit --wait true");
 
-    let outcome = owner
-        .run("submit --wait --json --input lab:d/x cat x")
-        .ended_with(0)
-        .last_json();
-    assert_eq!(
-        (&outcome["site"], &outcome["stdout"]),
-        (&"lab".into(), &"of the lab\n".into())
-    );
+    let outcome = owner.run("submit --wait --json --input lab:d/x cat x").ended_with(0).last_json();
+    assert_eq!((&outcome["site"], &outcome["stdout"]), (&"lab".into(), &"of the lab\n".into()));
 
     owner.write("lab/site.toml", "banned_projects = 'p'\n");
     until_true("a task is refused", SOON, || {
         owner.run("submit --wait --timeout 1 true").code != Some(0)
     });
     let refused = owner.run("submit --input lab:d/x true").ended_with(2);
-    assert!(
-        refused.stderr.contains("rules of that site"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("rules of that site"), "{}", refused.stderr);
     // The refused task must not be retried in a tight loop.
     let attempts = owner.status("p").unwrap()["tasks"]["attempts"].as_u64();
     assert!(attempts < Some(200), "{attempts:?}");

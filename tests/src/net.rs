@@ -19,16 +19,10 @@ impl Net {
         }
         // Derive names and addresses from the PID, so that concurrent tests get separate networks.
         let number = std::process::id() % 60_000;
-        let net = Net {
-            network_id: number,
-            host_count: hosts,
-        };
+        let net = Net { network_id: number, host_count: hosts };
         let is_created = net.create_interfaces();
         if !is_created {
-            skip(
-                "creating a network",
-                "it needs network namespaces and iproute2",
-            );
+            skip("creating a network", "it needs network namespaces and iproute2");
         }
         is_created.then_some(net)
     }
@@ -59,9 +53,7 @@ impl Net {
 
     /// Returns the prefix that runs a command on `host`.
     pub fn command_prefix(&self, host: u8) -> Vec<String> {
-        ["ip", "netns", "exec", &self.namespace(host)]
-            .map(str::to_owned)
-            .into()
+        ["ip", "netns", "exec", &self.namespace(host)].map(str::to_owned).into()
     }
 
     /// Returns the address of a host.
@@ -92,11 +84,7 @@ impl Net {
     }
 
     fn address(&self, last_octet: u8) -> String {
-        format!(
-            "10.{}.{}.{last_octet}",
-            77 + self.network_id / 250 % 100,
-            self.network_id % 250
-        )
+        format!("10.{}.{}.{last_octet}", 77 + self.network_id / 250 % 100, self.network_id % 250)
     }
 }
 
@@ -123,10 +111,7 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
            'ip link set lo up && exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#
     };
     let prefix = shlex::split(line).expect("the quotes are balanced");
-    let probe = Command::new(&prefix[0])
-        .args(&prefix[1..])
-        .arg("true")
-        .output();
+    let probe = Command::new(&prefix[0]).args(&prefix[1..]).arg("true").output();
     let is_possible = probe.is_ok_and(|probe| probe.status.success());
     // Some hosts, such as Ubuntu 24.04, forbid unprivileged user namespaces. If the probe fails for
     // an ordinary user, `require_root` makes `cargo xtask test` repeat the test as root. If it

@@ -63,10 +63,7 @@ fn exercise_core_features(fixture: &Fixture) {
     fixture.run(line, LONG).ended_with(0);
     assert_eq!(fixture.read("b.out"), fixture.read("b.txt"));
 
-    let work = sh(&format!(
-        "echo {{}} >> {}/ran; sleep 1",
-        fixture.work().display()
-    ));
+    let work = sh(&format!("echo {{}} >> {}/ran; sleep 1", fixture.work().display()));
     let line = format!("submit --master {address} --array 1-8 -- {work}");
     fixture.run(line, SOON).ended_with(0);
     until_true("tasks run", SOON, || fixture.work().join("ran").exists());
@@ -78,16 +75,12 @@ fn exercise_core_features(fixture: &Fixture) {
     let ended = fixture.run(format!("wait --master {address} 3-10"), LONG);
     ended.ended_with(0);
 
-    fixture
-        .run(format!("submit --master {address} -- sleep 1000"), SOON)
-        .ended_with(0);
+    fixture.run(format!("submit --master {address} -- sleep 1000"), SOON).ended_with(0);
     until_true("the sleeping task runs", SOON, || {
         let status = fixture.status(&format!("--master {address}"));
         status["tasks"]["leased"] == 1
     });
-    fixture
-        .run(format!("cancel --master {address} last"), SOON)
-        .ended_with(0);
+    fixture.run(format!("cancel --master {address} last"), SOON).ended_with(0);
 }
 
 #[test]
@@ -108,9 +101,7 @@ fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
 fn file_systems_without_working_locks_run_tasks() {
     // `flock` either fails with `ENOLCK` (37), or succeeds without locking (0).
     for error in [37, 0] {
-        exercise_core_features(&Fixture::with_prefix(seccomp_prefix(&format!(
-            "{FLOCK}={error}"
-        ))));
+        exercise_core_features(&Fixture::with_prefix(seccomp_prefix(&format!("{FLOCK}={error}"))));
     }
 }
 

@@ -12,9 +12,7 @@ fn join(fixture: &Fixture, master: &str, dir: &str, invitation: &str) -> String 
     let invited = fixture.run(format!("key invite --address {master} {invitation}"), SOON);
     fixture.write("token", invited.ended_with(0).stdout);
     let keys = format!("--keys {}", fixture.path(dir).display());
-    fixture
-        .run(format!("join {keys} --token-file token"), SOON)
-        .ended_with(0);
+    fixture.run(format!("join {keys} --token-file token"), SOON).ended_with(0);
     keys
 }
 
@@ -27,45 +25,28 @@ fn joining_again_adds_a_role_unless_replace_is_given() {
     join(&fixture, &address, "nd", "--role catalog --site nd");
     join(&fixture, &address, "nd", "--role submitter --name carol");
 
-    let mut replica = Daemon::listening(
-        &fixture,
-        "replica",
-        format!("catalog start --site nd --new {keys}"),
-    );
+    let mut replica =
+        Daemon::listening(&fixture, "replica", format!("catalog start --site nd --new {keys}"));
     let mut foreman = Daemon::listening(
         &fixture,
         "foreman",
         format!("foreman --site nd --parent {address} {keys}"),
     );
-    let _worker = Daemon::mute(
-        &fixture,
-        "worker",
-        format!("worker {} --site nd {keys}", foreman.address()),
-    );
-    let result = fixture.run(
-        format!("submit --master {address} {keys} --wait echo here"),
-        LONG,
-    );
+    let _worker =
+        Daemon::mute(&fixture, "worker", format!("worker {} --site nd {keys}", foreman.address()));
+    let result = fixture.run(format!("submit --master {address} {keys} --wait echo here"), LONG);
 
     // `submit` prints the task's id, followed by its output.
     assert_eq!(result.ended_with(0).stdout, "1\nhere\n");
     fixture
-        .run(
-            format!("catalog status --catalog {} {keys}", replica.address()),
-            SOON,
-        )
+        .run(format!("catalog status --catalog {} {keys}", replica.address()), SOON)
         .ended_with(0);
     let key_list = fixture.run("key list", SOON).ended_with(0).stdout;
     assert!(
-        key_list
-            .lines()
-            .any(|line| line.contains("/carol") && line.contains(" 127.0.0.1 ")),
+        key_list.lines().any(|line| line.contains("/carol") && line.contains(" 127.0.0.1 ")),
         "{key_list}"
     );
-    let invited = fixture.run(
-        format!("key invite --address {address} --role observer"),
-        SOON,
-    );
+    let invited = fixture.run(format!("key invite --address {address} --role observer"), SOON);
     fixture.write("token", invited.ended_with(0).stdout);
     let replaced = fixture.run(format!("join {keys} --token-file token --replace"), SOON);
     // `join` prints "It stays ..." if the host keeps earlier roles. `--replace` drops them.
@@ -78,28 +59,17 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::mute(&fixture, "worker", format!("worker {address}"));
-    let [one, two] = ["one", "two"].map(|name| {
-        join(
-            &fixture,
-            &address,
-            name,
-            &format!("--role submitter --name {name}"),
-        )
-    });
+    let [one, two] = ["one", "two"]
+        .map(|name| join(&fixture, &address, name, &format!("--role submitter --name {name}")));
     let submit = |keys: &str, rest: &str| {
         fixture.run(format!("submit --master {address} {keys} {rest}"), LONG)
     };
-    let task = submit(&one, "--output made -- sh -c 'echo private > made'")
-        .ended_with(0)
-        .stdout;
+    let task = submit(&one, "--output made -- sh -c 'echo private > made'").ended_with(0).stdout;
     let read = format!("--wait --input-from {}:made cat made", task.trim());
 
     let (refused, allowed) = (submit(&two, &read), submit(&one, &read));
 
-    assert!(
-        refused.code != Some(0) && refused.stderr.contains("another person's"),
-        "{refused:?}"
-    );
+    assert!(refused.code != Some(0) && refused.stderr.contains("another person's"), "{refused:?}");
     assert_eq!(allowed.ended_with(0).stdout, "2\nprivate\n");
 }
 
@@ -107,10 +77,8 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
 fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     let fixture = Fixture::new();
     let mut masters = ["p", "q"].map(|name| Daemon::master(&fixture, name));
-    let parents = masters
-        .each_mut()
-        .map(|master| format!("--parent {}", master.address()))
-        .join(" ");
+    let parents =
+        masters.each_mut().map(|master| format!("--parent {}", master.address())).join(" ");
     let line = format!("foreman --site nd {parents} --listen 127.0.0.1:0");
     let mut foreman = Daemon::spawn_with_state(&fixture, "foreman", line);
     let port = until("the foreman listens", SOON, || {
@@ -134,23 +102,16 @@ fn site_drain_covers_all_projects_and_lost_sites_can_be_forgotten() {
     assert_eq!(drained, "This covers all projects at this site.\n");
     for project in ["p", "q"] {
         until_true("the status shows the drain", SOON, || {
-            run(&format!("status --project {project}"))
-                .stdout
-                .contains("node7 is drained")
+            run(&format!("status --project {project}")).stdout.contains("node7 is drained")
         });
         run(&format!("submit --project {project} true")).ended_with(0);
         until_true("the task has no worker", SOON, || {
-            run(&format!("status --project {project}"))
-                .stdout
-                .contains("have refused the task")
+            run(&format!("status --project {project}")).stdout.contains("have refused the task")
         });
     }
     // A project's owner cannot undo a drain that the site has ordered.
     let by_owner = run("undrain --project p node7").ended_with(0).stderr;
-    assert!(
-        by_owner.contains("the site nd has drained node7"),
-        "{by_owner}"
-    );
+    assert!(by_owner.contains("the site nd has drained node7"), "{by_owner}");
     run("undrain --site nd node7").ended_with(0);
     for project in ["p", "q"] {
         run(&format!("wait --project {project} all")).ended_with(0);
@@ -176,10 +137,7 @@ fn prometheus_accepts_the_alert_rules() {
     check.args([
         "check",
         "rules",
-        concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../examples/monitoring/alerts.yml"
-        ),
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring/alerts.yml"),
     ]);
     if Command::new("promtool").arg("--version").output().is_err() {
         return muster_testkit::skip("alert rules", "promtool is not installed");

@@ -38,14 +38,8 @@ fn no_process_survives_a_killed_demo() {
     until_true("the demo's federation works", SOON, || {
         let alive = proc::with_mark(&fixture.mark());
         // Wait for all four workers and at least one task. The demo's tasks run `gomodel`.
-        alive
-            .iter()
-            .filter(|alive| alive.command_line.contains(" worker "))
-            .count()
-            == 4
-            && alive
-                .iter()
-                .any(|alive| alive.command_line.contains("gomodel"))
+        alive.iter().filter(|alive| alive.command_line.contains(" worker ")).count() == 4
+            && alive.iter().any(|alive| alive.command_line.contains("gomodel"))
     });
     demo.child().kill().expect("the command is running");
     assert_no_process_is_left(&fixture);
@@ -56,9 +50,7 @@ fn an_interrupted_demo_ends_with_130_and_leaves_no_process() {
     let fixture = Fixture::new();
     let mut demo = Running::start(fixture.muster("demo --rounds 1000"));
     until_true("the demo's tasks run", SOON, || {
-        proc::with_mark(&fixture.mark())
-            .iter()
-            .any(|alive| alive.command_line.contains("gomodel"))
+        proc::with_mark(&fixture.mark()).iter().any(|alive| alive.command_line.contains("gomodel"))
     });
     signal(&mut demo, Signal::INT);
     demo.finish(SOON).ended_with(130);
@@ -86,18 +78,9 @@ fn detached_process_is_killed_when_its_task_ends() {
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let script = format!("{START_DETACHED}; sleep 0.3");
     fixture
-        .run(
-            format!(
-                "submit --project p --wait -- {} mark {}",
-                sh(&script),
-                fixture.mark()
-            ),
-            SOON,
-        )
+        .run(format!("submit --project p --wait -- {} mark {}", sh(&script), fixture.mark()), SOON)
         .ended_with(0);
-    until_true("the daemon is gone", CLEANUP_TIMEOUT, || {
-        count_detached(&fixture) == 0
-    });
+    until_true("the daemon is gone", CLEANUP_TIMEOUT, || count_detached(&fixture) == 0);
 }
 
 /// In each round, kills a worker whose two tasks have each started a detached process.
@@ -111,16 +94,10 @@ fn kill_workers(rounds: u32) {
         fixture.run(line, SOON).ended_with(0);
         until_true("the daemons run", SOON, || count_detached(&fixture) >= 2);
         worker.kill();
-        until_true(
-            &format!("only the master lives in round {round}"),
-            CLEANUP_TIMEOUT,
-            || {
-                let alive = proc::with_mark(&mark);
-                alive
-                    .iter()
-                    .all(|alive| alive.command_line.contains(" master "))
-            },
-        );
+        until_true(&format!("only the master lives in round {round}"), CLEANUP_TIMEOUT, || {
+            let alive = proc::with_mark(&mark);
+            alive.iter().all(|alive| alive.command_line.contains(" master "))
+        });
     }
 }
 
@@ -130,23 +107,17 @@ fn run_with_detached(fixture: &Fixture) -> Running {
     let ledger = Ledger::new(fixture);
     let script = format!("{START_DETACHED}; {}", ledger.script("sleep 1000"));
     let mark = fixture.mark();
-    let run = Running::start(fixture.muster(format!(
-        "run --workers 2 --array 1-2 -- {} mark {mark} {{}}",
-        sh(&script)
-    )));
+    let run = Running::start(
+        fixture.muster(format!("run --workers 2 --array 1-2 -- {} mark {mark} {{}}", sh(&script))),
+    );
     until_true("both tasks run", SOON, || ledger.starts().len() == 2);
-    until_true("both tasks' daemons run", SOON, || {
-        count_detached(fixture) == 2
-    });
+    until_true("both tasks' daemons run", SOON, || count_detached(fixture) == 2);
     run
 }
 
 fn count_detached(fixture: &Fixture) -> usize {
     let alive = proc::with_mark(&fixture.mark());
-    alive
-        .iter()
-        .filter(|alive| alive.command_line.starts_with("sh -c sleep 2000;"))
-        .count()
+    alive.iter().filter(|alive| alive.command_line.starts_with("sh -c sleep 2000;")).count()
 }
 
 fn signal(running: &mut Running, signal: Signal) {

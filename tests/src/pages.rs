@@ -43,9 +43,7 @@ pub fn get(address: &str, path: &str) -> String {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"
     );
-    stream
-        .write_all(request.as_bytes())
-        .expect("the request is sent");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut reply = String::new();
     stream.read_to_string(&mut reply).expect("a text");
     reply

@@ -36,16 +36,10 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
 
     // Two tasks run from before the cut until after it; many start and end during the cut.
     let long_task_secs = outage.as_secs() + 2;
-    let script = ledger.script(&format!(
-        "if [ {{}} -le 2 ]; then sleep {long_task_secs}; else sleep 1; fi"
-    ));
+    let script =
+        ledger.script(&format!("if [ {{}} -le 2 ]; then sleep {long_task_secs}; else sleep 1; fi"));
     let tasks = 30;
-    fixture
-        .run(
-            format!("submit --project p --array 1-30 -- {}", sh(&script)),
-            SOON,
-        )
-        .ended_with(0);
+    fixture.run(format!("submit --project p --array 1-30 -- {}", sh(&script)), SOON).ended_with(0);
     until_true("four tasks run", SOON, || ledger.starts().len() == 4);
 
     proxy.cut();
@@ -54,21 +48,13 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     ledger.note("heal");
     proxy.restore();
 
-    let outcomes = fixture
-        .run("wait --project p --json", LONG)
-        .ended_with(0)
-        .json_lines();
+    let outcomes = fixture.run("wait --project p --json", LONG).ended_with(0).json_lines();
     assert_eq!(outcomes.len(), tasks);
     ledger.assert_each_once(tasks as u64);
     let lines = ledger.lines();
-    let during_cut = lines
-        .split(|line| matches!(line, Line::Note(_)))
-        .nth(1)
-        .expect("the ledger notes the cut");
-    let ended = during_cut
-        .iter()
-        .filter(|line| matches!(line, Line::End { .. }))
-        .count();
+    let during_cut =
+        lines.split(|line| matches!(line, Line::Note(_))).nth(1).expect("the ledger notes the cut");
+    let ended = during_cut.iter().filter(|line| matches!(line, Line::End { .. })).count();
     assert!(ended >= 2, "tasks ended while the link was cut: {lines:?}");
     let status = fixture.status("--project p");
     assert_eq!(
@@ -90,14 +76,11 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         ("other bytes where it was read", |path| flip_byte(path, 5)),
         ("other bytes ahead", |path| flip_byte(path, LARGE_BYTES - 5)),
         ("shorter", |path| {
-            open_for_writing(path)
-                .set_len(LARGE_BYTES - 9)
-                .expect("the file is truncated")
+            open_for_writing(path).set_len(LARGE_BYTES - 9).expect("the file is truncated")
         }),
         ("longer", |path| {
             let file = OpenOptions::new().append(true).open(path);
-            file.and_then(|mut file| file.write_all(b"more"))
-                .expect("the file is extended");
+            file.and_then(|mut file| file.write_all(b"more")).expect("the file is extended");
         }),
         ("replaced", |path| {
             let new = path.with_extension("new");
@@ -119,9 +102,7 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         let running = Running::start(
             fixture.muster(format!("run --quiet --master {address} -- cksum {name}")),
         );
-        until_true("the upload has begun", SOON, || {
-            proxy.passed().up - before > 2 << 20
-        });
+        until_true("the upload has begun", SOON, || proxy.passed().up - before > 2 << 20);
         // Pause the transfer, so that it cannot finish while the file is being changed.
         proxy.cut();
         change(&path);
@@ -130,11 +111,7 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         let result = running.finish(SOON);
         // The task must see the file as it is after the change. A deleted file is an error.
         if path.exists() {
-            assert_eq!(
-                result.ended_with(0).stdout,
-                fixture.cksum_of(&name),
-                "{case}"
-            );
+            assert_eq!(result.ended_with(0).stdout, fixture.cksum_of(&name), "{case}");
         } else {
             let result = result.ended_with(2);
             assert!(result.stderr.contains("MU0504"), "{case}: {result:#?}");
@@ -157,9 +134,7 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
     });
     let address = proxy.address().to_string();
     let mut running = Running::start(fixture.muster(checksum_command(&address, "input")));
-    until_true("the upload has begun", SOON, || {
-        proxy.passed().up > 256 << 10
-    });
+    until_true("the upload has begun", SOON, || proxy.passed().up > 256 << 10);
     let pid = Pid::from_child(running.child());
     kill_process(pid, Signal::INT).expect("the command is running");
     running.finish(SOON).ended_with(130);
@@ -175,11 +150,7 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let worker = Daemon::worker(&fixture, "w1", &proxy.address().to_string(), 1);
     let damages: [Change; 3] = [
         ("wrong byte", |path| flip_byte(path, 5)),
-        ("truncated", |path| {
-            open_for_writing(path)
-                .set_len(0)
-                .expect("the file is truncated")
-        }),
+        ("truncated", |path| open_for_writing(path).set_len(0).expect("the file is truncated")),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
     for (n, (case, damage)) in damages.into_iter().enumerate() {
@@ -208,14 +179,10 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         ("unchanged", |_| {}),
         ("wrong byte", |path| flip_byte(path, 5)),
         ("longer", |path| {
-            open_for_writing(path)
-                .set_len(LARGE_BYTES + 9)
-                .expect("the file is extended")
+            open_for_writing(path).set_len(LARGE_BYTES + 9).expect("the file is extended")
         }),
         ("shorter", |path| {
-            open_for_writing(path)
-                .set_len(LARGE_BYTES - 9)
-                .expect("the file is truncated")
+            open_for_writing(path).set_len(LARGE_BYTES - 9).expect("the file is truncated")
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
@@ -231,9 +198,7 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         }
         // Use a new worker each time, so that it has to fetch the file from the site's cache.
         let mut worker = Daemon::worker(&fixture, &format!("w{n}"), &foreman.address(), 1);
-        let result = fixture
-            .run(checksum_command(&address, "input"), LONG)
-            .ended_with(0);
+        let result = fixture.run(checksum_command(&address, "input"), LONG).ended_with(0);
         assert_eq!(result.stdout, expected, "{case}");
         assert!(worker.stop().success(), "{case}");
     }
@@ -257,21 +222,15 @@ fn a_killed_receiver_resumes_its_transfer() {
     let proxy = proxy_with_seed(&mut master, 13);
     let mut worker = Daemon::worker(&fixture, "w1", &proxy.address().to_string(), 1);
     fixture.write("input", Rng::new(50).bytes(LARGE_BYTES));
-    proxy.set(NetworkConditions {
-        bytes_per_s: Some(2 << 20),
-        ..NetworkConditions::GOOD
-    });
+    proxy.set(NetworkConditions { bytes_per_s: Some(2 << 20), ..NetworkConditions::GOOD });
     let running = Running::start(fixture.muster(checksum_command(&master.address(), "input")));
     // Kill the worker when half of the file has arrived. With a higher threshold, the transfer
     // could finish between two polls, because the data after a lost packet is written in one burst.
     let partial = wait_for_partial(&worker, LARGE_BYTES / 2);
     worker.kill();
     // The partial file's allocated 512-byte blocks show how much has arrived.
-    let missing = LARGE_BYTES
-        - fs::metadata(partial)
-            .expect("the partial file is kept")
-            .blocks()
-            * 512;
+    let missing =
+        LARGE_BYTES - fs::metadata(partial).expect("the partial file is kept").blocks() * 512;
     let before = proxy.passed().down;
     worker.start();
     let result = running.finish(LONG).ended_with(0);
@@ -316,8 +275,7 @@ fn flip_byte(path: &Path, offset: u64) {
     let file = open_for_writing(path);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("a byte");
-    file.write_all_at(&[!byte[0]], offset)
-        .expect("the write succeeds");
+    file.write_all_at(&[!byte[0]], offset).expect("the write succeeds");
 }
 
 /// A file size large enough to leave time for a change during the transfer.
@@ -339,9 +297,8 @@ fn a_network_that_loses_and_reorders_changes_no_result() {
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 2);
     let ledger = Ledger::new(&fixture);
     // 300 kB in each direction for each task, with 5 % of the datagrams lost.
-    let contents: Vec<u8> = (0..300_000_u32)
-        .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
-        .collect();
+    let contents: Vec<u8> =
+        (0..300_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     fixture.write("input.bin", &contents);
     let script = ledger.script("cp input.bin out.{}; echo {} >> out.{}");
     let files = "--input input.bin --output out.{}";

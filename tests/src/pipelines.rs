@@ -58,11 +58,7 @@ fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
         }
 
         succeed(&fixture, "wait");
-        assert_eq!(
-            fixture.read("a.out"),
-            "new\n",
-            "{first}; {second}; {repairs:?}"
-        );
+        assert_eq!(fixture.read("a.out"), "new\n", "{first}; {second}; {repairs:?}");
     }
 }
 
@@ -136,11 +132,7 @@ fn predecessor_output_counts_as_changed_only_after_an_edit() {
     succeed(&fixture, "wait");
     let resume = format!("run --on p --resume-changed {SECOND_STEP}");
 
-    assert!(
-        succeed(&fixture, &resume)
-            .stderr
-            .contains("all tasks are done")
-    );
+    assert!(succeed(&fixture, &resume).stderr.contains("all tasks are done"));
     fixture.write("a.mid", "edited");
     succeed(&fixture, &resume);
     assert_eq!(fixture.read("a.out"), "edited");
@@ -173,10 +165,7 @@ fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
 
     succeed(&fixture, "wait");
 
-    assert_eq!(
-        [fixture.read("a.mid"), fixture.read("a.mid.t2")],
-        ["own\n", "other\n"]
-    );
+    assert_eq!([fixture.read("a.mid"), fixture.read("a.mid.t2")], ["own\n", "other\n"]);
 }
 
 #[test]
@@ -184,10 +173,7 @@ fn a_task_in_place_runs_again_if_another_has_overwritten_its_file() {
     let fixture = Fixture::new();
     // The third command equals the first, but must not be skipped: the second has overwritten `q`.
     for value in [1, 2, 1] {
-        succeed(
-            &fixture,
-            &format!("run --in-place --resume-changed 'echo {value} > q'"),
-        );
+        succeed(&fixture, &format!("run --in-place --resume-changed 'echo {value} > q'"));
         assert_eq!(fixture.read("q"), format!("{value}\n"));
     }
 }
@@ -216,18 +202,11 @@ fn resume_detects_edited_inputs_of_in_place_tasks() {
             fixture.write("d/file", "echo old");
             succeed(&fixture, &format!("{subcommand} --in-place {command}"));
             let resume = format!("run --in-place --resume-changed {command}");
-            assert_eq!(
-                succeed(&fixture, &resume).stdout,
-                "",
-                "{subcommand} {command}"
-            );
+            assert_eq!(succeed(&fixture, &resume).stdout, "", "{subcommand} {command}");
 
             fixture.write("d/file", "echo new");
 
-            assert!(
-                succeed(&fixture, &resume).stdout.contains("new"),
-                "{subcommand} {command}"
-            );
+            assert!(succeed(&fixture, &resume).stdout.contains("new"), "{subcommand} {command}");
         }
     }
 }
@@ -247,16 +226,11 @@ fn a_resume_notices_exported_variables_and_functions() {
     let fixture = Fixture::new();
     // Each row sets the variable `T` and the exported bash function `step`. Empty output means that
     // the task was skipped as unchanged.
-    for (value, body, expected) in [
-        ("1", "a", "a 1\n"),
-        ("1", "a", ""),
-        ("2", "a", "a 2\n"),
-        ("2", "b", "b 2\n"),
-    ] {
+    for (value, body, expected) in
+        [("1", "a", "a 1\n"), ("1", "a", ""), ("2", "a", "a 2\n"), ("2", "b", "b 2\n")]
+    {
         let mut command = fixture.muster("run --resume-changed 'step $T'");
-        command
-            .env("T", value)
-            .env("BASH_FUNC_step%%", format!("() {{ echo {body} $1; }}"));
+        command.env("T", value).env("BASH_FUNC_step%%", format!("() {{ echo {body} $1; }}"));
         assert_eq!(run_to_end(command, SOON).ended_with(0).stdout, expected);
     }
 }

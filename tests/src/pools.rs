@@ -26,11 +26,7 @@ impl<'a> Site<'a> {
     fn new(fixture: &'a Fixture) -> Site<'a> {
         let mut master = Daemon::master(fixture, "first");
         let foreman = Daemon::foreman(fixture, "campus", &[master.address()]);
-        Site {
-            fixture,
-            master,
-            foreman,
-        }
+        Site { fixture, master, foreman }
     }
 
     /// Builds `muster pool ARGS` for this site. `args[0]` is the subcommand, such as `add`.
@@ -38,8 +34,7 @@ impl<'a> Site<'a> {
         let state_dir = self.foreman.state_dir().display().to_string();
         let site = ["--site", "campus", "--state-dir", &state_dir];
         let before = ["pool", args[0]];
-        self.fixture
-            .muster(&[&before[..], &site, &args[1..]].concat()[..])
+        self.fixture.muster(&[&before[..], &site, &args[1..]].concat()[..])
     }
 
     fn run_pool(&self, args: &[&str]) -> RunResult {
@@ -69,8 +64,7 @@ fn count(pool: &Value, field: &str) -> u64 {
 fn pool_starts_a_worker_on_demand_and_stops_it_when_idle() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
-    site.run_pool(&["add", "--idle-timeout", "1s", "local"])
-        .ended_with(0);
+    site.run_pool(&["add", "--idle-timeout", "1s", "local"]).ended_with(0);
     assert_eq!(site.pool_json()["jobs"], Value::Array(Vec::new()));
     site.run_tasks(3);
     let log = site.run_pool(&["log", "local"]).ended_with(0).stdout;
@@ -104,17 +98,14 @@ fn a_killed_foreman_finds_its_jobs_again() {
     );
     let add = ["add", "--submit", &submit, "--list", &list, "--cancel"];
     let extra_args = ["kill {id}", "--max-workers", "2", "--min-workers", "2"];
-    site.run_pool(&[&add[..], &extra_args, &["command"]].concat())
-        .ended_with(0);
+    site.run_pool(&[&add[..], &extra_args, &["command"]].concat()).ended_with(0);
     let has_two_workers = |site: &Site<'_>| count(&site.pool_json(), "workers") == 2;
     until_true("two workers run", LONG, || has_two_workers(&site));
     let before = site.pool_json()["jobs"].clone();
     site.foreman.kill();
     site.foreman.start();
     site.run_tasks(20);
-    until_true("the foreman finds both workers again", LONG, || {
-        has_two_workers(&site)
-    });
+    until_true("the foreman finds both workers again", LONG, || has_two_workers(&site));
     assert_eq!(site.pool_json()["jobs"], before);
     let started = || fs::read_to_string(&jobs).expect("a list").lines().count();
     assert_eq!(started(), 2);
@@ -149,21 +140,13 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
 fn b1_pool_submits_no_job_for_a_task_that_cannot_fit() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
-    site.run_pool(&["add", "--cores", "1", "--time-limit", "10m", "local"])
-        .ended_with(0);
+    site.run_pool(&["add", "--cores", "1", "--time-limit", "10m", "local"]).ended_with(0);
     let master = site.master.address();
-    fixture
-        .run(
-            format!("submit --master {master} --time-limit 1h -- true"),
-            LONG,
-        )
-        .ended_with(0);
+    fixture.run(format!("submit --master {master} --time-limit 1h -- true"), LONG).ended_with(0);
     // The task's time limit of an hour does not fit into the pool's jobs of ten minutes.
     for query in ["status", "explain 1"] {
         until_true(query, LONG, || {
-            let stdout = fixture
-                .run(format!("{query} --master {master}"), LONG)
-                .stdout;
+            let stdout = fixture.run(format!("{query} --master {master}"), LONG).stdout;
             stdout.contains("tasks have a time limit of 3600 s")
         });
     }
@@ -174,8 +157,7 @@ fn b1_pool_submits_no_job_for_a_task_that_cannot_fit() {
 fn a_failed_prolog_is_shown_to_the_person_who_waits() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
-    site.run_pool(&["add", "--prolog", "absent-module load x", "local"])
-        .ended_with(0);
+    site.run_pool(&["add", "--prolog", "absent-module load x", "local"]).ended_with(0);
     let (master, stderr_path) = (site.master.address(), fixture.path("said"));
     let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
     command.stderr(fs::File::create(&stderr_path).expect("a file"));
@@ -194,8 +176,7 @@ fn a_worker_that_cannot_reach_its_foreman_is_shown_while_its_job_runs() {
     // Give the workers a foreman address at which nothing answers.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let address = silent.local_addr().expect("an address").to_string();
-    site.run_pool(&["add", "--address", &address, "local"])
-        .ended_with(0);
+    site.run_pool(&["add", "--address", &address, "local"]).ended_with(0);
     let master = site.master.address();
     let submit = format!("submit --master {master} -- true");
     run_to_end(fixture.muster(submit), LONG).ended_with(0);

@@ -20,9 +20,7 @@ pub fn with_mark(mark: &str) -> Vec<LiveProcess> {
     let entries = fs::read_dir("/proc").expect("there is a /proc").flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let own_pid = i32::try_from(std::process::id()).expect("a pid is positive");
-    pids.filter(|pid| *pid != own_pid)
-        .filter_map(|pid| read_if_marked(pid, mark))
-        .collect()
+    pids.filter(|pid| *pid != own_pid).filter_map(|pid| read_if_marked(pid, mark)).collect()
 }
 
 /// Kills the processes by their ids.
@@ -40,9 +38,7 @@ pub fn catches(pid: Pid, signal: Signal) -> bool {
     let status =
         fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-    let mask = mask
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .unwrap_or(0);
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
     mask >> (signal.as_raw() - 1) & 1 == 1
 }
 
@@ -57,14 +53,9 @@ fn read_if_marked(pid: i32, mark: &str) -> Option<LiveProcess> {
         || contains(&environment, mark)
         || directory.to_string_lossy().contains(mark);
     let line = String::from_utf8_lossy(&line).replace('\0', " ");
-    has_mark.then_some(LiveProcess {
-        pid,
-        command_line: line,
-    })
+    has_mark.then_some(LiveProcess { pid, command_line: line })
 }
 
 fn contains(bytes: &[u8], mark: &str) -> bool {
-    bytes
-        .windows(mark.len())
-        .any(|window| window == mark.as_bytes())
+    bytes.windows(mark.len()).any(|window| window == mark.as_bytes())
 }

@@ -33,21 +33,11 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
             "mkdir d; cat {home}/shared/table > t; mv t d; cp d/t out; echo > {home}/shared/new"
         );
         run(&carol, "--output out", &script).ended_with(0);
-        assert_eq!(
-            std::fs::read_to_string(carol.home.join("out")).unwrap(),
-            "a table\n"
-        );
+        assert_eq!(std::fs::read_to_string(carol.home.join("out")).unwrap(), "a table\n");
         let nested = format!("{} run --quiet echo nested", Fixture::binary().display());
-        assert_eq!(
-            run(&carol, "", &nested).ended_with(0).stdout.lines().last(),
-            Some("nested")
-        );
+        assert_eq!(run(&carol, "", &nested).ended_with(0).stdout.lines().last(), Some("nested"));
         // Keys are not hidden from the owner's own tasks.
-        assert!(
-            run(&owner, "", &format!("cat {key}"))
-                .stdout
-                .contains("PRIVATE KEY")
-        );
+        assert!(run(&owner, "", &format!("cat {key}")).stdout.contains("PRIVATE KEY"));
         // The status counts one worker that uses this mechanism.
         assert_eq!(owner.status("p").unwrap()["protection"][mechanism], 1);
     }
@@ -63,38 +53,24 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
     let home = owner.home.display();
 
     for (script, exit_status) in [
-        (
-            format!("cat {home}/read/x > x && cp x {home}/write/y && echo > $TMPDIR/t"),
-            0,
-        ),
+        (format!("cat {home}/read/x > x && cp x {home}/write/y && echo > $TMPDIR/t"), 0),
         (format!("echo > {home}/read/y"), 1),
         (format!("cat {home}/private/x"), 1),
         (format!("cat {home}/.config/muster/authority.key"), 1),
     ] {
         run(&owner, "", &script).ended_with(exit_status);
     }
-    assert!(
-        owner
-            .output("status --verbose")
-            .contains("1 worker: all tasks are confined")
-    );
+    assert!(owner.output("status --verbose").contains("1 worker: all tasks are confined"));
 }
 
 #[test]
 fn confined_task_can_set_its_thread_names() {
     let hosts = Hosts::new();
     let (owner, _, _daemons) = start(&hosts, "--confine");
-    owner.write(
-        "name.sh",
-        "printf $1 > /proc/$$/task/$$/comm && cat /proc/$$/comm\n",
-    );
+    owner.write("name.sh", "printf $1 > /proc/$$/task/$$/comm && cat /proc/$$/comm\n");
 
     // Set the name in a child process, and then, through `exec`, in the task's first process.
-    let result = run(
-        &owner,
-        "--input name.sh",
-        "sh name.sh child; exec sh name.sh first",
-    );
+    let result = run(&owner, "--input name.sh", "sh name.sh child; exec sh name.sh first");
 
     assert!(result.ended_with(0).stdout.ends_with("child\nfirst\n"));
 }
@@ -109,12 +85,7 @@ fn pool_passes_confine_to_its_workers() {
 
     owner.output("pool add local --confine");
 
-    let refused = run(
-        &owner,
-        "",
-        &format!("cat {}/private/x", owner.home.display()),
-    )
-    .ended_with(1);
+    let refused = run(&owner, "", &format!("cat {}/private/x", owner.home.display())).ended_with(1);
     assert!(refused.stderr.contains("Permission denied"), "{refused:?}");
 }
 
@@ -125,17 +96,11 @@ fn p8_pool_workers_hide_a_custom_key_directory() {
     // `named` is the custom key directory.
     let master = owner.start("p", "master --project p --keys named");
     owner.invite(&carol, "--role submitter --keys named");
-    let _foreman = owner.start(
-        "f",
-        format!("foreman --site a --keys named --parent {}", master.address),
-    );
+    let _foreman =
+        owner.start("f", format!("foreman --site a --keys named --parent {}", master.address));
     owner.output("pool add local");
 
-    let result = run(
-        &carol,
-        "",
-        &format!("cat {}/named/authority.key", owner.home.display()),
-    );
+    let result = run(&carol, "", &format!("cat {}/named/authority.key", owner.home.display()));
 
     assert!(result.ended_with(1).stderr.contains("No such file"));
 }
@@ -146,10 +111,8 @@ fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'
     let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
     let master = owner.start("p", "master --project p");
     owner.invite(&carol, "--role submitter --name carol");
-    let worker = owner.start(
-        "w",
-        format!("worker {} --state-dir worker {options}", master.address),
-    );
+    let worker =
+        owner.start("w", format!("worker {} --state-dir worker {options}", master.address));
     (owner, carol, [master, worker])
 }
 

@@ -28,24 +28,17 @@ fn f8_a_site_finishes_its_reserve_across_a_restart_while_the_master_sleeps() {
     master.signal(Signal::STOP);
     // Four tasks finish, and two more occupy the worker's slots, which makes six starts.
     (1..=4).for_each(|task| open_gate(&fixture, task));
-    until_true("the reserve has started", LONG, || {
-        ledger.starts().len() == 6
-    });
+    until_true("the reserve has started", LONG, || ledger.starts().len() == 6);
     foreman.kill_and_start();
     // All tasks run except the cancelled task 12.
     (5..=12).for_each(|task| open_gate(&fixture, task));
-    until_true("the whole reserve has run", LONG, || {
-        ledger.starts().len() == 11
-    });
+    until_true("the whole reserve has run", LONG, || ledger.starts().len() == 11);
     master.signal(Signal::CONT);
 
     fixture.run("wait --project p 1-11", LONG).ended_with(0);
     ledger.assert_each_once(11);
     for task in 1..=11 {
-        assert_eq!(
-            fixture.read(&format!("out.{task}")),
-            format!("INPUT {task}")
-        );
+        assert_eq!(fixture.read(&format!("out.{task}")), format!("INPUT {task}"));
     }
 }
 
@@ -60,18 +53,10 @@ fn cancel_and_drain_name_a_site_that_they_cannot_reach() {
     foreman.signal(Signal::STOP);
 
     let by_state = fixture.run("cancel --project p queued", SOON).ended_with(3);
-    assert!(
-        by_state.stderr.contains("nothing was cancelled"),
-        "{by_state:#?}"
-    );
+    assert!(by_state.stderr.contains("nothing was cancelled"), "{by_state:#?}");
     for command in ["cancel --project p 12", "drain --project p campus"] {
         let result = fixture.run(command, SOON).ended_with(0);
-        assert!(
-            result
-                .stderr
-                .contains("the site campus could not be reached"),
-            "{result:#?}"
-        );
+        assert!(result.stderr.contains("the site campus could not be reached"), "{result:#?}");
     }
     foreman.signal(Signal::CONT);
     until_true("the reserve is withdrawn", SOON, || {
@@ -87,16 +72,9 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
     let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
     let ledger = Ledger::new(&fixture);
     let script = ledger.script(&wait_for_gate(&fixture));
-    fixture
-        .run(
-            format!("submit --project p --array 1-1 -- {}", sh(&script)),
-            SOON,
-        )
-        .ended_with(0);
-    let line = format!(
-        "worker {} --cores 1 --idle-timeout 10s --result-timeout 1h",
-        foreman.address()
-    );
+    fixture.run(format!("submit --project p --array 1-1 -- {}", sh(&script)), SOON).ended_with(0);
+    let line =
+        format!("worker {} --cores 1 --idle-timeout 10s --result-timeout 1h", foreman.address());
     let _worker = Daemon::mute(&fixture, "worker", line);
     until_true("the task runs", SOON, || ledger.starts().len() == 1);
 
@@ -113,11 +91,8 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
 
 fn foreman_with_reserve<'a>(fixture: &'a Fixture, master: &mut Daemon) -> Daemon<'a> {
     let foreman = Daemon::foreman(fixture, "campus", &[master.address()]);
-    fs::write(
-        foreman.state_dir().join("site.toml"),
-        "reserve_hours = 12\n",
-    )
-    .expect("the rules are written");
+    fs::write(foreman.state_dir().join("site.toml"), "reserve_hours = 12\n")
+        .expect("the rules are written");
     foreman
 }
 
@@ -140,10 +115,7 @@ fn submit_gated_tasks(fixture: &Fixture) -> Ledger {
 }
 
 fn wait_for_gate(fixture: &Fixture) -> String {
-    format!(
-        "until [ -e {}.{{}} ]; do sleep 0.1; done",
-        fixture.path("gate").display()
-    )
+    format!("until [ -e {}.{{}} ]; do sleep 0.1; done", fixture.path("gate").display())
 }
 
 fn open_gate(fixture: &Fixture, task: u32) {

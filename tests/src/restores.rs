@@ -34,10 +34,7 @@ fn repeated_restores_never_return_an_old_tasks_result() {
         foreman.signal(Signal::STOP);
         master = restore(&fixture, master, "--take-over");
         fs::remove_file(&started_marker).expect("the task ends");
-        task_numbers.push(submit(
-            &fixture,
-            &format!("--env WORD=new{round} 'echo $WORD'"),
-        ));
+        task_numbers.push(submit(&fixture, &format!("--env WORD=new{round} 'echo $WORD'")));
         foreman.signal(Signal::CONT);
         let waited = fixture.run("wait --project p last", LONG).ended_with(0);
         assert_eq!(waited.stdout, format!("new{round}\n"));
@@ -61,40 +58,16 @@ fn commands_report_the_tasks_that_a_restore_has_lost() {
         let mut master = restore(&fixture, master, option);
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
         let all = fixture.run("wait --project p all", LONG).ended_with(1);
-        assert!(
-            all.stdout == "kept\n" && all.stderr.contains("lost tasks 2-3"),
-            "{all:?}"
-        );
-        for command in [
-            "wait last",
-            "wait 1-3",
-            "wait 4",
-            "logs 2",
-            "retry last",
-            "cancel last",
-        ] {
+        assert!(all.stdout == "kept\n" && all.stderr.contains("lost tasks 2-3"), "{all:?}");
+        for command in ["wait last", "wait 1-3", "wait 4", "logs 2", "retry last", "cancel last"] {
             assert_lost(&fixture, &format!("{command} --project p"));
         }
         assert_lost(&fixture, "submit --project p --after last true");
-        assert!(
-            fixture
-                .run("wait @echo", SOON)
-                .ended_with(1)
-                .stderr
-                .contains("lost tasks 2-3")
-        );
+        assert!(fixture.run("wait @echo", SOON).ended_with(1).stderr.contains("lost tasks 2-3"));
         // Once the lost tasks are discarded, `all` no longer includes them.
-        fixture
-            .run("wait --project p --discard last", SOON)
-            .ended_with(0);
+        fixture.run("wait --project p --discard last", SOON).ended_with(0);
         submit(&fixture, "--after all echo new");
-        assert_eq!(
-            fixture
-                .run("wait --project p all", LONG)
-                .ended_with(0)
-                .stdout,
-            "new\n"
-        );
+        assert_eq!(fixture.run("wait --project p all", LONG).ended_with(0).stdout, "new\n");
     }
 }
 
@@ -115,28 +88,16 @@ fn recreated_project_reports_former_tasks_as_lost() {
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
     master.start();
     // The new project reuses the numbers 1 and 2. Its task 2 even has the same command as the run.
-    run_on_other_computer(
-        &fixture,
-        &format!("submit --master {address} echo ::: new old"),
-    );
+    run_on_other_computer(&fixture, &format!("submit --master {address} echo ::: new old"));
     let _worker = Daemon::worker(&fixture, "w", &address, 1);
     let result = waiting.finish(LONG).ended_with(1);
-    assert!(
-        result.stdout.is_empty() && result.stderr.contains("MU0319"),
-        "{result:?}"
-    );
+    assert!(result.stdout.is_empty() && result.stderr.contains("MU0319"), "{result:?}");
     assert_lost(&fixture, "wait --project p last");
     assert_lost(&fixture, "wait --project p 1");
     assert_lost(&fixture, &format!("wait --master {address} 1"));
     assert_lost(&fixture, "cancel --project p 1");
-    fixture
-        .run("run --on p --joblog log --resume echo old", LONG)
-        .ended_with(0);
-    assert_eq!(
-        submitted(),
-        3,
-        "the resume does not adopt the unrelated task 2"
-    );
+    fixture.run("run --on p --joblog log --resume echo old", LONG).ended_with(0);
+    assert_eq!(submitted(), 3, "the resume does not adopt the unrelated task 2");
 }
 
 #[test]
@@ -164,10 +125,7 @@ fn a_workflow_adopts_no_task_whose_input_has_changed() {
         assert_eq!(fixture.read("c"), "new");
         // Both rules were submitted twice, and all four tasks have an outcome (`accounted`).
         let tasks = &fixture.status("--project p")["tasks"];
-        assert!(
-            tasks["submitted"] == 4 && tasks["accounted"] == 4,
-            "{tasks}"
-        );
+        assert!(tasks["submitted"] == 4 && tasks["accounted"] == 4, "{tasks}");
     }
 }
 
@@ -206,22 +164,13 @@ fn slurm_commands_report_a_lost_job() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     back_up(&fixture, &mut master);
-    fixture
-        .run("__slurm sbatch --wrap true", SOON)
-        .ended_with(0);
+    fixture.run("__slurm sbatch --wrap true", SOON).ended_with(0);
     let _master = restore(&fixture, master, "--take-over");
     let all = fixture.run("wait all", SOON).ended_with(1);
     assert!(all.stderr.contains("lost task 1"), "{all:?}");
-    for line in [
-        "sacct -j 1",
-        "squeue -j 1",
-        "sbatch -d afterok:1 --wrap true",
-    ] {
+    for line in ["sacct -j 1", "squeue -j 1", "sbatch -d afterok:1 --wrap true"] {
         let result = fixture.run(format!("__slurm {line}"), SOON).ended_with(1);
-        assert!(
-            result.stderr.contains("task 1 is lost"),
-            "{line}: {result:?}"
-        );
+        assert!(result.stderr.contains("task 1 is lost"), "{line}: {result:?}");
     }
 }
 
@@ -230,19 +179,14 @@ fn former_tasks_of_a_project_are_reported_after_a_new_submit() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     submit(&fixture, "echo ::: a b");
-    fixture
-        .run("__slurm sbatch --wrap true", SOON)
-        .ended_with(0);
+    fixture.run("__slurm sbatch --wrap true", SOON).ended_with(0);
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
     master.start();
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     submit(&fixture, "echo new");
-    run_on_other_computer(
-        &fixture,
-        &format!("submit --master {} echo ::: c d", master.address()),
-    );
+    run_on_other_computer(&fixture, &format!("submit --master {} echo ::: c d", master.address()));
     // On this computer, 3 still means the former `sbatch` job, not the new project's task 3.
     assert_lost(&fixture, "wait --project p 3");
     let all = fixture.run("wait --project p all", LONG).ended_with(0);
@@ -258,14 +202,9 @@ fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
     let mut master = restore(&fixture, master, "");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let last = submit(&fixture, "true");
-    let result = run_on_other_computer(
-        &fixture,
-        &format!("wait --master {} 1-{last}", master.address()),
-    );
-    assert!(
-        result.stderr.contains("copy that ends with task 1;"),
-        "{result:?}"
-    );
+    let result =
+        run_on_other_computer(&fixture, &format!("wait --master {} 1-{last}", master.address()));
+    assert!(result.stderr.contains("copy that ends with task 1;"), "{result:?}");
 }
 
 /// Runs a command with a separate state directory, as if on another computer. It must succeed.
@@ -292,18 +231,13 @@ fn submit(fixture: &Fixture, line: &str) -> String {
 
 fn assert_lost(fixture: &Fixture, line: &str) {
     let result = fixture.run(line, SOON).ended_with(1);
-    assert!(
-        result.stdout.is_empty() && result.stderr.contains("MU0319"),
-        "{line}: {result:?}"
-    );
+    assert!(result.stdout.is_empty() && result.stderr.contains("MU0319"), "{line}: {result:?}");
 }
 
 fn back_up(fixture: &Fixture, master: &mut Daemon<'_>) {
     assert!(master.stop().success());
-    let copied = Command::new("cp")
-        .arg("-a")
-        .args([master.state_dir(), fixture.path("backup")])
-        .status();
+    let copied =
+        Command::new("cp").arg("-a").args([master.state_dir(), fixture.path("backup")]).status();
     assert!(copied.expect("cp runs").success());
     master.start();
 }
@@ -312,10 +246,8 @@ fn back_up(fixture: &Fixture, master: &mut Daemon<'_>) {
 fn restore<'a>(fixture: &'a Fixture, mut master: Daemon<'a>, option: &str) -> Daemon<'a> {
     master.kill();
     fs::remove_dir_all(master.state_dir()).expect("the state is deleted");
-    let copied = Command::new("cp")
-        .arg("-a")
-        .args([fixture.path("backup"), master.state_dir()])
-        .status();
+    let copied =
+        Command::new("cp").arg("-a").args([fixture.path("backup"), master.state_dir()]).status();
     assert!(copied.expect("cp runs").success());
     Daemon::listening(fixture, "master-p", format!("master --project p {option}"))
 }

@@ -9,19 +9,13 @@ use crate::wait::SOON;
 #[test]
 fn patterns_match_in_directories_and_follow_no_link() {
     let fixture = Fixture::new();
-    let script = sh(
-        "ls out; mkdir -p out/a out/b/c hidden; echo 1 > out/a/stats; echo 2 > out/b/c/stats; \
+    let script =
+        sh("ls out; mkdir -p out/a out/b/c hidden; echo 1 > out/a/stats; echo 2 > out/b/c/stats; \
          echo 3 > out/b/c/x.log; echo 4 > y.log; echo 5 > hidden/stats; \
-         ln -s ../hidden out/link; ln -s . out/loop",
-    );
+         ln -s ../hidden out/link; ln -s . out/loop");
     let line = format!("run --output out/*/stats --output-on-success **/*.log -- {script}");
     let result = fixture.run(line, SOON).ended_with(0);
-    assert!(
-        result
-            .stderr
-            .contains("lead elsewhere: out/link, out/loop\n"),
-        "{result:?}"
-    );
+    assert!(result.stderr.contains("lead elsewhere: out/link, out/loop\n"), "{result:?}");
     assert_eq!(
         ["out/a/stats", "out/b/c/x.log", "y.log"].map(|name| fixture.read(name)),
         ["1\n", "3\n", "4\n"]
@@ -61,9 +55,7 @@ fn outputs_can_be_saved_next_to_their_inputs() {
     }
     let absolute = fixture.path("one/a.txt");
     let line = "run -q --output copy --output-dir {//} -- cp {} copy ::: ../two/a.txt";
-    fixture
-        .run(format!("{line} {}", absolute.display()), SOON)
-        .ended_with(0);
+    fixture.run(format!("{line} {}", absolute.display()), SOON).ended_with(0);
     assert_eq!(fixture.read("../one/copy"), "one");
     assert_eq!(fixture.read("../two/copy"), "two");
 }
@@ -84,9 +76,7 @@ fn paths_and_names_of_inputs_may_contain_equals_signs() {
         ("--piece lr=1/conf:0-0=n=1 -- cat n={}", "a"),
         ("--env A={} -- lr=1/cat lr={}/conf", "abc"),
     ] {
-        let result = fixture
-            .run(format!("run -q {line} ::: 1"), SOON)
-            .ended_with(0);
+        let result = fixture.run(format!("run -q {line} ::: 1"), SOON).ended_with(0);
         assert_eq!(result.stdout, expected, "{line}");
     }
 }
@@ -98,19 +88,11 @@ fn symlink_to_a_non_output_directory_is_copied() {
         "mkdir -p out/own real/sub; echo 1 > real/sub/a; echo 2 > out/own/b; ln -s . real/loop; \
          ln -s /etc real/outside; ln -s ../real out/copied; ln -s own out/linked",
     );
-    let result = fixture
-        .run(format!("run --output out -- {script}"), SOON)
-        .ended_with(0);
-    assert_eq!(
-        fixture.read("out/copied/sub/a") + &fixture.read("out/linked/b"),
-        "1\n2\n"
-    );
+    let result = fixture.run(format!("run --output out -- {script}"), SOON).ended_with(0);
+    assert_eq!(fixture.read("out/copied/sub/a") + &fixture.read("out/linked/b"), "1\n2\n");
     assert!(fixture.work().join("out/linked").is_symlink());
     for name in ["out/copied/loop", "out/copied/outside"] {
-        assert!(
-            !fixture.work().join(name).exists() && result.stderr.contains(name),
-            "{result:?}"
-        );
+        assert!(!fixture.work().join(name).exists() && result.stderr.contains(name), "{result:?}");
     }
 }
 
@@ -118,13 +100,9 @@ fn symlink_to_a_non_output_directory_is_copied() {
 fn chains_of_symlinks_within_an_output_stay_links() {
     let fixture = Fixture::new();
     // Each link sorts before the link that it leads through.
-    let script = sh(
-        "mkdir -p out/v1; cd out; echo 1 > v1/f; ln -s v1 latest; ln -s latest best; \
-         ln -s latest/f file; ln -s v1/f x.so.1; ln -s x.so.1 x.so; ln -s cycle cycle",
-    );
-    let result = fixture
-        .run(format!("run --output out -- {script}"), SOON)
-        .ended_with(0);
+    let script = sh("mkdir -p out/v1; cd out; echo 1 > v1/f; ln -s v1 latest; ln -s latest best; \
+         ln -s latest/f file; ln -s v1/f x.so.1; ln -s x.so.1 x.so; ln -s cycle cycle");
+    let result = fixture.run(format!("run --output out -- {script}"), SOON).ended_with(0);
     for name in ["out/best", "out/file", "out/x.so"] {
         assert!(fixture.work().join(name).is_symlink(), "{name}: {result:?}");
     }
@@ -138,12 +116,8 @@ fn chains_of_symlinks_within_an_output_stay_links() {
 fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     let fixture = Fixture::new();
     let warns = |line: &str, exit_status: i32| {
-        let result = fixture
-            .run(format!("run -q {line}"), SOON)
-            .ended_with(exit_status);
-        result
-            .stderr
-            .contains("1 input of this command, such as \"out/b\"")
+        let result = fixture.run(format!("run -q {line}"), SOON).ended_with(exit_status);
+        result.stderr.contains("1 input of this command, such as \"out/b\"")
     };
     let first_step = |final_command: &str| {
         format!(
@@ -154,11 +128,7 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     // Task `b` fails and leaves a partial `out/b`.
     assert!(!warns(&first_step("test {} = a"), 1));
 
-    for line in [
-        "cat {} ::: out/a out/b",
-        "--in-place cat ./out/{} ::: b",
-        "--input out true",
-    ] {
+    for line in ["cat {} ::: out/a out/b", "--in-place cat ./out/{} ::: b", "--input out true"] {
         assert!(warns(line, 0), "{line}");
     }
     assert!(!warns("cat {} ::: out/a", 0));
@@ -172,26 +142,14 @@ fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     fixture.write("b.mid", "old");
-    let first_step = format!(
-        "submit --output {{}}.mid {} ::: a b",
-        sh("echo new {} > {}.mid")
-    );
+    let first_step = format!("submit --output {{}}.mid {} ::: a b", sh("echo new {} > {}.mid"));
     fixture.run(first_step, SOON).ended_with(0);
 
     // By position, the only task follows task `a`. It must still get `b.mid` from task `b`, instead
     // of the old local file.
-    let second_step = fixture
-        .run("submit --after-each last cat {} ::: b.mid", SOON)
-        .ended_with(0);
+    let second_step = fixture.run("submit --after-each last cat {} ::: b.mid", SOON).ended_with(0);
 
-    assert!(
-        second_step
-            .stderr
-            .contains("names 2 tasks, and this step has 1")
-    );
+    assert!(second_step.stderr.contains("names 2 tasks, and this step has 1"));
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
-    assert_eq!(
-        fixture.run("wait all", SOON).ended_with(0).stdout,
-        "new b\n"
-    );
+    assert_eq!(fixture.run("wait all", SOON).ended_with(0).stdout, "new b\n");
 }

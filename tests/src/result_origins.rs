@@ -18,18 +18,13 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
     // of its three outputs exist here: `of-run` from a local task, and `of-program` from outside
     // Muster.
     let repaired = fixture.work().join("repaired");
-    let script = sh(&format!(
-        "test -e {} && echo stale | tee of-run of-program > new",
-        repaired.display()
-    ));
+    let script =
+        sh(&format!("test -e {} && echo stale | tee of-run of-program > new", repaired.display()));
     let outputs =
         ["of-run", "of-program", "new"].map(|name| format!("--output-on-success {name} "));
     let line = format!("--wait {} -- {script}", outputs.concat());
     submit_foreign(&fixture, &address, &line).ended_with(1);
-    let local_submit = format!(
-        "submit --wait --output of-run -- {}",
-        sh("echo own > of-run")
-    );
+    let local_submit = format!("submit --wait --output of-run -- {}", sh("echo own > of-run"));
     fixture.run(local_submit, SOON).ended_with(0);
     fixture.write("of-program", "own\n");
     fixture.write("repaired", "");
@@ -48,9 +43,7 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
 fn latest_foreign_result_wins_and_earlier_results_are_renamed() {
     let fixture = Fixture::new();
     let (_daemons, address) = start(&fixture);
-    fixture
-        .run(format!("submit --wait {}", write_task_args("first")), SOON)
-        .ended_with(0);
+    fixture.run(format!("submit --wait {}", write_task_args("first")), SOON).ended_with(0);
     for text in ["second", "third"] {
         submit_foreign(&fixture, &address, &write_task_args(text)).ended_with(0);
     }

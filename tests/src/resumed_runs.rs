@@ -17,9 +17,7 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
         format!("run -q --in-place --resume '{script}' ::: {argument}")
     };
     let first = Running::start(fixture.muster(line("a")));
-    until_true("a task runs", SOON, || {
-        fixture.work().join("a.ran").exists()
-    });
+    until_true("a task runs", SOON, || fixture.work().join("a.ran").exists());
 
     // While task `a` runs, another command may run task `b`, but not task `a`.
     let refused = fixture.run(line("a"), SOON);
@@ -27,21 +25,12 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
     fixture.write("go", "");
     first.finish(SOON).ended_with(0);
 
-    assert!(
-        refused.code != Some(0) && refused.stderr.contains("run 1 is still"),
-        "{refused:?}"
-    );
+    assert!(refused.code != Some(0) && refused.stderr.contains("run 1 is still"), "{refused:?}");
     // One line means that task `a` ran once.
     assert_eq!(fixture.read("a.ran"), "\n");
     let run_details = fixture.run("runs 1", SOON).ended_with(0).stdout;
-    assert!(
-        run_details.contains("1 ok and 0 failed of 1"),
-        "{run_details}"
-    );
-    assert!(
-        run_details.contains(&format!("muster {}\n", line("a"))),
-        "{run_details}"
-    );
+    assert!(run_details.contains("1 ok and 0 failed of 1"), "{run_details}");
+    assert!(run_details.contains(&format!("muster {}\n", line("a"))), "{run_details}");
 }
 
 #[test]
@@ -88,16 +77,10 @@ fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
     fixture.write("a", "kept");
 
     let result = fixture
-        .run(
-            "run -q --joblog log --resume-changed --output {} touch ::: a b",
-            SOON,
-        )
+        .run("run -q --joblog log --resume-changed --output {} touch ::: a b", SOON)
         .ended_with(0);
 
-    assert!(
-        result.stderr.contains("1 task kept without a check"),
-        "{result:?}"
-    );
+    assert!(result.stderr.contains("1 task kept without a check"), "{result:?}");
     assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
 }
 
@@ -105,21 +88,13 @@ fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
 fn u2_input_directory_changes_are_detected_ignoring_outputs() {
     let fixture = Fixture::new();
     let line = "run --resume-changed --input data --output data/sum 'cat data/deep/* > data/sum'";
-    let is_up_to_date = || {
-        fixture
-            .run(line, SOON)
-            .ended_with(0)
-            .stderr
-            .contains("all tasks are done")
-    };
+    let is_up_to_date =
+        || fixture.run(line, SOON).ended_with(0).stderr.contains("all tasks are done");
     fixture.write("data/deep/a", "1");
     // The first call runs the task. Its output lands inside `data`, but does not count as a change.
     assert_eq!([is_up_to_date(), is_up_to_date()], [false, true]);
 
     fixture.write("data/deep/a", "2");
 
-    assert_eq!(
-        (is_up_to_date(), fixture.read("data/sum").as_str()),
-        (false, "2")
-    );
+    assert_eq!((is_up_to_date(), fixture.read("data/sum").as_str()), (false, "2"));
 }

@@ -16,16 +16,11 @@ fn retry_keeps_the_original_environment() {
         command.env("SEED", seed);
         run_to_end(command, SOON)
     };
-    let script = sh(&format!(
-        "test -e {} && echo $SEED",
-        fixture.work().join("repaired").display()
-    ));
-    for (seed, options) in [
-        ("1", "--env SEED"),
-        ("2", "--env-all"),
-        ("3", "--in-place"),
-        ("4", "--env SEED"),
-    ] {
+    let script =
+        sh(&format!("test -e {} && echo $SEED", fixture.work().join("repaired").display()));
+    for (seed, options) in
+        [("1", "--env SEED"), ("2", "--env-all"), ("3", "--in-place"), ("4", "--env SEED")]
+    {
         with_seed(seed, format!("submit {options} -- {script}")).ended_with(0);
     }
     // Task 4 is cancelled before it runs. The other tasks fail because `repaired` is missing.
@@ -34,17 +29,10 @@ fn retry_keeps_the_original_environment() {
     fixture.run("wait all", SOON).ended_with(1);
     fixture.write("repaired", "");
 
-    assert_eq!(
-        with_seed("9", "retry 1-4".to_owned()).ended_with(0).stdout,
-        "5-8\n"
-    );
+    assert_eq!(with_seed("9", "retry 1-4".to_owned()).ended_with(0).stdout, "5-8\n");
 
-    let outputs = (5..=8).map(|task| {
-        fixture
-            .run(format!("wait {task}"), SOON)
-            .ended_with(0)
-            .stdout
-    });
+    let outputs =
+        (5..=8).map(|task| fixture.run(format!("wait {task}"), SOON).ended_with(0).stdout);
     assert_eq!(outputs.collect::<String>(), "1\n2\n3\n4\n");
 }
 
@@ -55,11 +43,7 @@ fn a_retry_runs_each_dependent_once_with_corrected_files_and_prints_all_numbers(
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
     fixture.write("first", "exit 1");
     fixture.write("second", "echo wrong");
-    for line in [
-        "--output x sh first",
-        "--input-from 1:x sh second",
-        "--after all echo third",
-    ] {
+    for line in ["--output x sh first", "--input-from 1:x sh second", "--after all echo third"] {
         fixture.run(format!("submit {line}"), SOON).ended_with(0);
     }
     fixture.run("wait all", SOON).ended_with(1);
@@ -68,15 +52,8 @@ fn a_retry_runs_each_dependent_once_with_corrected_files_and_prints_all_numbers(
 
     assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "4-6\n");
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "made\nthird\n"
-    );
-    assert_eq!(
-        fixture.run("submit true", SOON).stdout,
-        "7\n",
-        "no other task was added"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "made\nthird\n");
+    assert_eq!(fixture.run("submit true", SOON).stdout, "7\n", "no other task was added");
 }
 
 #[test]
@@ -86,10 +63,7 @@ fn retry_reuses_a_predecessors_output_unless_it_is_retried_too() {
     fixture.write("make", "echo bad > x");
     fixture.run("submit --output x sh make", SOON).ended_with(0);
     fixture
-        .run(
-            format!("submit --input-from 1:x -- {}", sh("cat x; grep -q good x")),
-            SOON,
-        )
+        .run(format!("submit --input-from 1:x -- {}", sh("cat x; grep -q good x")), SOON)
         .ended_with(0);
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
     fixture.run("wait all", SOON).ended_with(1);
@@ -114,18 +88,13 @@ fn retry_ignores_the_failed_attempts_checkpoint() {
     let steps =
         "n=$(($(cat $1 2>/dev/null || echo 0) + 1)); echo $n > $1; echo $n; [ $n = 3 ] || exit 85";
     fixture.write("steps", format!("{steps}; exit 1"));
-    fixture
-        .run("submit --wait --checkpoint state sh steps state", SOON)
-        .ended_with(1);
+    fixture.run("submit --wait --checkpoint state sh steps state", SOON).ended_with(1);
     assert_eq!(fixture.read("state"), "3\n");
     fixture.write("steps", steps);
 
     fixture.run("retry", SOON).ended_with(0);
 
-    assert_eq!(
-        fixture.run("wait last", SOON).ended_with(0).stdout,
-        "1\n2\n3\n"
-    );
+    assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "1\n2\n3\n");
 }
 
 #[test]
@@ -140,20 +109,13 @@ fn retry_count_survives_a_master_restart() {
         "cd {}; echo >> runs; [ -e first ] && touch second && until [ -e go ]; do sleep 0.05; done; touch first; exit 3",
         work.display()
     );
-    fixture
-        .run(format!("submit --retries 1 -- {}", sh(&script)), SOON)
-        .ended_with(0);
-    until_true("the second attempt runs", SOON, || {
-        work.join("second").exists()
-    });
+    fixture.run(format!("submit --retries 1 -- {}", sh(&script)), SOON).ended_with(0);
+    until_true("the second attempt runs", SOON, || work.join("second").exists());
 
     master.kill_and_start();
     fixture.write("go", "");
 
-    assert_eq!(
-        fixture.run("wait --json last", SOON).ended_with(1).json()["attempts"],
-        2
-    );
+    assert_eq!(fixture.run("wait --json last", SOON).ended_with(1).json()["attempts"], 2);
     assert_eq!(fixture.read("runs").len(), 2);
 }
 
@@ -179,10 +141,8 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
         "dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep $((MEMORY < 60 ? 600 : 1)); echo $MEMORY",
     );
 
-    let result = fixture.run(
-        format!("submit --wait --feature licence --memory 40M -- {script}"),
-        SOON,
-    );
+    let result =
+        fixture.run(format!("submit --wait --feature licence --memory 40M -- {script}"), SOON);
 
     // The first line is the task's number. The second is the retry's memory limit: 75 MB, which is
     // all that the only worker with `licence` has.
@@ -199,9 +159,7 @@ fn retry_reads_corrected_script_but_not_failed_output() {
             fixture.write("res", "");
         }
         fixture.write("s", "echo failed; exit 1");
-        fixture
-            .run(format!("submit --wait {options} 'sh s >> res'"), SOON)
-            .ended_with(1);
+        fixture.run(format!("submit --wait {options} 'sh s >> res'"), SOON).ended_with(1);
         fixture.write("s", "echo corrected");
 
         fixture.run("retry", SOON).ended_with(0);
@@ -219,9 +177,7 @@ fn second_retry_repeats_the_latest_retry_and_its_dependents() {
     fixture.write("first", "exit 1");
     fixture.write("second", "echo old");
     fixture.run("submit sh first", SOON).ended_with(0);
-    fixture
-        .run("submit --wait --after 1 sh second", SOON)
-        .ended_with(1);
+    fixture.run("submit --wait --after 1 sh second", SOON).ended_with(1);
     fixture.run("retry 1", SOON).ended_with(0);
     fixture.run("wait 3-4", SOON).ended_with(1);
     fixture.write("first", "true");
@@ -241,9 +197,7 @@ fn retry_separates_corrections_from_failed_output_in_one_directory() {
     std::fs::create_dir(fixture.work().join("run")).unwrap();
     fixture.write("run/log", "start\n");
     fixture.write("run/script", "echo step >> run/log; exit 1");
-    fixture
-        .run("submit --wait --input run --output run sh run/script", SOON)
-        .ended_with(1);
+    fixture.run("submit --wait --input run --output run sh run/script", SOON).ended_with(1);
     fixture.write("run/script", "echo step >> run/log");
 
     fixture.run("retry", SOON).ended_with(0);

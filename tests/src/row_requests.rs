@@ -31,11 +31,8 @@ fn each_task_gets_its_rows_resources_and_number() {
         let mut outcomes = result.ended_with(0).json_lines();
         outcomes.retain(|outcome| outcome["stdout"].is_string());
         outcomes.sort_by_key(|outcome| outcome["task"].as_u64());
-        let stdout = Vec::from_iter(
-            outcomes
-                .iter()
-                .map(|outcome| outcome["stdout"].as_str().unwrap()),
-        );
+        let stdout =
+            Vec::from_iter(outcomes.iter().map(|outcome| outcome["stdout"].as_str().unwrap()));
         assert_eq!(stdout, expected, "{command}");
     }
 }
@@ -48,9 +45,7 @@ fn a_retry_keeps_the_request_of_each_row_unless_an_option_replaces_it() {
     let _worker = host.start("w", format!("worker {} --cores 4", master.address));
     host.write("t.csv", "id,cores\na,1\nb,2\nc,3\n");
     let script = sh("echo {id}$MUSTER_CORES");
-    host.output(format!(
-        "submit --wait --from-csv t.csv --cores {{cores}} -- {script}"
-    ));
+    host.output(format!("submit --wait --from-csv t.csv --cores {{cores}} -- {script}"));
 
     for (options, expected) in [("", ["b2", "c3"]), ("--cores 4", ["b4", "c4"])] {
         host.output(format!("retry 2-3 {options}"));
@@ -74,10 +69,7 @@ fn a_corrected_time_limit_runs_only_the_failed_row_again() {
     host.write("t.csv", "id,time,mem\na,2h,100\nb,1h,200\n");
 
     let dry_run = host.output(format!("run --dry-run --resume-failed {line}"));
-    assert!(
-        dry_run.ends_with("# --memory 200M --time-limit 1h\n"),
-        "{dry_run}"
-    );
+    assert!(dry_run.ends_with("# --memory 200M --time-limit 1h\n"), "{dry_run}");
     assert_eq!(host.output(format!("run --resume-failed {line}")), "b\n");
 }
 
@@ -88,9 +80,7 @@ fn the_jobs_limit_applies_to_all_rows_together() {
     // `mkdir` fails if two tasks run at the same time.
     let script = sh("mkdir lock && sleep 0.2 && rmdir lock # {}");
 
-    host.output(format!(
-        "run --in-place -j 1 --cores {{}} -- {script} ::: 0.1 0.2 1 0.1 0.3"
-    ));
+    host.output(format!("run --in-place -j 1 --cores {{}} -- {script} ::: 0.1 0.2 1 0.1 0.3"));
 }
 
 #[test]
@@ -100,10 +90,7 @@ fn a_bad_cell_is_named_and_nothing_runs() {
     host.write("t.csv", "id,cores,mem,wide\na,1,1G,1\nb,,lots,9999\n");
 
     for (option, message) in [
-        (
-            "--memory {mem}",
-            r#"row 2 (b  lots 9999): --memory {mem} cannot be "lots""#,
-        ),
+        ("--memory {mem}", r#"row 2 (b  lots 9999): --memory {mem} cannot be "lots""#),
         ("--cores {cores}", r#"--cores {cores} cannot be """#),
         ("--cores {wide}", "row 2 needs 9999 cores"),
         // The message suggests the correct spelling.
@@ -114,10 +101,7 @@ fn a_bad_cell_is_named_and_nothing_runs() {
     ] {
         let result = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));
 
-        assert!(
-            result.code > Some(1) && result.stdout.is_empty(),
-            "{result:?}"
-        );
+        assert!(result.code > Some(1) && result.stdout.is_empty(), "{result:?}");
         assert!(result.stderr.contains(message), "{result:?}");
     }
 }

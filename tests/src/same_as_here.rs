@@ -61,10 +61,7 @@ fn list(root: &Path) -> Listing {
                 let contents = fs::read(&path).expect("a file");
                 Entry::File { mode, contents }
             };
-            let name = path
-                .strip_prefix(root)
-                .expect("the path is below the root")
-                .to_owned();
+            let name = path.strip_prefix(root).expect("the path is below the root").to_owned();
             listing.insert(name, entry);
         }
     }
@@ -98,9 +95,7 @@ impl Case<'_> {
                     self.directories.push(relative_path);
                 }
                 2 if !self.files.is_empty() => {
-                    let target = Self::pick(self.rng, &self.files)
-                        .file_name()
-                        .expect("a name");
+                    let target = Self::pick(self.rng, &self.files).file_name().expect("a name");
                     let sibling = path.with_file_name(target);
                     if sibling.exists() {
                         symlink(target, &path).expect("a link");
@@ -193,11 +188,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn shell(dir: &Path, script: &OsStr) {
-    let output = Command::new("sh")
-        .arg("-c")
-        .arg(script)
-        .current_dir(dir)
-        .output();
+    let output = Command::new("sh").arg("-c").arg(script).current_dir(dir).output();
     output.expect("sh runs");
 }
 
@@ -244,9 +235,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             option.push(name.expect("an entry").file_name());
             command.arg(option);
         }
-        command
-            .args(["--allow-unchanged", "--", "sh", "-c"])
-            .arg(&script);
+        command.args(["--allow-unchanged", "--", "sh", "-c"]).arg(&script);
         command.current_dir(&sandbox);
         run_to_end(command, SOON).ended_with(0);
         let actual = list(&sandbox);
@@ -254,11 +243,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             // A file that the script deleted in the sandbox must remain in the user's directory.
             let is_gone = !expected.contains_key(name);
             let expected_entry = expected.get(name).filter(|_| !is_gone).unwrap_or(entry);
-            assert_eq!(
-                actual.get(name),
-                Some(expected_entry),
-                "{name:?} after {script:?}"
-            );
+            assert_eq!(actual.get(name), Some(expected_entry), "{name:?} after {script:?}");
         }
         for (name, entry) in &expected {
             assert_eq!(actual.get(name), Some(entry), "{name:?} after {script:?}");

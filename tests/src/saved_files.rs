@@ -14,10 +14,7 @@ use crate::fixture::Fixture;
 use crate::wait::LONG;
 
 fn utf_16(text: &str) -> Vec<u8> {
-    format!("\u{feff}{text}")
-        .encode_utf16()
-        .flat_map(u16::to_le_bytes)
-        .collect()
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 #[test]
@@ -29,10 +26,7 @@ fn edited_job_log_is_parsed_or_rejected() {
     let run = |options: &str| {
         fixture.write("ran", "");
         let code = fixture
-            .run(
-                format!("run -q -j 1 --in-place --joblog log {options} sh step ::: a b c"),
-                LONG,
-            )
+            .run(format!("run -q -j 1 --in-place --joblog log {options} sh step ::: a b c"), LONG)
             .code;
         (code, fixture.read("ran"))
     };
@@ -57,10 +51,7 @@ fn edited_job_log_is_parsed_or_rejected() {
         log.replace("\t0\t0\tsh", "\tok\t0\tsh"),
     ] {
         fixture.write("log", &variant);
-        assert_eq!(
-            (run("--resume-failed").1, fixture.read("log")),
-            (String::new(), variant)
-        );
+        assert_eq!((run("--resume-failed").1, fixture.read("log")), (String::new(), variant));
     }
 }
 
@@ -76,12 +67,8 @@ fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
     };
     let plain = fasta(|index| format!("r{index}"));
     fixture.write("plain", &plain);
-    let gzipped = Command::new("gzip")
-        .arg("-c")
-        .arg(fixture.work().join("plain"))
-        .output()
-        .unwrap()
-        .stdout;
+    let gzipped =
+        Command::new("gzip").arg("-c").arg(fixture.work().join("plain")).output().unwrap().stdout;
     let texts = [
         plain.clone(),
         // Pairs of names differ only after the space.
@@ -92,11 +79,8 @@ fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
         plain.replace('\n', "\r"),
         format!("\u{feff}{plain}"),
     ];
-    for (index, variant) in texts
-        .map(String::into_bytes)
-        .into_iter()
-        .chain([gzipped, utf_16(&plain)])
-        .enumerate()
+    for (index, variant) in
+        texts.map(String::into_bytes).into_iter().chain([gzipped, utf_16(&plain)]).enumerate()
     {
         fixture.write("reads", variant);
         for step in [
@@ -106,11 +90,7 @@ fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
         ] {
             fixture.run(format!("sand {step}"), LONG).ended_with(0);
         }
-        assert_eq!(
-            fixture.read(&format!("o{index}")).lines().count(),
-            5,
-            "form {index}"
-        );
+        assert_eq!(fixture.read(&format!("o{index}")).lines().count(), 5, "form {index}");
     }
 }
 
@@ -124,19 +104,14 @@ fn allpairs_handles_duplicate_entries_and_multiline_results() {
     fixture.write("one", "a\nb\nc\na\n");
     fixture.write("two", "c\nd\na\nb\n");
     let table = |name: &str, options: &str| {
-        fixture
-            .run(format!("allpairs -o {name} {options} one two sort"), LONG)
-            .ended_with(0);
+        fixture.run(format!("allpairs -o {name} {options} one two sort"), LONG).ended_with(0);
         fixture.read(name)
     };
     let full_table = table("whole.csv", "");
     // `sort` prints `a` and `c` for three pairs: (a, c) twice, and (c, a) once.
     assert_eq!(full_table.matches("\"a\nc\"").count(), 3, "{full_table}");
     // No cell is empty.
-    assert!(
-        !full_table.contains(",,") && !full_table.contains(",\r"),
-        "{full_table}"
-    );
+    assert!(!full_table.contains(",,") && !full_table.contains(",\r"), "{full_table}");
     assert_eq!(table("half.csv", "--symmetric"), full_table);
 }
 
@@ -145,15 +120,7 @@ fn a_wavefront_without_all_its_borders_fails() {
     let fixture = Fixture::new();
     // Each line has two coordinates and a value. These three cells suffice only for cell (1, 1).
     fixture.write("borders", "0 0 0\n0 1 0\n1 0 0\n");
-    let failed = fixture
-        .run("wavefront echo 2 2 borders cells", LONG)
-        .ended_with(1);
+    let failed = fixture.run("wavefront echo 2 2 borders cells", LONG).ended_with(1);
     assert!(failed.stderr.contains("1 of 4 cells"), "{failed:?}");
-    assert_eq!(
-        fs::read_to_string(fixture.work().join("cells"))
-            .unwrap()
-            .lines()
-            .count(),
-        1
-    );
+    assert_eq!(fs::read_to_string(fixture.work().join("cells")).unwrap().lines().count(), 1);
 }

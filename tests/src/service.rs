@@ -27,29 +27,17 @@ fn cron_restarts_a_killed_master() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     let table = host.fixture.path("crontab");
     fs::write(&table, "0 3 * * * backup\n").expect("a file");
-    host.run("service install master --project kept --listen 127.0.0.1:0")
-        .ended_with(0);
+    host.run("service install master --project kept --listen 127.0.0.1:0").ended_with(0);
     let first_pid = until("the service runs", SOON, || host.service_pid());
-    until_true("the master answers", SOON, || {
-        host.run("status --project kept").code == Some(0)
-    });
+    until_true("the master answers", SOON, || host.run("status --project kept").code == Some(0));
     let killed = Command::new("kill").args(["-9", &first_pid]).status();
     assert!(killed.expect("kill runs").success());
-    until_true("the service has exited", SOON, || {
-        host.service_pid().is_none()
-    });
+    until_true("the service has exited", SOON, || host.service_pid().is_none());
     let lines = fs::read_to_string(&table).expect("a table");
-    let line = lines
-        .lines()
-        .find_map(|line| line.strip_prefix("*/5 * * * * "));
+    let line = lines.lines().find_map(|line| line.strip_prefix("*/5 * * * * "));
     let run_cron_entry = || {
         let mut command = Command::new("setsid");
-        command.args([
-            "--fork",
-            "sh",
-            "-c",
-            line.expect("the crontab has an entry"),
-        ]);
+        command.args(["--fork", "sh", "-c", line.expect("the crontab has an entry")]);
         command.env("MUSTER_STATE", host.fixture.path("state"));
         // Discard the output, because the shell would hold the test's pipes open while the service
         // runs.
@@ -66,30 +54,19 @@ fn cron_restarts_a_killed_master() {
     host.run("service remove muster-master-kept").ended_with(0);
     let remaining = fs::read_to_string(&table).expect("a table");
     assert_eq!(remaining, "0 3 * * * backup\n");
-    until_true("the master has exited", SOON, || {
-        host.run("status --project kept").code != Some(0)
-    });
+    until_true("the master has exited", SOON, || host.run("status --project kept").code != Some(0));
 }
 
 #[test]
 fn install_writes_a_systemd_unit_and_suggests_lingering() {
-    let host = Host::new(&[
-        ("systemctl", SYSTEMCTL),
-        ("loginctl", "echo no"),
-        ("crontab", "exit 1"),
-    ]);
+    let host =
+        Host::new(&[("systemctl", SYSTEMCTL), ("loginctl", "echo no"), ("crontab", "exit 1")]);
     let installed = host
         .run("service install foreman --site campus --listen 127.0.0.1:0 --parent 127.0.0.1:9")
         .ended_with(0);
-    assert!(
-        installed.stdout.contains("loginctl enable-linger"),
-        "{installed:?}"
-    );
+    assert!(installed.stdout.contains("loginctl enable-linger"), "{installed:?}");
     let name = "muster-foreman-campus";
-    let unit = host
-        .fixture
-        .path("home/.config/systemd/user")
-        .join(format!("{name}.service"));
+    let unit = host.fixture.path("home/.config/systemd/user").join(format!("{name}.service"));
     let text = fs::read_to_string(&unit).expect("a unit");
     assert!(
         [
@@ -157,10 +134,8 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     let install = |options: &str| host.run(format!("service install master --project p {options}"));
     let occupied_port = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    let occupied_port = format!(
-        "--listen {}",
-        occupied_port.local_addr().expect("the socket is bound")
-    );
+    let occupied_port =
+        format!("--listen {}", occupied_port.local_addr().expect("the socket is bound"));
     let refused = install(&occupied_port).ended_with(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
     assert!(!host.run("service list").stdout.contains("muster-master-p"));
@@ -174,11 +149,7 @@ fn install_applies_changes_and_rolls_back_on_failure() {
     );
     let first_pid = host.service_pid();
     install("--listen 127.0.0.1:0").ended_with(0);
-    assert_eq!(
-        host.service_pid(),
-        first_pid,
-        "an identical install does not restart"
-    );
+    assert_eq!(host.service_pid(), first_pid, "an identical install does not restart");
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
     install(&occupied_port).ended_with(1);
     let pid_before_restart = host.service_pid();
@@ -200,21 +171,14 @@ fn master_adopts_a_new_catalog_and_the_dashboard_keeps_its_url() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     for command in ["master --project p", "catalog start"] {
         let address = muster_testkit::reserve_address();
-        host.run(format!("service install {command} --listen {address}"))
-            .ended_with(0);
+        host.run(format!("service install {command} --listen {address}")).ended_with(0);
     }
     until_true("the project is registered", SOON, || {
-        host.run("projects")
-            .stdout
-            .lines()
-            .any(|line| line.starts_with("p "))
+        host.run("projects").stdout.lines().any(|line| line.starts_with("p "))
     });
     let install_and_get_url = || {
         let stdout = host.run("service install web").ended_with(0).stdout;
-        stdout
-            .lines()
-            .find(|line| line.starts_with("http"))
-            .map(str::to_owned)
+        stdout.lines().find(|line| line.starts_with("http")).map(str::to_owned)
     };
     let first = install_and_get_url().expect("a link");
 
@@ -235,7 +199,6 @@ fn master_adopts_a_new_catalog_and_the_dashboard_keeps_its_url() {
         host.finish(curl).stdout.contains("\nmuster_catalog_up 1\n")
     });
     for name in ["web", "master-p", "catalog"] {
-        host.run(format!("service remove muster-{name}"))
-            .ended_with(0);
+        host.run(format!("service remove muster-{name}")).ended_with(0);
     }
 }

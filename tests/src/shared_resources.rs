@@ -24,9 +24,7 @@ fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
     command.arg(script);
     let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     let mut locks = Vec::from_iter(
-        stdout
-            .lines()
-            .filter_map(|line| line.rsplit('/').next().map(str::to_owned)),
+        stdout.lines().filter_map(|line| line.rsplit('/').next().map(str::to_owned)),
     );
     assert_eq!(locks.len(), 12);
     locks.sort();
@@ -37,21 +35,14 @@ fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
 #[test]
 fn the_licences_of_a_project_are_shared_by_its_sites() {
     let fixture = Fixture::new();
-    let mut master = Daemon::listening(
-        &fixture,
-        "master",
-        "master --project p --resource licence=3",
-    );
+    let mut master =
+        Daemon::listening(&fixture, "master", "master --project p --resource licence=3");
     let master = master.address();
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
     let _site_worker = Daemon::worker(&fixture, "below", &foreman.address(), 4);
     let _direct_worker = Daemon::worker(&fixture, "direct", &master, 4);
     let script = lock_script(&fixture.path("licence").display().to_string(), 3);
-    let locks = locks_taken(
-        &fixture,
-        &format!("--master {master} --resource licence=1"),
-        &script,
-    );
+    let locks = locks_taken(&fixture, &format!("--master {master} --resource licence=1"), &script);
     // Tasks did overlap, so the limit was not met merely by running one task at a time.
     assert!(locks.len() > 1, "{locks:?}");
 }
@@ -63,17 +54,10 @@ fn a_counted_resource_of_a_worker_is_found_through_a_foreman() {
     let master = master.address();
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
     let _worker_without_resource = Daemon::worker(&fixture, "without", &foreman.address(), 4);
-    let line = format!(
-        "worker {} --name with --cores 4 --resource port=2",
-        foreman.address()
-    );
+    let line = format!("worker {} --name with --cores 4 --resource port=2", foreman.address());
     let _worker_with_resource = Daemon::mute(&fixture, "with", line);
     let script = lock_script(&fixture.path("port").display().to_string(), 2);
-    let locks = locks_taken(
-        &fixture,
-        &format!("--master {master} --resource port=1"),
-        &script,
-    );
+    let locks = locks_taken(&fixture, &format!("--master {master} --resource port=1"), &script);
     assert_eq!(locks, ["port.1", "port.2"]);
 }
 
@@ -82,13 +66,8 @@ fn fractional_requests_share_a_gpu() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let master = master.address();
-    let _worker = Daemon::worker_with(
-        &fixture,
-        "w",
-        &master,
-        8,
-        &[("CUDA_VISIBLE_DEVICES", "4,6")],
-    );
+    let _worker =
+        Daemon::worker_with(&fixture, "w", &master, 8, &[("CUDA_VISIBLE_DEVICES", "4,6")]);
     let lock_prefix = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
     let locks = locks_taken(
         &fixture,
@@ -104,9 +83,7 @@ fn a_local_run_gives_each_task_a_gpu_of_this_host() {
     let fixture = Fixture::new();
     let lock_prefix = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
     let mut command = fixture.muster("run --array 1-4 --gpus 1 -- sh -c");
-    command
-        .arg(lock_script(&lock_prefix, 1))
-        .env("CUDA_VISIBLE_DEVICES", "3");
+    command.arg(lock_script(&lock_prefix, 1)).env("CUDA_VISIBLE_DEVICES", "3");
     let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     assert_eq!(stdout.matches("gpu3.1\n").count(), 4);
 }
@@ -134,18 +111,11 @@ fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
          echo $(wc -l < {0}) ${{OPENBLAS_NUM_THREADS:-$OMP_NUM_THREADS}} $(grep Cpus_allowed_list /proc/self/status)",
         ranks.display()
     );
-    let mut command = fixture.muster(format!(
-        "run --master {master} --array 1-4 --cores 2 -- mpirun -n 2 sh -c"
-    ));
+    let mut command =
+        fixture.muster(format!("run --master {master} --array 1-4 --cores 2 -- mpirun -n 2 sh -c"));
     command.arg(script);
     let stdout = run_to_end(command, LONG).ended_with(0).stdout;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let cores = status
-        .lines()
-        .find(|line| line.starts_with("Cpus_allowed_list"))
-        .unwrap();
-    assert_eq!(
-        stdout,
-        format!("8 2 {}\n", cores.replace('\t', " ")).repeat(8)
-    );
+    let cores = status.lines().find(|line| line.starts_with("Cpus_allowed_list")).unwrap();
+    assert_eq!(stdout, format!("8 2 {}\n", cores.replace('\t', " ")).repeat(8));
 }

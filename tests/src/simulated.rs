@@ -14,11 +14,7 @@ fn scenario_error_is_one_line_with_a_line_number() {
         ("machines = 2", "machine = 2", "line 10: "),
         ("tasks = 10", "tasks = -10", "line 6: "),
         ("run = \"1min\"", "run = \"-1min\"", "line 7: "),
-        (
-            "run = \"1min\"",
-            "run = { trace = \"gone.csv\" }",
-            "line 7: ",
-        ),
+        ("run = \"1min\"", "run = { trace = \"gone.csv\" }", "line 7: "),
         ("at_once = 2", "at_once", "line 11"),
     ] {
         let bad = VALID_SCENARIO.replacen(from, to, 1);
@@ -26,26 +22,13 @@ fn scenario_error_is_one_line_with_a_line_number() {
         let result = fixture.run(format!("sim run {name}"), SOON);
         assert_eq!(result.code, Some(2), "{result:#?}");
         assert_eq!(result.stdout, "");
-        assert!(
-            result.stderr.contains(expected_message),
-            "{to}: {}",
-            result.stderr
-        );
-        assert_eq!(
-            result.stderr.trim_end().lines().count(),
-            1,
-            "{}",
-            result.stderr
-        );
+        assert!(result.stderr.contains(expected_message), "{to}: {}", result.stderr);
+        assert_eq!(result.stderr.trim_end().lines().count(), 1, "{}", result.stderr);
     }
     // The error for a misspelt built-in scenario shows the correct name.
     let result = fixture.run("sim run folding-at-wrok", SOON);
     assert_eq!(result.code, Some(2));
-    assert!(
-        result.stderr.contains("folding-at-work"),
-        "{}",
-        result.stderr
-    );
+    assert!(result.stderr.contains("folding-at-work"), "{}", result.stderr);
 }
 
 /// A smoke test only, because the simulator's own tests run hundreds of seeds in an optimised

@@ -28,11 +28,7 @@ fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
         ("other", other.address()),
         ("home", master.address()),
     ];
-    let run = |line: String| {
-        fixture
-            .run(format!("submit --wait {line}"), LONG)
-            .ended_with(0)
-    };
+    let run = |line: String| fixture.run(format!("submit --wait {line}"), LONG).ended_with(0);
 
     // Run the task at the storage's site, at its parent site, at an unrelated site, and directly
     // under the master.
@@ -44,16 +40,11 @@ fn x12_output_is_stored_from_any_site_without_a_copy_at_the_master() {
         let sum = fixture.cksum_of(&format!("results/{name}/e/big"));
         let has_sum = |text: &str| text.split_whitespace().next() == sum.split_whitespace().next();
         assert!(has_sum(producer["stdout"].as_str().unwrap()), "{producer}");
-        assert_eq!(
-            producer["stored"][0]["place"],
-            format!("nd:results/{name}/e/big")
-        );
+        assert_eq!(producer["stored"][0]["place"], format!("nd:results/{name}/e/big"));
         assert_eq!(producer["stored"][0]["bytes"], 3_000_000);
         let digest = producer["stored"][0]["digest"].as_str().unwrap();
         until_true("the master has no copy", SOON, || {
-            files_below(&master.state_dir())
-                .iter()
-                .all(|(file, _)| !digest.ends_with(file))
+            files_below(&master.state_dir()).iter().all(|(file, _)| !digest.ends_with(file))
         });
         for input in [
             format!("--input-from {}:d", producer["task"]),
@@ -74,10 +65,7 @@ fn failed_write_is_retried_without_rerunning_the_task() {
     let mut master = Daemon::master(&fixture, "p");
     let mut storage_site = writable_site(&fixture, &master.address());
     let run = |line: &str, exit| fixture.run(line, LONG).ended_with(exit);
-    let script = sh(&format!(
-        "echo >> {}; echo made > o",
-        fixture.work().join("ledger").display()
-    ));
+    let script = sh(&format!("echo >> {}; echo made > o", fixture.work().join("ledger").display()));
     let task = |name: &str| format!("--output-to o=nd:results/{name} {script}");
     for name in ["a", "b", "c"] {
         run(&format!("submit {}", task(name)), 0);
@@ -89,12 +77,8 @@ fn failed_write_is_retried_without_rerunning_the_task() {
     run("wait all", 1);
     first_worker.stop();
     storage_site.kill();
-    let mut storage_site = site(
-        &fixture,
-        "nd",
-        &master.address(),
-        "--writable-data results=results",
-    );
+    let mut storage_site =
+        site(&fixture, "nd", &master.address(), "--writable-data results=results");
     wait_for_site(&fixture, "nd", "no such file");
     let _worker = worker(&fixture, "nd", &storage_site.address());
 
@@ -123,10 +107,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     }
     let line = |option: &str| {
         let inputs = "--input nd:results/{}=in --input nd:results/all/";
-        format!(
-            "run --on p -k {option} {inputs} {} ::: a b",
-            sh("echo {}$(cat in all/*)")
-        )
+        format!("run --on p -k {option} {inputs} {} ::: a b", sh("echo {}$(cat in all/*)"))
     };
     let run = |option: &str| fixture.run(line(option), LONG).ended_with(0);
 
@@ -135,11 +116,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     assert_eq!(run("").stdout, "a11\nb11\n");
     assert_eq!(run("--resume-changed").stdout, "");
     fixture.write("results/b", "2");
-    assert!(
-        run("--resume")
-            .stderr
-            .contains("1 task that succeeded before used an input")
-    );
+    assert!(run("--resume").stderr.contains("1 task that succeeded before used an input"));
     assert_eq!(run("--resume-changed").stdout, "b21\n");
     fixture.write("results/all/y", "3");
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
@@ -148,12 +125,8 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     storage_site.stop();
     let while_unreachable = fixture.run(line("--resume-changed"), LONG);
     assert_ne!(while_unreachable.code, Some(0));
-    let _restarted_site = site(
-        &fixture,
-        "nd",
-        &master.address(),
-        "--writable-data results=results",
-    );
+    let _restarted_site =
+        site(&fixture, "nd", &master.address(), "--writable-data results=results");
     wait_for_site(&fixture, "nd", "no such file");
     assert_eq!(run("--resume-changed --dry-run").stdout, "");
 }
@@ -183,27 +156,16 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
     // A plain `--resume` only warns about the outputs that are gone or changed.
     let plain_resume = resume("--resume").ended_with(0);
     assert!(
-        plain_resume
-            .stderr
-            .contains("2 tasks that succeeded before had an output"),
+        plain_resume.stderr.contains("2 tasks that succeeded before had an output"),
         "{}",
         plain_resume.stderr
     );
-    let is_reported_changed = |name| {
-        plain_resume
-            .stderr
-            .contains(&format!("nd:results/{name}/o was changed"))
-    };
-    assert_eq!(
-        ["edited", "copied", "kept"].map(is_reported_changed),
-        [true, false, false]
-    );
+    let is_reported_changed =
+        |name| plain_resume.stderr.contains(&format!("nd:results/{name}/o was changed"));
+    assert_eq!(["edited", "copied", "kept"].map(is_reported_changed), [true, false, false]);
     assert!(!fixture.work().join("results/deleted").exists());
     // The command fails because of `edited`: Muster does not overwrite the user's changes.
-    assert_eq!(
-        resume("--resume-changed").ended_with(1).stdout,
-        "deleted\nreplaced\n"
-    );
+    assert_eq!(resume("--resume-changed").ended_with(1).stdout, "deleted\nreplaced\n");
     assert_eq!(
         ["deleted", "replaced", "edited"].map(|name| fixture.read(&format!("results/{name}/o"))),
         ["first\n", "first\n", "other\n"]
@@ -220,10 +182,7 @@ fn output_directory_may_be_empty_but_not_missing() {
     let mut storage_site = writable_site(&fixture, &master.address());
     let _worker = worker(&fixture, "nd", &storage_site.address());
     let run = |command: &str| {
-        fixture.run(
-            format!("submit --wait --output-to d=nd:results/d {command}"),
-            LONG,
-        )
+        fixture.run(format!("submit --wait --output-to d=nd:results/d {command}"), LONG)
     };
 
     run("mkdir d").ended_with(0);
@@ -250,11 +209,7 @@ fn a_submit_is_refused_if_the_object_store_refuses_the_key_of_the_site() {
     fs::write(configuration, settings.replace(SECRET, "another")).unwrap();
 
     let refused = submit();
-    assert!(
-        refused.stderr.contains("refuses access"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("refuses access"), "{}", refused.stderr);
     assert_ne!(refused.code, Some(0));
 }
 
@@ -279,9 +234,7 @@ fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
     let read = || fixture.run("submit --wait --input a:results/in cat in/x in/d/y", LONG);
 
     assert_eq!(read().ended_with(0).stdout.lines().last(), Some("12"));
-    fixture
-        .run("submit --output-to o=a:results/in/d/z sleep 2000", LONG)
-        .ended_with(0);
+    fixture.run("submit --output-to o=a:results/in/d/z sleep 2000", LONG).ended_with(0);
     assert!(read().stderr.contains("will write this file"));
 }
 
@@ -297,20 +250,12 @@ fn a_foreman_reports_at_its_start_why_it_cannot_read_a_remote() {
     fs::write(configuration, settings.replace(SECRET, "another")).unwrap();
     let mut master = Daemon::master(&fixture, "p");
 
-    let mut foreman = site(
-        &fixture,
-        "a",
-        &master.address(),
-        "--remote-data d=test:bucket",
-    );
+    let mut foreman = site(&fixture, "a", &master.address(), "--remote-data d=test:bucket");
 
     // Wait until the foreman is ready.
     foreman.address();
     let log = foreman.log();
-    assert!(
-        log.contains("cannot read the data d") && log.contains("403"),
-        "{log}"
-    );
+    assert!(log.contains("cannot read the data d") && log.contains("403"), "{log}");
 }
 
 #[test]
@@ -345,52 +290,28 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
     };
     fixture.write("results/mine", "by hand");
     for text in ["first", "second"] {
-        fixture
-            .run(format!("submit {}", line("nd:results/x", text)), SOON)
-            .ended_with(0);
+        fixture.run(format!("submit {}", line("nd:results/x", text)), SOON).ended_with(0);
     }
 
-    refused(
-        "--input nd:results/x true".to_owned(),
-        "will write this file",
-    );
+    refused("--input nd:results/x true".to_owned(), "will write this file");
     let _worker = worker(&fixture, "nd", &storage_site.address());
     // The two queued tasks write different contents to `x`, so one fails. A task that is submitted
     // afterwards may replace `x`.
     let both = fixture.run("wait all", LONG).ended_with(1);
-    assert!(
-        both.stderr.contains("has written another file there"),
-        "{}",
-        both.stderr
-    );
-    fixture
-        .run(
-            format!("submit --wait {}", line("nd:results/x", "later")),
-            LONG,
-        )
-        .ended_with(0);
+    assert!(both.stderr.contains("has written another file there"), "{}", both.stderr);
+    fixture.run(format!("submit --wait {}", line("nd:results/x", "later")), LONG).ended_with(0);
     refused(line("nd:results/mine", "x"), "Muster did not write");
     refused(line("nd:results/mine", "x"), "gets o with --input site:");
-    refused(
-        line("nd:results/{/}", "{}") + " ::: a/s b/t c/s",
-        "tasks 1 and 3 would both write",
-    );
+    refused(line("nd:results/{/}", "{}") + " ::: a/s b/t c/s", "tasks 1 and 3 would both write");
     refused(line("nd:result/x", "x"), "no writable data");
     refused(line("dn:results/x", "x"), "no foreman");
     refused(line("nd:results/../x", "x"), "write it as");
     refused(line("nd:results/x", "{}") + " ::: a b", "placeholder");
-    fs::write(
-        storage_site.state_dir().join("site.toml"),
-        "writers = ['guest']",
-    )
-    .unwrap();
+    fs::write(storage_site.state_dir().join("site.toml"), "writers = ['guest']").unwrap();
     storage_site.kill_and_start();
     wait_for_site(&fixture, "nd", "do not let this person");
 
-    assert_eq!(
-        [fixture.read("results/x"), fixture.read("results/mine")],
-        ["later\n", "by hand"]
-    );
+    assert_eq!([fixture.read("results/x"), fixture.read("results/mine")], ["later\n", "by hand"]);
 }
 
 #[test]
@@ -398,11 +319,7 @@ fn x12_objects_bypass_the_master_despite_crashes() {
     if !require_program("object store", "rclone") {
         return;
     }
-    let (count, bytes) = if is_soak() {
-        (200, 5_000_000)
-    } else {
-        (16, 1_500_000)
-    };
+    let (count, bytes) = if is_soak() { (200, 5_000_000) } else { (16, 1_500_000) };
     let (mut fixture, mut rng) = (Fixture::new(), Rng::new(1));
     let _server = serve_bucket(&mut fixture);
     for number in 1..=count {
@@ -419,13 +336,9 @@ fn x12_objects_bypass_the_master_despite_crashes() {
     );
     let files = "--input a:results/in/{}=in --output-to out=a:results/out/{}";
 
-    fixture
-        .run(format!("submit --array 1-{count} {files} {script}"), LONG)
-        .ended_with(0);
-    let (written, mut master_bytes) = (
-        || files_below(&fixture.work().join("s3/bucket/out")).len(),
-        0,
-    );
+    fixture.run(format!("submit --array 1-{count} {files} {script}"), LONG).ended_with(0);
+    let (written, mut master_bytes) =
+        (|| files_below(&fixture.work().join("s3/bucket/out")).len(), 0);
     // After each fifth of the tasks, crash one process: the worker and the foreman of site `a`, and
     // then those of site `b`.
     for step in 1..=5 {
@@ -439,28 +352,16 @@ fn x12_objects_bypass_the_master_despite_crashes() {
             _ => {}
         }
     }
-    let outcomes = fixture
-        .run("wait --json all", LONG)
-        .ended_with(0)
-        .json_lines();
+    let outcomes = fixture.run("wait --json all", LONG).ended_with(0).json_lines();
 
     assert_eq!((outcomes.len(), written(), master_bytes), (count, count, 0));
     for outcome in &outcomes {
         let object = |dir| {
-            fs::read(
-                fixture
-                    .work()
-                    .join(format!("s3/bucket/{dir}/{}", outcome["task"])),
-            )
-            .unwrap()
+            fs::read(fixture.work().join(format!("s3/bucket/{dir}/{}", outcome["task"]))).unwrap()
         };
         assert!(
             object("out")
-                == [
-                    outcome["stdout"].as_str().unwrap().as_bytes(),
-                    &object("in")
-                ]
-                .concat(),
+                == [outcome["stdout"].as_str().unwrap().as_bytes(), &object("in")].concat(),
             "{outcome}"
         );
     }
@@ -487,11 +388,7 @@ fn writable_site<'a>(fixture: &'a Fixture, parent: &str) -> Daemon<'a> {
 /// rejects it with `reason`. For "no such file", the submit has a missing input. For any other
 /// reason, it has an output that the site's rules forbid.
 fn wait_for_site(fixture: &Fixture, site: &str, reason: &str) {
-    let option = if reason == "no such file" {
-        "--input "
-    } else {
-        "--output-to o="
-    };
+    let option = if reason == "no such file" { "--input " } else { "--output-to o=" };
     until_true("the site answers", SOON, || {
         fixture
             .run(format!("submit {option}{site}:results/none true"), SOON)
@@ -515,35 +412,22 @@ fn serve_bucket(fixture: &mut Fixture) -> Running {
     );
     fs::write(&configuration, settings).unwrap();
     fs::create_dir_all(fixture.work().join("s3/bucket/in")).unwrap();
-    fixture.set_prefix(vec![
-        "env".to_owned(),
-        format!("RCLONE_CONFIG={}", configuration.display()),
-    ]);
+    fixture
+        .set_prefix(vec!["env".to_owned(), format!("RCLONE_CONFIG={}", configuration.display())]);
     let mut server = Command::new("rclone");
     server
         .args(["serve", "s3", "s3", "--log-file=server.log"])
-        .args([
-            format!("--addr={address}"),
-            format!("--auth-key=dummykey,{SECRET}"),
-        ]);
-    server
-        .env("RCLONE_CONFIG", configuration)
-        .current_dir(fixture.work());
+        .args([format!("--addr={address}"), format!("--auth-key=dummykey,{SECRET}")]);
+    server.env("RCLONE_CONFIG", configuration).current_dir(fixture.work());
     let server = Running::start(server);
-    until_true("the object store listens", SOON, || {
-        TcpStream::connect(&address).is_ok()
-    });
+    until_true("the object store listens", SOON, || TcpStream::connect(&address).is_ok());
     server
 }
 
 /// Returns the total size of the files in a daemon's store, recognised by their long digest names.
 fn stored_bytes(daemon: &Daemon<'_>) -> u64 {
     let files = files_below(&daemon.state_dir().join("files"));
-    files
-        .iter()
-        .filter(|file| file.0.len() > 60)
-        .map(|file| file.1)
-        .sum()
+    files.iter().filter(|file| file.0.len() > 60).map(|file| file.1).sum()
 }
 
 /// Returns the name and the length of each file below a directory.

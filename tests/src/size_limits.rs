@@ -20,11 +20,7 @@ fn a_huge_array_is_submitted_a_window_at_a_time() {
     );
     // Exit status 8 means that `--max-fails` was exceeded.
     let result = fixture.run(line, LONG).ended_with(8);
-    assert!(
-        result
-            .stdout
-            .starts_with(&(1..2_000).map(|n| format!("{n}\n")).collect::<String>())
-    );
+    assert!(result.stdout.starts_with(&(1..2_000).map(|n| format!("{n}\n")).collect::<String>()));
     let submitted = fixture.read("log").lines().count();
     assert!(submitted < 9_000, "{submitted}");
 }
@@ -37,10 +33,7 @@ fn run_respects_max_open_tasks() {
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
     let line = format!("run -q -k --master {address} --array 1-300 echo");
     let result = fixture.run(line, LONG).ended_with(0);
-    assert_eq!(
-        result.stdout,
-        (1..=300).map(|n| format!("{n}\n")).collect::<String>()
-    );
+    assert_eq!(result.stdout, (1..=300).map(|n| format!("{n}\n")).collect::<String>());
 }
 
 #[test]
@@ -55,18 +48,12 @@ fn workflows_nest_64_deep_here_and_at_workers() {
         [{"command": "echo deep > out", "outputs": ["out"]} for i in [0] if n == 0]}"#;
     fixture.write("w.jx", workflow);
     for options in ["", "--on p"] {
-        let run = |depth| {
-            fixture.run(
-                format!("makeflow {options} --jx-define n={depth} w.jx"),
-                LONG,
-            )
-        };
+        let run =
+            |depth| fixture.run(format!("makeflow {options} --jx-define n={depth} w.jx"), LONG);
         assert!(run(65).ended_with(2).stderr.contains(TOO_DEEP));
         run(64).ended_with(0);
         assert_eq!(fixture.read("out"), "deep\n");
-        fixture
-            .run("makeflow --jx-define n=0 w.jx --clean", LONG)
-            .ended_with(0);
+        fixture.run("makeflow --jx-define n=0 w.jx --clean", LONG).ended_with(0);
     }
 }
 

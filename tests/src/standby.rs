@@ -30,24 +30,14 @@ fn start(hosts: &Hosts) -> Pair<'_> {
     owner.output("master allow-standby b --project p");
     let standby = b.start("p", "master --project p --standby");
     let foreman = owner.start("foreman", "foreman --site lab");
-    let worker = owner.start(
-        "worker",
-        format!("worker {} --site lab --cores 2", foreman.address),
-    );
+    let worker = owner.start("worker", format!("worker {} --site lab --cores 2", foreman.address));
     wait_for_state(&owner, "in_sync");
-    Pair {
-        owner,
-        catalog,
-        _site: [foreman, worker],
-        hosts: [a, b],
-        masters: [primary, standby],
-    }
+    Pair { owner, catalog, _site: [foreman, worker], hosts: [a, b], masters: [primary, standby] }
 }
 
 fn wait_for_state(host: &Host<'_>, state: &str) {
     until_true(&format!("the standby is {state}"), LONG, || {
-        host.status("p")
-            .is_some_and(|status| status["standby"]["state"] == state)
+        host.status("p").is_some_and(|status| status["standby"]["state"] == state)
     });
 }
 
@@ -94,24 +84,15 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
 
     run.finish(LONG).ended_with(0);
     for n in 1..=tasks {
-        assert_eq!(
-            lines(owner, &format!("{n}.out")),
-            vec![format!("input {n}"); 2]
-        );
+        assert_eq!(lines(owner, &format!("{n}.out")), vec![format!("input {n}"); 2]);
     }
     assert_eq!(lines(owner, "runs").len(), tasks, "no task runs again");
     assert_eq!(
-        owner
-            .output("status --project p --tasks done --json")
-            .lines()
-            .count(),
+        owner.output("status --project p --tasks done --json").lines().count(),
         tasks,
         "the new primary has the complete event log"
     );
-    assert_eq!(
-        owner.output("submit --project p true"),
-        format!("{}\n", tasks + 1)
-    );
+    assert_eq!(owner.output("submit --project p true"), format!("{}\n", tasks + 1));
 }
 
 #[test]
@@ -125,11 +106,7 @@ fn a_paused_primary_is_replaced_exits_and_returns_as_the_standby() {
     assert_eq!(owner.output("submit --project p echo second"), "2\n");
     pair.masters[0].signal(Signal::CONT);
 
-    assert!(
-        pair.masters[0]
-            .wait_for_failure()
-            .contains("this master is replaced")
-    );
+    assert!(pair.masters[0].wait_for_failure().contains("this master is replaced"));
     pair.masters[0].start();
     wait_for_state(owner, "in_sync");
     pair.masters[1].kill();
@@ -148,23 +125,14 @@ fn hand_over_swaps_the_roles_in_both_directions() {
     for (task_number, new_primary_index) in [(1, 1), (2, 0)] {
         let output = owner.output("master hand-over --project p");
 
-        assert!(
-            output.contains(&pair.masters[new_primary_index].address),
-            "{output}"
-        );
-        assert_eq!(
-            owner.output("submit --project p true"),
-            format!("{task_number}\n")
-        );
+        assert!(output.contains(&pair.masters[new_primary_index].address), "{output}");
+        assert_eq!(owner.output("submit --project p true"), format!("{task_number}\n"));
         wait_for_state(owner, "in_sync");
     }
     pair.masters[1].stop();
     wait_for_state(owner, "lost");
     let refused = owner.run("master hand-over --project p").ended_with(1);
-    assert!(
-        refused.stderr.contains("no standby that is in sync"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("no standby that is in sync"), "{refused:?}");
 }
 
 #[test]
@@ -190,27 +158,17 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
         1
     );
     // The old primary may return only as a standby.
-    let refused = pair.hosts[0]
-        .run("master --project p --listen 127.0.0.1:0")
-        .ended_with(1);
+    let refused = pair.hosts[0].run("master --project p --listen 127.0.0.1:0").ended_with(1);
     assert!(refused.stderr.contains("--standby"), "{refused:?}");
 
     let follower = pair.hosts[0].start("follower", "master --project p --standby");
     wait_for_state(owner, "in_sync");
-    let entries = fs::read_dir(pair.hosts[0].master_dir("p"))
-        .unwrap()
-        .flatten();
-    let preserved_state = entries
-        .map(|entry| entry.path())
-        .find(|path| path.join("journal").exists());
-    assert!(
-        follower.log().contains(
-            preserved_state
-                .expect("the old primary's state is preserved")
-                .to_str()
-                .unwrap()
-        )
-    );
+    let entries = fs::read_dir(pair.hosts[0].master_dir("p")).unwrap().flatten();
+    let preserved_state =
+        entries.map(|entry| entry.path()).find(|path| path.join("journal").exists());
+    assert!(follower.log().contains(
+        preserved_state.expect("the old primary's state is preserved").to_str().unwrap()
+    ));
 }
 
 #[test]
@@ -224,18 +182,11 @@ fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_retur
 
     let mut submit = Running::start(owner.muster(format!("submit {master_option} true")));
     until_true("the submit waits", SOON, || {
-        let status = owner
-            .run(format!("status {master_option} --json"))
-            .ended_with(0)
-            .json();
+        let status = owner.run(format!("status {master_option} --json")).ended_with(0).json();
         status["standby"]["state"] == "blocking" && status["tasks"]["submitted"] == 2
     });
 
-    assert!(
-        owner
-            .output(format!("explain {master_option} 2"))
-            .contains("nothing is acknowledged")
-    );
+    assert!(owner.output(format!("explain {master_option} 2")).contains("nothing is acknowledged"));
     assert!(submit.child().try_wait().unwrap().is_none());
     pair.catalog.start();
     assert_eq!(submit.finish(LONG).ended_with(0).stdout, "2\n");
@@ -251,14 +202,9 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
     let own_host = owner.run("master deny-standby a --project p").ended_with(1);
     owner.output("master deny-standby b --project p");
 
-    assert!(
-        own_host.stderr.contains("hand the project over"),
-        "{own_host:?}"
-    );
+    assert!(own_host.stderr.contains("hand the project over"), "{own_host:?}");
     until_true("no standby is expected", SOON, || {
-        owner
-            .status("p")
-            .is_some_and(|status| status["standby"].is_null())
+        owner.status("p").is_some_and(|status| status["standby"].is_null())
     });
     // The status suggests a command that allows `b` again. Host `a` may run it, but `b` may not.
     let suggested_command = until("the status names the host", SOON, || {
@@ -281,17 +227,10 @@ fn wiped_primary_refuses_to_start_an_empty_project() {
     pair.masters[0].kill();
     fs::remove_dir_all(pair.hosts[0].master_dir("p")).unwrap();
 
-    let refused = pair.hosts[0].run(format!(
-        "master --project p --listen {}",
-        pair.masters[0].address
-    ));
+    let refused =
+        pair.hosts[0].run(format!("master --project p --listen {}", pair.masters[0].address));
 
-    assert!(
-        refused
-            .ended_with(1)
-            .stderr
-            .contains("has a standby in sync")
-    );
+    assert!(refused.ended_with(1).stderr.contains("has a standby in sync"));
     assert_eq!(pair.owner.output("wait --project p 1"), "kept\n");
 }
 
@@ -329,9 +268,7 @@ fn workflow_keeps_its_intermediate_files_across_a_takeover() {
     );
     owner.write("Makeflow", &rules);
     let workflow = Running::start(owner.muster("makeflow --on p"));
-    until_true("the second rule runs", SOON, || {
-        owner.home.join("began").exists()
-    });
+    until_true("the second rule runs", SOON, || owner.home.join("began").exists());
 
     pair.masters[0].stop();
     owner.write("gate", "");
@@ -358,8 +295,5 @@ fn reused_take_over_flag_does_not_replace_the_new_primary() {
     service.start();
 
     wait_for_state(owner, "in_sync");
-    assert_eq!(
-        owner.output(format!("wait --project p {}", task.trim())),
-        "kept\n"
-    );
+    assert_eq!(owner.output(format!("wait --project p {}", task.trim())), "kept\n");
 }

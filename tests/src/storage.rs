@@ -30,10 +30,7 @@ fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
 
     let waited = fixture.run("wait", SOON).ended_with(1);
 
-    assert!(
-        waited.stderr.contains(&format!("{TEST_DATA_BYTES}.out")),
-        "{waited:?}"
-    );
+    assert!(waited.stderr.contains(&format!("{TEST_DATA_BYTES}.out")), "{waited:?}");
     assert_eq!(fixture.read("4.out"), "y\ny\n");
     assert_eq!(fixture.status("--project p")["tasks"]["undelivered"], 0);
 }
@@ -43,15 +40,11 @@ fn undelivered_output_survives_a_master_restart() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
-    fixture
-        .run("submit --array 1-400 printf %4000s {}", SOON)
-        .ended_with(0);
+    fixture.run("submit --array 1-400 printf %4000s {}", SOON).ended_with(0);
     await_outcomes(&fixture, 400);
     let store = master.state_dir().join("files");
     until_true("the outputs are packed into a large file", SOON, || {
-        files_below(&store)
-            .iter()
-            .any(|(_, bytes)| *bytes > 500_000)
+        files_below(&store).iter().any(|(_, bytes)| *bytes > 500_000)
     });
     master.kill_and_start();
 
@@ -70,18 +63,12 @@ fn undelivered_output_survives_a_master_restart() {
 fn master_remembers_its_scratch_directory() {
     let mut fixture = Fixture::new();
     let scratch = fixture.path("scratch");
-    fixture.set_prefix(vec![
-        "env".to_owned(),
-        format!("MUSTER_SCRATCH={}", scratch.display()),
-    ]);
+    fixture.set_prefix(vec!["env".to_owned(), format!("MUSTER_SCRATCH={}", scratch.display())]);
     fixture.write("in", vec![7; TEST_DATA_BYTES]);
     let master = Daemon::master(&fixture, "p");
     fixture.run("submit cksum in", SOON).ended_with(0);
     assert_eq!(
-        [
-            test_data_files(&master.state_dir()).len(),
-            test_data_files(&scratch).len()
-        ],
+        [test_data_files(&master.state_dir()).len(), test_data_files(&scratch).len()],
         [0, 1]
     );
     // Restart without `MUSTER_SCRATCH`. The master must still find the input.
@@ -91,10 +78,7 @@ fn master_remembers_its_scratch_directory() {
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
 
-    assert_eq!(
-        fixture.run("wait", SOON).ended_with(0).stdout,
-        fixture.cksum_of("in")
-    );
+    assert_eq!(fixture.run("wait", SOON).ended_with(0).stdout, fixture.cksum_of("in"));
 }
 
 #[test]
@@ -119,9 +103,7 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
 
     worker.start();
     fixture.run("run --on p true", SOON).ended_with(0);
-    until_true("the files are removed", SOON, || {
-        test_data_files(&scratch).is_empty()
-    });
+    until_true("the files are removed", SOON, || test_data_files(&scratch).is_empty());
     worker.stop();
 
     assert_eq!(files_below(&scratch), []);
@@ -131,29 +113,16 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
 fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let _worker = Daemon::spawn_with_state(
-        &fixture,
-        "w",
-        format!("worker {} --cores 1", master.address()),
-    );
+    let _worker =
+        Daemon::spawn_with_state(&fixture, "w", format!("worker {} --cores 1", master.address()));
     fixture.write("in", vec![7; TEST_DATA_BYTES]);
-    fixture
-        .run("submit --output out 'tr \"\\7\" x < in > out'", SOON)
-        .ended_with(0);
+    fixture.run("submit --output out 'tr \"\\7\" x < in > out'", SOON).ended_with(0);
     await_outcomes(&fixture, 1);
 
     let report = fixture.run("disk --json", SOON).ended_with(0).json();
     let places = report["places"].as_array().expect("a list");
-    assert!(
-        places
-            .iter()
-            .any(|place| place["purpose"] == "master_files"),
-        "{report}"
-    );
-    assert!(
-        report["bytes"].as_u64() > Some(2 * TEST_DATA_BYTES as u64),
-        "{report}"
-    );
+    assert!(places.iter().any(|place| place["purpose"] == "master_files"), "{report}");
+    assert!(report["bytes"].as_u64() > Some(2 * TEST_DATA_BYTES as u64), "{report}");
     let workers = fixture.path("state/workers");
     assert!(!test_data_files(&workers).is_empty());
     until_true("the cache is empty", SOON, || {
@@ -182,10 +151,7 @@ fn the_temporary_directory_of_a_task_outlasts_a_logout() {
     let fixture = Fixture::new();
     // A logout deletes `XDG_RUNTIME_DIR`. The task imitates that, and then writes to `$TMPDIR`.
     let runtime = tempfile::tempdir_in("/tmp").expect("a directory");
-    let line = format!(
-        "run 'rm -r {}; touch $TMPDIR/part'",
-        runtime.path().display()
-    );
+    let line = format!("run 'rm -r {}; touch $TMPDIR/part'", runtime.path().display());
     let mut command = fixture.muster(line);
     command.env("XDG_RUNTIME_DIR", runtime.path());
     run_to_end(command, SOON).ended_with(0);
@@ -200,10 +166,7 @@ fn await_outcomes(fixture: &Fixture, count: u64) {
 /// Finds the copies of the test data below `dir` by their size.
 fn test_data_files(dir: &Path) -> Vec<PathBuf> {
     let files = files_below(dir).into_iter();
-    files
-        .filter(|(_, bytes)| *bytes == TEST_DATA_BYTES as u64)
-        .map(|(path, _)| path)
-        .collect()
+    files.filter(|(_, bytes)| *bytes == TEST_DATA_BYTES as u64).map(|(path, _)| path).collect()
 }
 
 /// Lists regular files and their sizes recursively, without following symbolic links.

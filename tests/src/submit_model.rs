@@ -91,9 +91,7 @@ impl<'a> Sequence<'a> {
                  echo half > $1.out\n! grep -q bad $1 && cp $1 $1.out\n"
             );
             fixture.write(&format!("{directory}/sim"), script);
-            NAMES
-                .into_iter()
-                .for_each(|name| sequence.edit((directory, name)));
+            NAMES.into_iter().for_each(|name| sequence.edit((directory, name)));
         }
         sequence
     }
@@ -119,21 +117,10 @@ impl<'a> Sequence<'a> {
 
     /// Brings both directories up to date, and checks that all outputs match a clean run.
     fn finish(mut self) {
-        DIRECTORIES
-            .into_iter()
-            .for_each(|directory| self.resume(directory, None));
+        DIRECTORIES.into_iter().for_each(|directory| self.resume(directory, None));
         for (task, input) in &self.inputs {
-            let expected = if input.starts_with("bad") {
-                "half\n"
-            } else {
-                input
-            };
-            assert_eq!(
-                self.output(*task).as_deref(),
-                Some(expected),
-                "{}",
-                self.trace
-            );
+            let expected = if input.starts_with("bad") { "half\n" } else { input };
+            assert_eq!(self.output(*task).as_deref(), Some(expected), "{}", self.trace);
         }
     }
 
@@ -146,8 +133,7 @@ impl<'a> Sequence<'a> {
 
     fn submit(&mut self, directory: &'static str, names: &[&'static str]) {
         let expected = self.begin_run(directory, names);
-        self.run(directory, &command_line("submit", names))
-            .ended_with(0);
+        self.run(directory, &command_line("submit", names)).ended_with(0);
         self.await_and_check_starts(expected);
     }
 
@@ -202,16 +188,11 @@ impl<'a> Sequence<'a> {
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
         // `muster retry` skips a failure if a later run of the same task has succeeded.
         let is_superseded = |old: &Execution| {
-            let mut later = self
-                .delivered
-                .iter()
-                .filter(|execution| execution.run > old.run);
+            let mut later = self.delivered.iter().filter(|execution| execution.run > old.run);
             later.any(|execution| execution.task == old.task && !execution.has_failed())
         };
-        let mut expected = Vec::from_iter(
-            self.failed
-                .extract_if(.., |execution| !is_superseded(execution)),
-        );
+        let mut expected =
+            Vec::from_iter(self.failed.extract_if(.., |execution| !is_superseded(execution)));
         for execution in &mut expected {
             execution.input.clone_from(&self.inputs[&execution.task]);
         }
@@ -225,11 +206,7 @@ impl<'a> Sequence<'a> {
             return;
         };
         let waited = self.run(first.task.0, "wait all");
-        assert!(
-            matches!(waited.code, Some(0 | 1)),
-            "{}\n{waited:?}",
-            self.trace
-        );
+        assert!(matches!(waited.code, Some(0 | 1)), "{}\n{waited:?}", self.trace);
         self.check_delivery();
     }
 
@@ -240,19 +217,10 @@ impl<'a> Sequence<'a> {
         for done in new.iter().filter(|execution| !execution.has_failed()) {
             let is_later = |other: &Execution| other.task == done.task && other.run > done.run;
             if !new.iter().chain(&self.delivered).any(is_later) {
-                assert_eq!(
-                    self.output(done.task).as_ref(),
-                    Some(&done.input),
-                    "{}",
-                    self.trace
-                );
+                assert_eq!(self.output(done.task).as_ref(), Some(&done.input), "{}", self.trace);
             }
         }
-        self.failed.extend(
-            new.iter()
-                .filter(|execution| execution.has_failed())
-                .cloned(),
-        );
+        self.failed.extend(new.iter().filter(|execution| execution.has_failed()).cloned());
         self.delivered.extend(new);
     }
 
@@ -276,9 +244,7 @@ impl<'a> Sequence<'a> {
             tasks["submitted"] == tasks["accounted"]
         });
         let mut names = Vec::from_iter(
-            expected
-                .iter()
-                .map(|execution| format!("{}{}", execution.task.0, execution.task.1)),
+            expected.iter().map(|execution| format!("{}{}", execution.task.0, execution.task.1)),
         );
         names.sort();
         assert_eq!(self.started(), names, "{}", self.trace);
@@ -310,10 +276,7 @@ impl<'a> Sequence<'a> {
 }
 
 fn command_line(command: &str, names: &[&str]) -> String {
-    format!(
-        "{command} --output {{}}.out sh sim {{}} ::: {}",
-        names.join(" ")
-    )
+    format!("{command} --output {{}}.out sh sim {{}} ::: {}", names.join(" "))
 }
 
 /// Returns the seeds to test: `quick` seeds normally, and more in a soak run.

@@ -18,31 +18,11 @@ fn resume_adopts_only_unchanged_tasks() {
     // A new `--time-limit` can be applied to a submitted task, but a new `--grace` cannot.
     for (resumed_args, edit, expected, submitted) in [
         (original_args, None, "old a\n", 1),
-        (
-            "--time-limit 1h --env V=old --input s 'sh s {}' ::: a/in",
-            None,
-            "old a\n",
-            1,
-        ),
-        (
-            "--grace 7s --env V=old --input s 'sh s {}' ::: a/in",
-            None,
-            "old a\n",
-            2,
-        ),
+        ("--time-limit 1h --env V=old --input s 'sh s {}' ::: a/in", None, "old a\n", 1),
+        ("--grace 7s --env V=old --input s 'sh s {}' ::: a/in", None, "old a\n", 2),
         (original_args, Some("echo edited"), "edited\n", 2),
-        (
-            "--env V=new --input s 'sh s {}' ::: a/in",
-            None,
-            "new a\n",
-            2,
-        ),
-        (
-            "--env V=old --input s 'sh s {}' ::: b/in",
-            None,
-            "old b\n",
-            2,
-        ),
+        ("--env V=new --input s 'sh s {}' ::: a/in", None, "new a\n", 2),
+        ("--env V=old --input s 'sh s {}' ::: b/in", None, "old b\n", 2),
     ] {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
@@ -60,10 +40,7 @@ fn resume_adopts_only_unchanged_tasks() {
             fixture.write("s", script);
         }
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
-        let resumed = fixture.run(
-            format!("run --on p --joblog log --resume {resumed_args}"),
-            LONG,
-        );
+        let resumed = fixture.run(format!("run --on p --joblog log --resume {resumed_args}"), LONG);
         assert_eq!(resumed.ended_with(0).stdout, expected, "{resumed_args}");
         assert_eq!(tasks()["submitted"], submitted, "{resumed_args}");
         let leftovers = fixture.run("wait --project p all", LONG);
@@ -90,9 +67,7 @@ fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
             Running::start(command)
         };
         let killed = start("", "old", "FILE:1");
-        until_true("the task runs", SOON, || {
-            fixture.work().join("ran").exists()
-        });
+        until_true("the task runs", SOON, || fixture.work().join("ran").exists());
         drop(killed);
 
         let resumed = start("--resume", value, "FILE:2");
@@ -101,9 +76,7 @@ fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
         }
 
         resumed.finish(LONG).ended_with(0);
-        until_true("no task runs", SOON, || {
-            fixture.status("--project p")["tasks"]["leased"] == 0
-        });
+        until_true("no task runs", SOON, || fixture.status("--project p")["tasks"]["leased"] == 0);
         assert_eq!(fixture.read("ran"), starts);
         assert_eq!(fixture.read("out"), "complete\n");
     }
@@ -112,21 +85,12 @@ fn resume_ignores_login_variables_and_waits_for_replaced_tasks() {
 #[test]
 fn a_resumed_run_fails_while_its_log_has_a_failure() {
     let fixture = Fixture::new();
-    let run = |option: &str| {
-        fixture.run(
-            format!("run --joblog log {option} --input s sh s ::: 1"),
-            LONG,
-        )
-    };
+    let run =
+        |option: &str| fixture.run(format!("run --joblog log {option} --input s sh s ::: 1"), LONG);
     fixture.write("s", "exit 3");
     run("").ended_with(1);
     fixture.write("s", "true");
-    assert!(
-        run("--resume")
-            .ended_with(1)
-            .stderr
-            .contains("--resume-failed")
-    );
+    assert!(run("--resume").ended_with(1).stderr.contains("--resume-failed"));
     run("--resume-failed").ended_with(0);
     run("--resume").ended_with(0);
 }
@@ -185,10 +149,7 @@ fn a_retry_does_not_evaluate_a_selection_of_dependencies_again() {
     // `--after all` meant task 1. It must not be expanded again to the tasks that exist by now.
     fixture.write("a", "true");
     assert_eq!(run("retry --project p").ended_with(0).stdout, "3-4\n");
-    assert_eq!(
-        run("wait --project p last").ended_with(0).stdout,
-        "second\n"
-    );
+    assert_eq!(run("wait --project p last").ended_with(0).stdout, "second\n");
 }
 
 #[test]

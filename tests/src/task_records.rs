@@ -45,10 +45,7 @@ fn killed_remote_run_resumes_without_repeating_tasks() {
         $MUSTER \"$@\" --resume \"$task\" ::: 1 2 3 4 5 6 | sort
         sort ran; tail -n +2 log | wc -l";
     let result = run(&fixture, &address, text);
-    assert_eq!(
-        result.stdout, "1\n2\n3\n4\n5\n6\n1\n2\n3\n4\n5\n6\n6\n",
-        "{result:?}"
-    );
+    assert_eq!(result.stdout, "1\n2\n3\n4\n5\n6\n1\n2\n3\n4\n5\n6\n6\n", "{result:?}");
 }
 
 #[test]
@@ -68,20 +65,15 @@ fn killed_local_run_repeats_at_most_one_task_per_slot() {
     );
     // Wait for all processes to exit, because a worker slot keeps starting tasks until it notices
     // the kill, and a resume would miss their results.
-    until_true("the run's processes have ended", SOON, || {
-        with_mark(&fixture.mark()).is_empty()
-    });
+    until_true("the run's processes have ended", SOON, || with_mark(&fixture.mark()).is_empty());
     let result = with_task(
         "$MUSTER \"$@\" --resume \"$task\" >> printed
         tail -n +2 log | cut -f 1,7 | sort -u | wc -l; tail -n +2 log | wc -l
         cat *.out | sort -un | wc -l; sort -un printed | wc -l
         cat ran/* | wc -l",
     );
-    let counts: Vec<u32> = result
-        .stdout
-        .lines()
-        .map(|line| line.parse().expect("a count"))
-        .collect();
+    let counts: Vec<u32> =
+        result.stdout.lines().map(|line| line.parse().expect("a count")).collect();
     // The first four counts are distinct job log entries, all job log entries, output files and
     // printed lines. The fifth counts executions, of which each of the four slots may repeat one.
     assert_eq!(counts[..4], [600; 4], "{result:?}");
@@ -107,12 +99,8 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
     let _worker = Daemon::worker(&fixture, "w2", &address, 2);
     let text = "$MUSTER status --master $MASTER --tasks failed --json";
     let listed = run(&fixture, &address, text).ended_with(0).json_lines();
-    let exit_codes = listed
-        .iter()
-        .map(|task| (&task["task"], &task["exit_code"]));
-    let exit_codes: Vec<String> = exit_codes
-        .map(|(task, code)| format!("{task} {code}"))
-        .collect();
+    let exit_codes = listed.iter().map(|task| (&task["task"], &task["exit_code"]));
+    let exit_codes: Vec<String> = exit_codes.map(|(task, code)| format!("{task} {code}")).collect();
     assert_eq!(exit_codes, ["2 3", "4 4"]);
     assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
     // Retry from another directory. The tasks must still use the files of the original directory,
@@ -129,11 +117,7 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
     let result = run(&fixture, &address, text);
     let expected =
         "5-6\n0\n0\n7\ntask,state,exit_code\r\n1,done,0\n3,done,0\n5,done,0\n6,done,0\n7,done,0\n";
-    assert_eq!(
-        result.stdout.replace('\r', ""),
-        expected.replace('\r', ""),
-        "{result:?}"
-    );
+    assert_eq!(result.stdout.replace('\r', ""), expected.replace('\r', ""), "{result:?}");
 }
 
 #[test]

@@ -27,9 +27,7 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
     host.run("down").ended_with(0);
 
     assert_eq!(result.stdout, "a\nb\n");
-    until_true("no process is left", SOON, || {
-        with_mark(&host.fixture.mark()).is_empty()
-    });
+    until_true("no process is left", SOON, || with_mark(&host.fixture.mark()).is_empty());
     assert_eq!(host.run("down").ended_with(0).stdout, "no project is up\n");
 }
 
@@ -37,26 +35,14 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
 fn up_restarts_services_that_run_another_build() {
     let host = host(&[("crontab", CRONTAB)]);
     let first = host.run("up lab --pool local").ended_with(0);
-    let (original, copy) = (
-        host.fixture.muster("up lab"),
-        host.fixture.path("other-muster"),
-    );
+    let (original, copy) = (host.fixture.muster("up lab"), host.fixture.path("other-muster"));
     // A copy of the executable counts as another build.
     //
     // Copy with `cp`. If the test process wrote the copy, a child of another test thread could
     // inherit the open file. A file that is open for writing cannot be executed.
-    assert!(
-        Command::new("cp")
-            .arg(original.get_program())
-            .arg(&copy)
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(Command::new("cp").arg(original.get_program()).arg(&copy).status().unwrap().success());
     let mut other = Command::new(copy);
-    let variables = original
-        .get_envs()
-        .filter_map(|(name, value)| Some((name, value?)));
+    let variables = original.get_envs().filter_map(|(name, value)| Some((name, value?)));
     other.args(original.get_args()).env_clear().envs(variables);
 
     let second = host.finish(other).ended_with(0);
@@ -64,11 +50,7 @@ fn up_restarts_services_that_run_another_build() {
 
     // The two services are the master and the foreman.
     assert_eq!(first.stdout.matches("(started)").count(), 2, "{first:?}");
-    assert_eq!(
-        second.stdout.matches("(restarted)").count(),
-        2,
-        "{second:?}"
-    );
+    assert_eq!(second.stdout.matches("(restarted)").count(), 2, "{second:?}");
 }
 
 #[test]
@@ -81,8 +63,7 @@ fn down_keeps_the_queue_and_up_continues_it() {
         started.display(),
         go.display()
     );
-    host.run(&["submit", "--", "sh", "-c", &script])
-        .ended_with(0);
+    host.run(&["submit", "--", "sh", "-c", &script]).ended_with(0);
     until_true("the task runs", SOON, || started.exists());
     assert!(read(&host, "crontab").contains("muster-foreman-lab"));
 
@@ -109,9 +90,7 @@ fn terminated_run_exits_although_the_master_is_down() {
 
     kill_process(Pid::from_child(&run), Signal::TERM).expect("muster run is still running");
 
-    until_true("the run has ended", SOON, || {
-        run.try_wait().is_ok_and(|status| status.is_some())
-    });
+    until_true("the run has ended", SOON, || run.try_wait().is_ok_and(|status| status.is_some()));
     assert!(!run.wait().expect("an exit status").success());
 }
 
@@ -126,9 +105,7 @@ fn repeated_up_restarts_only_dead_services() {
 
     // Index 0 is the foreman, and index 1 is the master.
     kill_process(before[0], Signal::KILL).expect("the foreman runs");
-    until_true("the killed service has exited", SOON, || {
-        service_pids(&host).len() == 1
-    });
+    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
     host.run("up lab").ended_with(0);
 
     let after = service_pids(&host);
@@ -149,14 +126,12 @@ fn up_keeps_data_options_until_they_are_replaced() {
     }
     host.run("up lab --pool local").ended_with(0);
 
-    host.run(format!("up lab --writable-data a={}", first.display()).as_str())
-        .ended_with(0);
+    host.run(format!("up lab --writable-data a={}", first.display()).as_str()).ended_with(0);
     let before = service_pids(&host);
     host.run("up lab").ended_with(0);
     assert_eq!(service_pids(&host), before);
     write("a").ended_with(0);
-    host.run(format!("up lab --writable-data b={}", second.display()).as_str())
-        .ended_with(0);
+    host.run(format!("up lab --writable-data b={}", second.display()).as_str()).ended_with(0);
     write("b").ended_with(0);
 
     assert!(first.join("o").exists() && second.join("o").exists());
@@ -169,16 +144,12 @@ fn up_keeps_data_options_until_they_are_replaced() {
 fn up_does_not_change_the_data_of_a_service_with_other_options() {
     let host = host(&[("crontab", CRONTAB)]);
     let foreman = "foreman --site lab --parent 127.0.0.1:9 --listen 127.0.0.1:0 --state-dir own";
-    host.run(format!("service install {foreman}").as_str())
-        .ended_with(0);
+    host.run(format!("service install {foreman}").as_str()).ended_with(0);
     let before = read(&host, "crontab");
 
     let refused = host.run("up lab --pool local --data d=.").ended_with(2);
 
-    assert!(
-        refused.stderr.contains("options of your own"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("options of your own"), "{refused:?}");
     assert_eq!(read(&host, "crontab"), before);
     host.run("service remove muster-foreman-lab").ended_with(0);
 }
@@ -209,9 +180,7 @@ fn occupied_port_is_replaced_even_on_restart() {
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
     let old_port = port().expect("a port");
     kill_process(service_pids(&host)[1], Signal::KILL).expect("the master runs");
-    until_true("the killed service has exited", SOON, || {
-        service_pids(&host).len() == 1
-    });
+    until_true("the killed service has exited", SOON, || service_pids(&host).len() == 1);
     let address = ("127.0.0.1", old_port);
     let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
 
@@ -228,21 +197,15 @@ fn changed_options_replace_queued_jobs() {
     let up = host.run("up lab --address 127.0.0.1 -- --partition short");
     assert!(up.ended_with(0).stdout.contains("slurm"));
     host.run("submit true").ended_with(0);
-    until_true("a job waits", SOON, || {
-        read(&host, "queue").contains("short")
-    });
+    until_true("a job waits", SOON, || read(&host, "queue").contains("short"));
 
     // Options that the batch system refuses leave the queued job alone.
-    host.run("up lab --address 127.0.0.1 -- --partition nosuch")
-        .ended_with(1);
+    host.run("up lab --address 127.0.0.1 -- --partition nosuch").ended_with(1);
     assert!(read(&host, "queue").contains("short"));
-    host.run("up lab --address 127.0.0.1 -- --partition long")
-        .ended_with(0);
+    host.run("up lab --address 127.0.0.1 -- --partition long").ended_with(0);
 
     assert!(!read(&host, "queue").contains("short"));
-    until_true("a job waits in the new partition", SOON, || {
-        read(&host, "queue").contains("long")
-    });
+    until_true("a job waits in the new partition", SOON, || read(&host, "queue").contains("long"));
     host.run("down").ended_with(0);
     assert_eq!(read(&host, "queue"), "");
 }
@@ -254,25 +217,17 @@ fn nothing_starts_if_the_batch_system_refuses_or_is_down() {
     fs::write(host.fixture.path("outage"), "").expect("a file");
     let during_outage = host.run("up lab").ended_with(3);
     // Batch options for a local pool are a usage error.
-    host.run("up lab --pool local -- --partition long")
-        .ended_with(2);
+    host.run("up lab --pool local -- --partition long").ended_with(2);
 
     assert!(refused.stderr.contains("invalid partition"), "{refused:?}");
-    assert!(
-        during_outage.stderr.contains("--pool local"),
-        "{during_outage:?}"
-    );
+    assert!(during_outage.stderr.contains("--pool local"), "{during_outage:?}");
     assert_eq!(service_pids(&host), []);
     host.run("down lab").ended_with(2);
 }
 
 #[test]
 fn detection_skips_a_batch_system_whose_commands_fail() {
-    let host = host(&[
-        ("sbatch", "exit 1"),
-        ("condor_submit", "exit 0"),
-        ("condor_q", "exit 0"),
-    ]);
+    let host = host(&[("sbatch", "exit 1"), ("condor_submit", "exit 0"), ("condor_q", "exit 0")]);
 
     let up = host.run("up lab").ended_with(0);
 
@@ -291,19 +246,14 @@ fn pool_inside_a_batch_job_does_not_leak_job_variables() {
         ("CUDA_VISIBLE_DEVICES", "3"),
     ];
     let mut up = host.fixture.muster("up lab --address 127.0.0.1");
-    up.envs(job_variables)
-        .env("SBATCH_ACCOUNT", "bio")
-        .env("SLURM_CONF", "site.conf");
+    up.envs(job_variables).env("SBATCH_ACCOUNT", "bio").env("SLURM_CONF", "site.conf");
     host.finish(up).ended_with(0);
     host.run("submit true").ended_with(0);
     until_true("a job waits", SOON, || !read(&host, "queue").is_empty());
 
     let sbatch_environment = read(&host, "environment");
-    let has = |name: &str| {
-        sbatch_environment
-            .lines()
-            .any(|line| line.starts_with(&format!("{name}=")))
-    };
+    let has =
+        |name: &str| sbatch_environment.lines().any(|line| line.starts_with(&format!("{name}=")));
     assert!(has("SBATCH_ACCOUNT") && has("SLURM_CONF") && !has("TMPDIR"));
     assert_eq!(job_variables.iter().find(|(name, _)| has(name)), None);
     host.run("down").ended_with(0);
@@ -313,28 +263,16 @@ fn pool_inside_a_batch_job_does_not_leak_job_variables() {
 fn services_store_no_secret_and_tasks_get_no_storage_credential() {
     let host = host(&[]);
     let mut up = host.fixture.muster("up lab --pool local");
-    up.envs([
-        ("AWS_SECRET_ACCESS_KEY", "hidden"),
-        ("PYTHONPATH", "/opt/lab"),
-    ]);
+    up.envs([("AWS_SECRET_ACCESS_KEY", "hidden"), ("PYTHONPATH", "/opt/lab")]);
     host.finish(up).ended_with(0);
 
     let task_environment = host.run("run --on lab env").ended_with(0).stdout;
 
     let file = "state/services/muster-foreman-lab/service.json";
     for text in [task_environment, read(&host, file)] {
-        assert!(
-            text.contains("/opt/lab") && !text.contains("hidden"),
-            "{text}"
-        );
+        assert!(text.contains("/opt/lab") && !text.contains("hidden"), "{text}");
     }
-    assert_eq!(
-        fs::metadata(host.fixture.path(file))
-            .expect("a file")
-            .mode()
-            & 0o777,
-        0o600
-    );
+    assert_eq!(fs::metadata(host.fixture.path(file)).expect("a file").mode() & 0o777, 0o600);
     host.run("down").ended_with(0);
 }
 
@@ -344,10 +282,7 @@ fn a_second_project_uses_the_first_site_and_down_leaves_no_catalog() {
     host.run("up lab --pool local").ended_with(0);
     host.run("up two --pool none").ended_with(0);
 
-    assert_eq!(
-        host.run("run --on two echo hi").ended_with(0).stdout,
-        "hi\n"
-    );
+    assert_eq!(host.run("run --on two echo hi").ended_with(0).stdout, "hi\n");
 
     host.run("down two").ended_with(0);
     host.run("down lab").ended_with(0);
@@ -358,13 +293,10 @@ fn a_second_project_uses_the_first_site_and_down_leaves_no_catalog() {
 fn net_check_fails_for_a_pool_whose_workers_do_not_start() {
     let host = host(&[]);
     // The prolog `false` fails, so no worker starts.
-    host.run("up lab --pool local --prolog false --min-workers 1")
-        .ended_with(0);
+    host.run("up lab --pool local --prolog false --min-workers 1").ended_with(0);
 
     until_true("the check names the pool", SOON, || {
-        host.run("net check --all")
-            .stdout
-            .contains("starts no workers")
+        host.run("net check --all").stdout.contains("starts no workers")
     });
 
     host.run("net check --all").ended_with(1);
@@ -382,10 +314,7 @@ fn host(programs: &[(&str, &str)]) -> Host {
 fn service_pids(host: &Host) -> Vec<Pid> {
     let list = host.run("service list").ended_with(0).stdout;
     let pid = |rest: &str| Pid::from_raw(rest.split_whitespace().next()?.parse().ok()?);
-    list.split("runs as process ")
-        .skip(1)
-        .filter_map(pid)
-        .collect()
+    list.split("runs as process ").skip(1).filter_map(pid).collect()
 }
 
 fn read(host: &Host, name: &str) -> String {
@@ -409,8 +338,5 @@ echo $$"#,
         r#"[ ! -e "$HOST/outage" ] || { echo "Unable to contact slurm controller" >&2; exit 1; }
 cat "$HOST/queue" 2> /dev/null || true"#,
     ),
-    (
-        "scancel",
-        r#"for id; do :; done; sed -i "/^$id|/d" "$HOST/queue""#,
-    ),
+    ("scancel", r#"for id; do :; done; sed -i "/^$id|/d" "$HOST/queue""#),
 ];

@@ -17,11 +17,7 @@ fn a_rule_runs_again_after_its_input_is_replaced_by_an_older_file() {
     fixture.write("a", "one");
     assert_eq!(make(&fixture), "one");
     fixture.write("a", "two");
-    set_mtime(
-        &fixture,
-        "a",
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
-    );
+    set_mtime(&fixture, "a", SystemTime::UNIX_EPOCH + Duration::from_secs(1_000));
     assert_eq!(make(&fixture), "two");
 }
 
@@ -29,10 +25,7 @@ fn a_rule_runs_again_after_its_input_is_replaced_by_an_older_file() {
 fn a_rule_runs_again_after_a_variable_has_changed() {
     let fixture = Fixture::new();
     for word in ["one", "two"] {
-        fixture.write(
-            "Makeflow",
-            format!("export WORD={word}\nb:\n\tprintenv WORD > b\n"),
-        );
+        fixture.write("Makeflow", format!("export WORD={word}\nb:\n\tprintenv WORD > b\n"));
         assert_eq!(make(&fixture).trim(), word);
     }
 }
@@ -85,17 +78,9 @@ fn a_workflow_stays_complete_when_times_are_cut_to_seconds() {
     let fixture = Fixture::new();
     fixture.write("Makeflow", "b: a\n\tcat a > b\n");
     fixture.write("a", "one");
-    set_mtime(
-        &fixture,
-        "a",
-        SystemTime::UNIX_EPOCH + Duration::from_millis(1_500),
-    );
+    set_mtime(&fixture, "a", SystemTime::UNIX_EPOCH + Duration::from_millis(1_500));
     make(&fixture);
-    set_mtime(
-        &fixture,
-        "a",
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1),
-    );
+    set_mtime(&fixture, "a", SystemTime::UNIX_EPOCH + Duration::from_secs(1));
     assert_up_to_date(&fixture);
 }
 
@@ -107,11 +92,7 @@ fn a_rule_runs_again_after_a_file_of_its_directory_is_replaced_by_an_older_one()
     assert_eq!(make(&fixture), "one");
     assert_up_to_date(&fixture);
     fixture.write("d/a", "two");
-    set_mtime(
-        &fixture,
-        "d/a",
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
-    );
+    set_mtime(&fixture, "d/a", SystemTime::UNIX_EPOCH + Duration::from_secs(1_000));
     assert_eq!(make(&fixture), "two");
 }
 
@@ -121,11 +102,7 @@ fn source_directory_may_hold_outputs_and_future_timestamps() {
     fixture.write("Makeflow", "b d/out: d\n\tcat d/*.in > b; touch d/out\n");
     fixture.write("d/1.in", "one");
     fixture.write("d/2.in", "two");
-    set_mtime(
-        &fixture,
-        "d/1.in",
-        SystemTime::UNIX_EPOCH + Duration::from_secs(YEAR_2200_SECONDS),
-    );
+    set_mtime(&fixture, "d/1.in", SystemTime::UNIX_EPOCH + Duration::from_secs(YEAR_2200_SECONDS));
     assert_eq!(make(&fixture), "onetwo");
     assert_up_to_date(&fixture);
     fs::remove_file(fixture.work().join("d/2.in")).expect("the path exists");
@@ -154,16 +131,11 @@ fn an_output_directory_may_be_a_link_be_read_only_or_hold_a_source() {
 #[test]
 fn user_files_survive_failures_and_garbage_collection() {
     let fixture = Fixture::new();
-    fixture.write(
-        "Makeflow",
-        "a:\n\tfalse\nd:\n\techo 1 > d/x\nb: d\n\tcat d/x > b\n",
-    );
+    fixture.write("Makeflow", "a:\n\tfalse\nd:\n\techo 1 > d/x\nb: d\n\tcat d/x > b\n");
     fixture.write("a", "mine");
     fixture.write("d/notes", "mine");
     for _ in 0..2 {
-        fixture
-            .run("makeflow -r 1 --gc ref_cnt", LONG)
-            .ended_with(1);
+        fixture.run("makeflow -r 1 --gc ref_cnt", LONG).ended_with(1);
         assert_eq!([fixture.read("a"), fixture.read("d/notes")], ["mine"; 2]);
     }
 }
@@ -179,9 +151,7 @@ fn user_directory_at_a_former_output_path_is_kept() {
         for (word, options) in [("one", ""), ("two", "--sandbox")] {
             let rules = format!("d:\n\tmkdir -p d; echo {word} >> d/x\n");
             fixture.write("Makeflow", rules);
-            fixture
-                .run(format!("makeflow {options}"), LONG)
-                .ended_with(0);
+            fixture.run(format!("makeflow {options}"), LONG).ended_with(0);
             assert_eq!(fixture.read("d/x"), format!("{word}\n"));
             assert_eq!(fixture.read("d/notes"), "mine");
         }
@@ -197,11 +167,7 @@ fn a_rule_sees_what_the_user_has_put_into_its_directory() {
         fixture.write("d/settings", "mine\n");
         // The rule either names the file in its command, or declares it and reads it through a
         // pattern.
-        let read = if declared.is_empty() {
-            "d/settings"
-        } else {
-            "d/s*"
-        };
+        let read = if declared.is_empty() { "d/settings" } else { "d/s*" };
         let rules =
             format!("d: {declared}\n\tmkdir -p d; cat {read} | sort > d/x\nb: d\n\tcp d/x b\n");
         fixture.write("Makeflow", rules);
@@ -218,10 +184,7 @@ fn an_output_may_become_a_directory_and_be_moved_behind_a_link() {
     fixture.run("makeflow", LONG).ended_with(0);
     let work = fixture.work();
     for word in ["one", "two", "three"] {
-        fixture.write(
-            "Makeflow",
-            format!("e:\n\tmkdir -p e; echo {word} >> e/x\n"),
-        );
+        fixture.write("Makeflow", format!("e:\n\tmkdir -p e; echo {word} >> e/x\n"));
         fixture.run("makeflow", LONG).ended_with(0);
         if word == "one" {
             fs::rename(work.join("e"), work.join("scratch")).expect("the path exists");
@@ -237,26 +200,17 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
     fixture.write("inner", "m:\n\tprintenv V W X > m\nb: m\n\tcp m b\n");
     let mut last_script = "";
     // Each row changes one value: the exported `V`, the wrapper's `W`, or the wrapper script's `X`.
-    for [variable, wrapper, script] in [
-        ["1", "1", "1"],
-        ["2", "1", "1"],
-        ["2", "2", "1"],
-        ["2", "2", "22"],
-    ] {
-        fixture.write(
-            "Makeflow",
-            format!("export V={variable}\nb: inner\n\tMAKEFLOW inner\n"),
-        );
+    for [variable, wrapper, script] in
+        [["1", "1", "1"], ["2", "1", "1"], ["2", "2", "1"], ["2", "2", "22"]]
+    {
+        fixture.write("Makeflow", format!("export V={variable}\nb: inner\n\tMAKEFLOW inner\n"));
         // Rewrite the script only if it changes, so that its timestamp does not cause the rerun.
         if std::mem::replace(&mut last_script, script) != script {
             fixture.write("wrap", format!("X={script} exec \"$@\""));
         }
         let line = format!("makeflow --wrapper 'env W={wrapper} sh wrap' --wrapper-input wrap");
         fixture.run(line.as_str(), LONG).ended_with(0);
-        assert_eq!(
-            fixture.read("b"),
-            format!("{variable}\n{wrapper}\n{script}\n")
-        );
+        assert_eq!(fixture.read("b"), format!("{variable}\n{wrapper}\n{script}\n"));
         let again = fixture.run(line.as_str(), LONG).ended_with(0);
         assert!(again.stderr.contains("nothing left to do"), "{again:?}");
     }
@@ -270,15 +224,9 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
 fn garbage_collection_keeps_user_files_in_an_output_directory() {
     let fixture = Fixture::new();
     fixture.write("d/notes", "mine\n");
-    fixture.write(
-        "Makeflow",
-        "d:\n\techo 1 > d/x\nb: d/notes d/x\n\tcat d/notes d/x > b\n",
-    );
+    fixture.write("Makeflow", "d:\n\techo 1 > d/x\nb: d/notes d/x\n\tcat d/notes d/x > b\n");
     fixture.run("makeflow --gc ref_cnt", LONG).ended_with(0);
-    assert_eq!(
-        [fixture.read("b"), fixture.read("d/notes")],
-        ["mine\n1\n", "mine\n"]
-    );
+    assert_eq!([fixture.read("b"), fixture.read("d/notes")], ["mine\n1\n", "mine\n"]);
     assert!(!fixture.work().join("d/x").exists());
 }
 
@@ -287,10 +235,7 @@ fn an_output_may_change_between_a_directory_and_a_file_in_it() {
     for outputs in [["d", "d/x"], ["d/x", "d"]] {
         let fixture = Fixture::new();
         for output in outputs {
-            fixture.write(
-                "Makeflow",
-                format!("{output}:\n\tmkdir d && echo 1 >> d/x\n"),
-            );
+            fixture.write("Makeflow", format!("{output}:\n\tmkdir d && echo 1 >> d/x\n"));
             fixture.run("makeflow", LONG).ended_with(0);
             assert_eq!(fixture.read("d/x"), "1\n");
         }
@@ -339,24 +284,14 @@ fn tables_are_computed_again_after_their_data_have_changed() {
     let earlier = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000);
     fixture.write("x", "1");
     fixture.write("list", "x\ny\n");
-    fixture.write(
-        "add",
-        "#!/bin/sh\necho $(($(cat $3) + $(cat $4) + $(cat $5)))\n",
-    );
+    fixture.write("add", "#!/bin/sh\necho $(($(cat $3) + $(cat $4) + $(cat $5)))\n");
     fs::set_permissions(fixture.work().join("add"), Permissions::from_mode(0o755))
         .expect("the system call succeeds");
     for value in [1, 2] {
         fixture.write("y", value.to_string());
-        fixture.write(
-            "borders",
-            format!("0 0 {value}\n0 1 {value}\n1 0 {value}\n"),
-        );
-        fixture
-            .run("allpairs -o pairs list list BITWISE", LONG)
-            .ended_with(0);
-        fixture
-            .run("wavefront ./add 1 1 borders cells", LONG)
-            .ended_with(0);
+        fixture.write("borders", format!("0 0 {value}\n0 1 {value}\n1 0 {value}\n"));
+        fixture.run("allpairs -o pairs list list BITWISE", LONG).ended_with(0);
+        fixture.run("wavefront ./add 1 1 borders cells", LONG).ended_with(0);
         // `BITWISE` gives 0 while `x` equals `y`, and 1 after `y` has changed. The wavefront's only
         // cell is the sum of its three border cells.
         let pairs = fixture.read("pairs");

@@ -26,37 +26,20 @@ fn start(hosts: &Hosts) -> Federation<'_> {
     let (owner, catalog) = hosts.owner_with_catalog();
     let master = owner.start_registered("p");
     let campus = owner.start("campus", "foreman --site campus");
-    let lab = owner.start(
-        "lab",
-        format!("foreman --site lab --parent {}", campus.address),
-    );
+    let lab = owner.start("lab", format!("foreman --site lab --parent {}", campus.address));
     let worker = |site: &str, foreman: &Process<'_>, cores: u32| {
-        let line = format!(
-            "worker {} --site {site} --name w-{site} --cores {cores}",
-            foreman.address
-        );
+        let line =
+            format!("worker {} --site {site} --name w-{site} --cores {cores}", foreman.address);
         owner.start(&format!("w-{site}"), line)
     };
     let workers = [worker("campus", &campus, 5), worker("lab", &lab, 6)];
     let observer = hosts.host("observer");
     owner.invite(&observer, "--role observer --name olga");
     until_true("both workers are connected", LONG, || {
-        owner
-            .run("workers --project p")
-            .stdout
-            .matches("w-")
-            .count()
-            == 2
+        owner.run("workers --project p").stdout.matches("w-").count() == 2
     });
     let _others = [catalog].into_iter().chain(workers).collect();
-    Federation {
-        owner,
-        observer,
-        master,
-        campus,
-        lab,
-        _others,
-    }
+    Federation { owner, observer, master, campus, lab, _others }
 }
 
 /// Submits tasks that block until the file `go` exists. Each task has a marker file in `running/`
@@ -73,9 +56,7 @@ fn submit_gated(owner: &Host<'_>, options: &str) {
 
 fn running_task_ids(owner: &Host<'_>) -> BTreeSet<u64> {
     let markers = fs::read_dir(owner.home.join("running")).unwrap().flatten();
-    markers
-        .map(|marker| marker.file_name().to_str().unwrap().parse().unwrap())
-        .collect()
+    markers.map(|marker| marker.file_name().to_str().unwrap().parse().unwrap()).collect()
 }
 
 /// Submits 2 four-core tasks and 20 one-core tasks, and returns the ids of the 5 that run. The
@@ -84,13 +65,9 @@ fn running_task_ids(owner: &Host<'_>) -> BTreeSet<u64> {
 fn fill_workers(federation: &Federation<'_>) -> BTreeSet<u64> {
     let owner = &federation.owner;
     submit_gated(owner, "--cores 4 --array 1-2");
-    until_true("the wide tasks run", LONG, || {
-        running_task_ids(owner).len() == 2
-    });
+    until_true("the wide tasks run", LONG, || running_task_ids(owner).len() == 2);
     submit_gated(owner, "--array 1-20");
-    until_true("all cores are used", LONG, || {
-        running_task_ids(owner).len() == 5
-    });
+    until_true("all cores are used", LONG, || running_task_ids(owner).len() == 5);
     until_true("the master counts five running tasks", SOON, || {
         owner.status("p").unwrap()["phases"]["running"] == 5
     });
@@ -111,48 +88,22 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
         text.contains("1 waiting for tasks, 17 queued, 0 staging, 5 running, 0 done, 0 failed"),
         "{text}"
     );
-    let listed = observer
-        .run("status --project p --tasks phase=running --json")
-        .json_lines();
+    let listed = observer.run("status --project p --tasks phase=running --json").json_lines();
     assert_eq!(
         BTreeSet::from_iter(listed.iter().map(|task| task["task"].as_u64().unwrap())),
         running
     );
     for task in &listed {
-        assert_eq!(
-            task["host"],
-            format!("w-{}", task["site"].as_str().unwrap()),
-            "{task}"
-        );
+        assert_eq!(task["host"], format!("w-{}", task["site"].as_str().unwrap()), "{task}");
         assert!(task["seconds"].as_f64() > Some(0.0), "{task}");
     }
-    assert_eq!(
-        observer
-            .run("status --project p --tasks queued --json")
-            .json_lines()
-            .len(),
-        17
-    );
-    let workers = observer
-        .run("workers --project p --json")
-        .ended_with(0)
-        .json();
+    assert_eq!(observer.run("status --project p --tasks queued --json").json_lines().len(), 17);
+    let workers = observer.run("workers --project p --json").ended_with(0).json();
     let summarize = |worker: &Value| {
-        json!([
-            worker["site"],
-            worker["worker"],
-            worker["used"]["cores"],
-            worker["running"]
-        ])
+        json!([worker["site"], worker["worker"], worker["used"]["cores"], worker["running"]])
     };
     let workers = Vec::from_iter(workers["workers"].as_array().unwrap().iter().map(summarize));
-    assert_eq!(
-        workers,
-        [
-            json!(["campus", "w-campus", 5.0, 2]),
-            json!(["lab", "w-lab", 6.0, 3])
-        ]
-    );
+    assert_eq!(workers, [json!(["campus", "w-campus", 5.0, 2]), json!(["lab", "w-lab", 6.0, 3])]);
     check_pages(&Pages::serve(observer.muster("web --project p")));
 }
 
@@ -166,10 +117,7 @@ fn check_pages(pages: &Pages) {
         r#"muster_tasks_by_phase{project="p",phase="queued"} 17"#,
         r#"muster_site_running_tasks{project="p",site="lab"} 3"#,
     ] {
-        assert!(
-            metrics.lines().any(|found| found == line),
-            "{line} in {metrics}"
-        );
+        assert!(metrics.lines().any(|found| found == line), "{line} in {metrics}");
     }
     let overview = pages.get("/");
     assert!(
@@ -178,17 +126,9 @@ fn check_pages(pages: &Pages) {
     );
     // Each of the three submits has a progress bar.
     assert_eq!(overview.matches(r#"role="progressbar""#).count(), 3);
-    assert!(
-        pages
-            .get("/tasks?state=running&site=lab")
-            .contains("3 tasks, starting")
-    );
+    assert!(pages.get("/tasks?state=running&site=lab").contains("3 tasks, starting"));
     // `submit=3` selects the submit that begins with task 3.
-    assert!(
-        pages
-            .get("/tasks?state=open&submit=3")
-            .contains("20 tasks, starting")
-    );
+    assert!(pages.get("/tasks?state=open&submit=3").contains("20 tasks, starting"));
     assert!(pages.get("/workers").contains("w-lab"));
     until_true("the page of a task has its output", SOON, || {
         pages.get("/task?id=2").contains("begun 2\n")
@@ -203,18 +143,14 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     let script = sh("sleep 0.5; [ {} -gt 3 ] || { echo no file {} >&2; exit 3; }");
     federation
         .owner
-        .run(format!(
-            "submit --project p --wait --array 1-12 -- {script}"
-        ))
+        .run(format!("submit --project p --wait --array 1-12 -- {script}"))
         .ended_with(1);
     let followed = federation.observer.home.join("followed");
     let mut follow = federation.observer.muster("events --project p --follow");
     follow.stdout(fs::File::create(&followed).unwrap());
     let _follow = Running::start_without_capture(follow);
     until_true("events --follow prints the final counts", SOON, || {
-        fs::read_to_string(&followed)
-            .unwrap()
-            .contains(r#""done":9"#)
+        fs::read_to_string(&followed).unwrap().contains(r#""done":9"#)
     });
     federation.master.kill();
     federation.master.start();
@@ -225,26 +161,14 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
 
     // Without `--project`, the pages of each project are under `/p/PROJECT/`.
     let overview = pages.get("/p/p/");
-    for expected in [
-        "exit code 3",
-        "like=",
-        "lab",
-        "running, by site",
-        r#"aria-label="3 failed""#,
-    ] {
+    for expected in ["exit code 3", "like=", "lab", "running, by site", r#"aria-label="3 failed""#]
+    {
         assert!(overview.contains(expected), "{expected} in {overview}");
     }
-    assert!(
-        pages
-            .get("/p/p/tasks?state=failed&like=2")
-            .contains("3 tasks, starting")
-    );
+    assert!(pages.get("/p/p/tasks?state=failed&like=2").contains("3 tasks, starting"));
     let log = owner.master_dir("p").join("events.jsonl");
     until_true("each line is printed once", LONG, || {
-        let (log, printed) = (
-            fs::read_to_string(&log).unwrap(),
-            observer.output("events p"),
-        );
+        let (log, printed) = (fs::read_to_string(&log).unwrap(), observer.output("events p"));
         log == printed && log == fs::read_to_string(&followed).unwrap()
     });
     observer.output("timeline p -o trace.json");
@@ -265,21 +189,13 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
         Some(pages.get("/federation")).filter(|page| page.contains("leader"))
     });
     // The list of warnings is still empty.
-    assert!(
-        page.contains("<p>None.</p>") && page.contains("1 worker, 6 of 6 cores"),
-        "{page}"
-    );
+    assert!(page.contains("<p>None.</p>") && page.contains("1 worker, 6 of 6 cores"), "{page}");
 
     federation.campus.signal(Signal::STOP);
 
-    until_true("the page warns", SOON, || {
-        pages.get("/federation").contains("no answer for ")
-    });
+    until_true("the page warns", SOON, || pages.get("/federation").contains("no answer for "));
     let workers = observer.run("workers --project p").ended_with(3);
-    assert!(
-        workers.stderr.contains("no answer from campus"),
-        "{workers:?}"
-    );
+    assert!(workers.stderr.contains("no answer from campus"), "{workers:?}");
     let phases = until("the link is lost", LONG, || {
         Some(observer.status("p")?["phases"].clone()).filter(|phases| phases["running"] == 0)
     });
@@ -311,18 +227,12 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
 
     let listed = observer.run("workers --project p --site lab --json").json();
     assert_eq!(listed["workers"][0]["release"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(
-        listed["workers"][0]["wire_version"],
-        muster_proto::wire::VERSIONS.1
-    );
+    assert_eq!(listed["workers"][0]["wire_version"], muster_proto::wire::VERSIONS.1);
 
     federation.lab.signal(Signal::STOP);
 
     let workers = observer.run("workers --project p --csv").ended_with(3);
-    assert!(
-        workers.stderr.contains("no answer from lab/"),
-        "{workers:?}"
-    );
+    assert!(workers.stderr.contains("no answer from lab/"), "{workers:?}");
     // The worker at `campus` is still listed, with 5 of its 5 cores in use.
     assert!(
         workers.stdout.contains("w-campus,campus,") && workers.stdout.contains(",,,5,5,"),
@@ -361,11 +271,7 @@ fn speculative_copy_does_not_distort_task_counts() {
     let status = owner.status("p").unwrap();
     let phases = &status["phases"];
     assert_eq!([&phases["running"], &phases["queued"]], [1, 3]);
-    assert!(
-        owner
-            .output("explain 14 --project p")
-            .contains("the task asks for cores=1 gpus=1")
-    );
+    assert!(owner.output("explain 14 --project p").contains("the task asks for cores=1 gpus=1"));
     until_true("the report names the open tasks", SOON, || {
         owner.run("report p").stderr.contains("4 tasks are open")
     });
@@ -388,9 +294,7 @@ fn cancellations_are_not_losses_and_retries_count_as_submitted() {
     let page = owner.home.join("report.html");
     until_true("the report has all tasks", SOON, || {
         owner.output(format!("report p -o {}", page.display()));
-        fs::read_to_string(&page)
-            .unwrap()
-            .contains("44 of 44 tasks have ended")
+        fs::read_to_string(&page).unwrap().contains("44 of 44 tasks have ended")
     });
 }
 
@@ -404,11 +308,7 @@ fn federation_page_warns_of_a_paused_pool() {
 
     owner.output("pool pause spare --site lab");
 
-    let is_warned = || {
-        pages
-            .get("/federation")
-            .contains("Pool spare of site lab is paused")
-    };
+    let is_warned = || pages.get("/federation").contains("Pool spare of site lab is paused");
     until_true("the page warns", LONG, is_warned);
     owner.output("pool resume spare --site lab");
     until_true("the warning ends", LONG, || !is_warned());
@@ -427,14 +327,8 @@ fn f6_project_sees_only_the_count_of_other_projects_tasks() {
         Some(listed["workers"].as_array()?.clone()).filter(|workers| workers.len() == 2)
     });
 
-    assert!(
-        workers.iter().all(|worker| worker["tasks"] == json!([])),
-        "{workers:?}"
-    );
+    assert!(workers.iter().all(|worker| worker["tasks"] == json!([])), "{workers:?}");
     // Index 1 is `lab`, which runs three tasks of project `p`.
     assert_eq!(workers[1]["tasks_of_other_projects"], 3);
-    assert_eq!(
-        federation.observer.status("q").unwrap()["activity"][1]["running"],
-        0
-    );
+    assert_eq!(federation.observer.status("q").unwrap()["activity"][1]["running"], 0);
 }

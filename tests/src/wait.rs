@@ -16,10 +16,7 @@ pub fn until<T>(description: &str, limit: Duration, mut poll: impl FnMut() -> Op
         if let Some(value) = poll() {
             return value;
         }
-        assert!(
-            clock.now() < deadline,
-            "{description}: not within {limit:?}"
-        );
+        assert!(clock.now() < deadline, "{description}: not within {limit:?}");
         sleep_for(POLL_INTERVAL);
     }
 }

@@ -30,10 +30,7 @@ impl WebServer {
     /// Starts the server on a background thread.
     pub fn serve(replies: Vec<Reply>) -> WebServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener
-            .local_addr()
-            .expect("the socket is bound")
-            .to_string();
+        let address = listener.local_addr().expect("the socket is bound").to_string();
         let offsets = Arc::<Mutex<Vec<usize>>>::default();
         let log = Arc::clone(&offsets);
         thread::spawn(move || {
@@ -42,10 +39,7 @@ impl WebServer {
                 answer(stream, &reply, &log);
             }
         });
-        WebServer {
-            address,
-            request_offsets: offsets,
-        }
+        WebServer { address, request_offsets: offsets }
     }
 
     /// Returns the URL of the served file.
@@ -55,10 +49,7 @@ impl WebServer {
 
     /// Returns the start offset that each request so far has asked for.
     pub fn asked(&self) -> Vec<usize> {
-        self.request_offsets
-            .lock()
-            .expect("no thread panics")
-            .clone()
+        self.request_offsets.lock().expect("no thread panics").clone()
     }
 }
 

@@ -27,18 +27,13 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
     ];
     let _worker = Daemon::worker_with(&fixture, "w1", &master.address(), 2, &variables);
     let script = "env; cat /proc/self/cmdline /proc/$PPID/environ 2>/dev/null | tr '\\0' '\\n'; ls /proc/self/fd";
-    let line = format!(
-        "submit --project p --wait --json --cores 2 --env 'GIVEN=it is' -- {}",
-        sh(script)
-    );
+    let line =
+        format!("submit --project p --wait --json --cores 2 --env 'GIVEN=it is' -- {}", sh(script));
     let result = fixture.run(line, SOON).ended_with(0);
     let outcome = result.last_json();
     let output = outcome["stdout"].as_str().expect("text");
     for hidden in ["swordfish", "MUSTER_KEYS", "MUSTER_STATE"] {
-        assert!(
-            !output.contains(hidden),
-            "{hidden} is not for tasks: {output}"
-        );
+        assert!(!output.contains(hidden), "{hidden} is not for tasks: {output}");
     }
     for expected in [
         "MUSTER_TASK_ID=1",
@@ -58,10 +53,7 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
         );
     }
     // Expect four descriptors: the three standard streams, and the directory that `ls` reads.
-    let descriptors = output
-        .lines()
-        .filter(|line| line.parse::<u32>().is_ok())
-        .count();
+    let descriptors = output.lines().filter(|line| line.parse::<u32>().is_ok()).count();
     assert_eq!(descriptors, 4, "nothing else is open: {output}");
 }
 
@@ -87,16 +79,10 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
     fixture.write("shared.txt", "original\n");
     let submit = |script: &str| {
         let result = fixture.run(
-            format!(
-                "submit --project p --wait --json --input shared.txt -- {}",
-                sh(script)
-            ),
+            format!("submit --project p --wait --json --input shared.txt -- {}", sh(script)),
             SOON,
         );
-        result.last_json()["stdout"]
-            .as_str()
-            .expect("text")
-            .to_owned()
+        result.last_json()["stdout"].as_str().expect("text").to_owned()
     };
     assert_eq!(submit("cat shared.txt"), "original\n");
     // The attempt to change the input may fail; the next task must see the original.
@@ -111,15 +97,8 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
         submit(change);
         (change, submit("cat shared.txt"))
     });
-    assert_eq!(
-        output,
-        changes.map(|change| (change, "original\n".to_owned()))
-    );
-    assert_eq!(
-        fixture.read("shared.txt"),
-        "original\n",
-        "the user's own file is unchanged"
-    );
+    assert_eq!(output, changes.map(|change| (change, "original\n".to_owned())));
+    assert_eq!(fixture.read("shared.txt"), "original\n", "the user's own file is unchanged");
 }
 
 #[test]
@@ -133,10 +112,7 @@ fn tasks_that_run_together_have_gpus_of_their_own() {
     let script = format!(
         "touch {barrier_dir}/{{}}; until [ -e {barrier_dir}/1 ] && [ -e {barrier_dir}/2 ]; do sleep 0.01; done; echo $CUDA_VISIBLE_DEVICES"
     );
-    let line = format!(
-        "submit --project p --wait --gpus 1 --array 1-2 -- {}",
-        sh(&script)
-    );
+    let line = format!("submit --project p --wait --gpus 1 --array 1-2 -- {}", sh(&script));
     let result = fixture.run(line, SOON).ended_with(0);
     let mut output: Vec<&str> = result
         .stdout
@@ -155,10 +131,7 @@ fn a_worker_leaves_within_its_time_limit() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let log = fixture.path("task.log");
-    let script = format!(
-        "exec >> {}; echo started; sleep 20; echo finished",
-        log.display()
-    );
+    let script = format!("exec >> {}; echo started; sleep 20; echo finished", log.display());
     let submit = format!("submit --project p -- {}", sh(&script));
     fixture.run(submit, SOON).ended_with(0);
     let clock = Clock::start();
@@ -169,10 +142,7 @@ fn a_worker_leaves_within_its_time_limit() {
 
     assert_eq!(fs::read_to_string(log).unwrap(), "started\n");
     // With a short time limit, the worker reserves the last tenth (2 s) for shutting down.
-    assert!(
-        clock.now() >= started + Span::secs(18),
-        "the worker exited too early"
-    );
+    assert!(clock.now() >= started + Span::secs(18), "the worker exited too early");
 }
 
 #[test]
@@ -186,14 +156,8 @@ fn executable_named_work_queue_worker_runs_a_worker() {
     let line = format!("-t 24h --wall-time 1h {}", address.replace(':', " "));
     let template = fixture.muster(line);
     let mut command = Command::new(copy);
-    command
-        .args(template.get_args())
-        .current_dir(fixture.work());
-    command.envs(
-        template
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
+    command.args(template.get_args()).current_dir(fixture.work());
+    command.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let _worker = Running::start(command);
     let result = fixture.run("submit --project p --wait -- echo here", SOON);
     assert!(result.ended_with(0).stdout.contains("here"));
@@ -206,10 +170,7 @@ fn memory_limit_kills_only_the_offending_task() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w", &address, 4);
-    let line = format!(
-        "run --master {address} --quiet -- {} ::: a b c",
-        sh("sleep 2; echo {}")
-    );
+    let line = format!("run --master {address} --quiet -- {} ::: a b c", sh("sleep 2; echo {}"));
     let neighbours = Running::start(fixture.muster(line));
     // `tail` holds 300 MB in memory. The task is killed at 50 MiB, and its retry at 100 MiB.
     let memory_hog = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 2000)";
@@ -217,15 +178,8 @@ fn memory_limit_kills_only_the_offending_task() {
     let ended = fixture.run(line, LONG);
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.stderr.contains("100 MiB"), "{ended:?}");
-    let failed = fixture.run(
-        format!("status --master {address} --tasks failed --json"),
-        SOON,
-    );
-    assert_eq!(
-        failed.json()["attempts"],
-        2,
-        "the second attempt had twice the memory"
-    );
+    let failed = fixture.run(format!("status --master {address} --tasks failed --json"), SOON);
+    assert_eq!(failed.json()["attempts"], 2, "the second attempt had twice the memory");
     let others = neighbours.finish(LONG).ended_with(0);
     assert_eq!(others.stdout.lines().count(), 3);
 }
@@ -247,14 +201,8 @@ fn the_status_says_why_a_task_fits_no_worker() {
     });
 
     assert_eq!(status("--tasks").stdout.matches(reason).count(), 2);
-    assert_eq!(
-        status("--json").json_lines()[0]["queues"][0]["kind"],
-        "nothing_fits"
-    );
-    assert_eq!(
-        status("--tasks 2 --json").json_lines()[0]["wait"]["kind"],
-        "nothing_fits"
-    );
+    assert_eq!(status("--json").json_lines()[0]["queues"][0]["kind"], "nothing_fits");
+    assert_eq!(status("--tasks 2 --json").json_lines()[0]["wait"]["kind"], "nothing_fits");
     // `muster wait` prints the reason only once for both tasks.
     let waited = fixture.run(format!("wait --master {address} --timeout 12s 1-2"), LONG);
     assert_eq!(waited.stderr.matches(reason).count(), 1, "{waited:?}");
@@ -272,10 +220,7 @@ fn tasks_wait_for_a_worker_with_their_features() {
     let explain = || { fixture.run(format!("explain --master {address} 4"), SOON) }.stdout;
     let missing = "has all features that the task needs: matlab";
     until_true("the reason is known", SOON, || explain().contains(missing));
-    let line = format!(
-        "worker {} --name licensed --feature matlab",
-        foreman.address()
-    );
+    let line = format!("worker {} --name licensed --feature matlab", foreman.address());
     let _licensed = Running::start(fixture.muster(line));
     let result = run.finish(LONG).ended_with(0);
     let by_licensed = result.stdout.matches("\"worker\":\"licensed\"").count();
@@ -290,24 +235,16 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
     let address = master.address();
     let _workers = ["a", "b"].map(|name| Daemon::worker(&fixture, name, &address, 1));
     let first_run_marker = fixture.path("once");
-    let script = format!(
-        "test {{}} = 11 && mkdir {} && sleep 2000; echo {{}}",
-        first_run_marker.display()
-    );
+    let script =
+        format!("test {{}} = 11 && mkdir {} && sleep 2000; echo {{}}", first_run_marker.display());
     let line = format!(
         "run --master {address} --speculate -- {} ::: 1 2 3 4 5 6 7 8 9 10 11",
         sh(&script)
     );
     let result = fixture.run(line, SOON).ended_with(0);
     assert!(result.stdout.lines().any(|line| line == "11"), "{result:?}");
-    let done = fixture.run(
-        format!("status --master {address} --tasks done --json"),
-        SOON,
-    );
-    let slow = done
-        .json_lines()
-        .into_iter()
-        .find(|task| task["task"] == 11);
+    let done = fixture.run(format!("status --master {address} --tasks done --json"), SOON);
+    let slow = done.json_lines().into_iter().find(|task| task["task"] == 11);
     // Expect one attempt, because a speculative copy is part of the original attempt.
     assert_eq!(slow.expect("task 11 is done")["attempts"], 1);
     assert!(first_run_marker.exists(), "the slow run has started");

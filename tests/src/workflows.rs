@@ -38,22 +38,15 @@ fn killed_workflow_resumes_without_repeating_finished_rules() {
     let log = fixture.work().join("Makeflow.makeflowlog");
     let count_completed = || {
         let text = fs::read_to_string(&log).unwrap_or_default();
-        text.lines()
-            .filter(|line| line.starts_with("# DONE"))
-            .count()
+        text.lines().filter(|line| line.starts_with("# DONE")).count()
     };
     let mut running = Running::start(fixture.muster("makeflow -j 2"));
-    until("some rules are complete", SOON, || {
-        (count_completed() > 10).then_some(())
-    });
+    until("some rules are complete", SOON, || (count_completed() > 10).then_some(()));
     running.child().kill().expect("the command is running");
     running.finish(SOON);
     let done = count_completed();
     let outcome = fixture.run("makeflow -j 2", LONG).ended_with(0);
-    assert!(
-        outcome.stderr.contains("all 60 rules are complete"),
-        "{outcome:?}"
-    );
+    assert!(outcome.stderr.contains("all 60 rules are complete"), "{outcome:?}");
     let runs = runs(&fixture);
     // Allow two repeats, because up to two rules were running when the workflow was killed.
     assert!(runs.len() <= 62 && done >= 10, "{done} {runs:?}");
@@ -83,11 +76,7 @@ fn rules_that_fail_in_the_same_way_are_reported_once() {
     assert_eq!(outcome.stderr.matches("./typo: ").count(), 1, "{outcome:?}");
     let summary = "2 more rules failed in the same way";
     assert!(outcome.stderr.contains(summary), "{outcome:?}");
-    assert!(
-        fixture
-            .read("makeflow.failed.2/stderr")
-            .contains("./typo: ")
-    );
+    assert!(fixture.read("makeflow.failed.2/stderr").contains("./typo: "));
 }
 
 #[test]
@@ -110,10 +99,7 @@ fn a_failed_rule_is_named_and_the_others_run() {
     // Line 3 is a syntax error, because it has no colon.
     fixture.write("Makeflow", "a: b\n\ttouch a\nc d\n");
     let syntax_error = fixture.run("makeflow", SOON).ended_with(2);
-    assert!(
-        syntax_error.stderr.contains("line 3, column"),
-        "{syntax_error:?}"
-    );
+    assert!(syntax_error.stderr.contains("line 3, column"), "{syntax_error:?}");
 }
 
 /// Runs a workflow command with one worker, and checks that the command succeeds. `-T wq` makes the
@@ -135,16 +121,9 @@ fn allpairs_and_wavefront_match_locally_and_on_workers() {
     for member in 1..=6 {
         fixture.write(&format!("m{member}"), format!("{member}\n"));
     }
-    fixture.write(
-        "set",
-        (1..=6)
-            .map(|member| format!("m{member}\n"))
-            .collect::<String>(),
-    );
+    fixture.write("set", (1..=6).map(|member| format!("m{member}\n")).collect::<String>());
     write_script(&fixture, "times", "echo $(($(cat $1) * $(cat $2)))");
-    fixture
-        .run("allpairs -o here.csv set set ./times", SOON)
-        .ended_with(0);
+    fixture.run("allpairs -o here.csv set set ./times", SOON).ended_with(0);
     run_on_worker(&fixture, "allpairs -x 4 -y 4 -o there.csv set set ./times");
     assert_eq!(fixture.read("here.csv"), fixture.read("there.csv"));
     assert!(fixture.read("here.csv").contains("m6,6,12,18,24,30,36"));
@@ -153,9 +132,7 @@ fn allpairs_and_wavefront_match_locally_and_on_workers() {
     fixture.write("borders", borders.collect::<String>());
     // Each cell is the sum of two neighbours, whose values are in the files `$3` and `$4`.
     write_script(&fixture, "sum", "echo $(($(cat $3) + $(cat $4)))");
-    fixture
-        .run("wavefront ./sum 6 6 borders here", SOON)
-        .ended_with(0);
+    fixture.run("wavefront ./sum 6 6 borders here", SOON).ended_with(0);
     run_on_worker(&fixture, "wavefront -b 4 ./sum 6 6 borders there");
     let sorted = |name: &str| {
         let text = fixture.read(name);
@@ -178,14 +155,10 @@ fn allpairs_resumes_after_an_interruption() {
     write_script(&fixture, "slow", "echo $1 $2 >> runs; sleep 0.1; echo 1");
     let mut running =
         Running::start(fixture.muster("allpairs -x 1 -y 1 -j 1 -O out set set ./slow"));
-    until("some pairs are compared", SOON, || {
-        (runs(&fixture).len() > 4).then_some(())
-    });
+    until("some pairs are compared", SOON, || (runs(&fixture).len() > 4).then_some(()));
     running.child().kill().expect("the command is running");
     running.finish(SOON);
-    fixture
-        .run("allpairs -O out set set ./slow", LONG)
-        .ended_with(0);
+    fixture.run("allpairs -O out set set ./slow", LONG).ended_with(0);
     assert_eq!(fixture.read("out").lines().count(), 16);
     // Allow two of the 16 pairs to be repeated, because at the kill one pair can be running while
     // the previous pair's result is being written.
@@ -207,11 +180,7 @@ fn links_provide_the_original_command_names() {
             .collect();
         command = std::process::Command::new(Path::new(&bin).join(name));
         command.args(args).current_dir(fixture.work());
-        command.envs(
-            variables
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value?))),
-        );
+        command.envs(variables.into_iter().filter_map(|(name, value)| Some((name, value?))));
         crate::fixture::run_to_end(command, SOON)
     };
     fixture.write("reads.fa", ">a\nACGTACGT\n>b\nTTTT\n");
@@ -250,16 +219,12 @@ fn master_finishes_the_rules_of_a_killed_workflow() {
     text += "sum: f11\n\tLOCAL wc -l < f11 > sum\n";
     fixture.write("Makeflow", text);
     let mut running = Running::start(fixture.muster("makeflow --on p"));
-    until("some rules have run", SOON, || {
-        (runs(&fixture).len() > 2).then_some(())
-    });
+    until("some rules have run", SOON, || (runs(&fixture).len() > 2).then_some(()));
     running.child().kill().expect("the command is running");
     running.finish(SOON);
     // The master runs the remaining rules without the command. Only the `LOCAL` rule has to wait
     // until the command is started again.
-    until("all rules have run", LONG, || {
-        (runs(&fixture).len() == 12).then_some(())
-    });
+    until("all rules have run", LONG, || (runs(&fixture).len() == 12).then_some(()));
     fixture.run("makeflow --on p", LONG).ended_with(0);
     assert_eq!(fixture.read("sum").trim(), "12");
     assert_eq!(runs(&fixture).len(), 12, "no rule ran twice");
@@ -289,8 +254,5 @@ fn a_run_waits_for_tasks_that_were_submitted() {
     }
     let line = format!("run --master {address} --after 3 -- echo never");
     let result = fixture.run(line, SOON).ended_with(1);
-    assert!(
-        result.stdout.is_empty() && result.stderr.contains("predecessor t3"),
-        "{result:?}"
-    );
+    assert!(result.stdout.is_empty() && result.stderr.contains("predecessor t3"), "{result:?}");
 }

@@ -38,12 +38,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
         let mut days = Vec::from_iter((0..=400).step_by(10));
         days.extend([31, 201, 214]);
         days.sort_unstable();
-        Schedule {
-            days,
-            rotation_day: 100,
-            revocation_day: 300,
-            outage: (200, 214),
-        }
+        Schedule { days, rotation_day: 100, revocation_day: 300, outage: (200, 214) }
     } else {
         Schedule {
             days: vec![0, 16, 31, 45, 60],
@@ -72,11 +67,7 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
         }
         federation.run_at_new_workers(
             day,
-            if is_key_host_down {
-                &["fold"]
-            } else {
-                &["fold", "genome"]
-            },
+            if is_key_host_down { &["fold"] } else { &["fold", "genome"] },
         );
         if day == schedule.outage.1 {
             federation.master_on_key_host.start();
@@ -113,9 +104,7 @@ impl<'a> Federation<'a> {
         for name in ["c1", "c2", "c3"] {
             let replica = host(name);
             owner.invite(&replica, &format!("--role catalog --name {name}"));
-            let join = daemons
-                .first()
-                .map(|first| format!("--join {}", first.address));
+            let join = daemons.first().map(|first| format!("--join {}", first.address));
             daemons
                 .push(replica.start(name, format!("catalog start {}", join.unwrap_or_default())));
         }
@@ -131,10 +120,9 @@ impl<'a> Federation<'a> {
             // The site `lab` is nested under the previous site, `uw`.
             let upper = daemons.last().filter(|_| *site == "lab");
             let parent = upper.map(|upper| format!("--parent {}", upper.address));
-            daemons.push(campus.start(
-                site,
-                format!("foreman --site {site} {}", parent.unwrap_or_default()),
-            ));
+            daemons.push(
+                campus.start(site, format!("foreman --site {site} {}", parent.unwrap_or_default())),
+            );
             campus.output(format!(
                 "pool add local --max-workers 1 --cores 1 --idle-timeout 1s --feature pool-{site}"
             ));
@@ -189,8 +177,7 @@ impl<'a> Federation<'a> {
             assert_eq!(outcome["stdout"], format!("{product}\n"), "day {day}");
             assert_eq!(outcome["site"], site, "day {day}");
             assert!(
-                self.used_workers
-                    .insert(format!("{site} {}", outcome["worker"])),
+                self.used_workers.insert(format!("{site} {}", outcome["worker"])),
                 "day {day}: not a new worker: {outcome}"
             );
         }
@@ -209,9 +196,8 @@ impl<'a> Federation<'a> {
         for project in ["fold", "genome"] {
             until_true("the certificates are renewed", SOON, || {
                 let status = self.owner.status(project).unwrap_or_default();
-                let has_sites = status["sites"]
-                    .as_array()
-                    .is_some_and(|sites| sites.len() == CAMPUSES.len());
+                let has_sites =
+                    status["sites"].as_array().is_some_and(|sites| sites.len() == CAMPUSES.len());
                 has_sites && status["certificate_seconds_left"].as_u64() > Some(21 * 86_400)
             });
         }
@@ -221,43 +207,31 @@ impl<'a> Federation<'a> {
         self.await_renewals();
         self.owner.output("key rotate");
         for person in &self.people {
-            until_true("a person has the new key", SOON, || {
-                person.status("fold").is_some()
-            });
+            until_true("a person has the new key", SOON, || person.status("fold").is_some());
         }
         until_true("all members have the new key", SOON, || {
             let list = self.owner.run("key list --json").json();
             let members = list["members"].as_array().expect("a list");
             let is_person = |member: &serde_json::Value| {
-                member["name"]
-                    .as_str()
-                    .is_some_and(|name| name.starts_with("people/"))
+                member["name"].as_str().is_some_and(|name| name.starts_with("people/"))
             };
             members
                 .iter()
                 .all(|member| is_person(member) || member["needs_new_certificate"] == false)
         });
-        self.people
-            .iter()
-            .for_each(|person| drop(person.output("projects")));
+        self.people.iter().for_each(|person| drop(person.output("projects")));
         let finished = self.owner.run("key rotate --finish").ended_with(0);
         assert!(!finished.stderr.contains("revokes them"), "{finished:?}");
     }
 
     fn revoke(&mut self) {
         self.await_renewals();
-        let revoked = self
-            .owner
-            .run("key revoke dave --reason stolen")
-            .ended_with(0);
+        let revoked = self.owner.run("key revoke dave --reason stolen").ended_with(0);
         assert!(!revoked.stderr.contains("Not confirmed"), "{revoked:?}");
         let dave = self.people.pop().expect("two people");
         for project in ["fold", "genome"] {
             let refused = dave.run(format!("submit --project {project} true"));
-            assert!(
-                refused.code != Some(0) && refused.stderr.contains("stolen"),
-                "{refused:?}"
-            );
+            assert!(refused.code != Some(0) && refused.stderr.contains("stolen"), "{refused:?}");
         }
     }
 }

@@ -13,13 +13,8 @@ pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -
     HOOK.call_once(|| panic::set_hook(Box::new(|_| {})));
     panic::catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str);
-        let text = text
-            .or(payload.downcast_ref::<&str>().copied())
-            .unwrap_or_default();
-        Err(CallError::from(QueueFailed::new(format!(
-            "internal error in Muster: {text}"
-        )))
-        .into())
+        let text = text.or(payload.downcast_ref::<&str>().copied()).unwrap_or_default();
+        Err(CallError::from(QueueFailed::new(format!("internal error in Muster: {text}"))).into())
     })
 }
 

@@ -27,8 +27,7 @@ impl Text {
 
     /// Returns the text, or `None` for NULL. Invalid UTF-8 reaches the task unchanged.
     pub fn optional(&self) -> Option<String> {
-        self.bytes()
-            .map(|bytes| os_text::encode(bytes).into_owned())
+        self.bytes().map(|bytes| os_text::encode(bytes).into_owned())
     }
 
     pub fn required(&self) -> Result<String, CallError> {

@@ -28,20 +28,11 @@ fn check_header(name: &str, dir: &str, module: &str, files: &str) {
     config.include_guard = Some(format!("{}_H", name.to_uppercase()));
     config.autogen_warning =
         Some("/* Written by cbindgen from the sources in crates/capi/src. */".to_owned());
-    (
-        config.cpp_compat,
-        config.usize_is_size_t,
-        config.line_length,
-    ) = (true, true, 140);
-    let sources = files
-        .split(' ')
-        .map(|file| root.join(format!("src/{module}/{file}.rs")));
+    (config.cpp_compat, config.usize_is_size_t, config.line_length) = (true, true, 140);
+    let sources = files.split(' ').map(|file| root.join(format!("src/{module}/{file}.rs")));
     let builder = sources.fold(Builder::new().with_config(config), Builder::with_src);
     let mut bytes = Vec::new();
-    builder
-        .generate()
-        .expect("the sources are valid")
-        .write(&mut bytes);
+    builder.generate().expect("the sources are valid").write(&mut bytes);
     let mut header = String::from_utf8(bytes).expect("the generated header is UTF-8");
     for (generated, replacement) in REPLACEMENTS {
         header = header.replace(generated, replacement);

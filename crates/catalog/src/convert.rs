@@ -26,36 +26,18 @@ pub(crate) fn message_to_raft(message: Message) -> Option<RaftMessage> {
 
 fn body_to_raft(body: MessageBody, raft_message: &mut RaftMessage) -> Option<MessageType> {
     let kind = match body {
-        MessageBody::Append {
-            index,
-            log_term,
-            commit,
-            entries,
-        } => {
-            (
-                raft_message.index,
-                raft_message.log_term,
-                raft_message.commit,
-            ) = (index, log_term, commit);
-            raft_message.set_entries(
-                entries
-                    .into_iter()
-                    .map(entry_to_raft)
-                    .collect::<Vec<_>>()
-                    .into(),
-            );
+        MessageBody::Append { index, log_term, commit, entries } => {
+            (raft_message.index, raft_message.log_term, raft_message.commit) =
+                (index, log_term, commit);
+            raft_message
+                .set_entries(entries.into_iter().map(entry_to_raft).collect::<Vec<_>>().into());
             MessageType::MsgAppend
         }
         MessageBody::AppendAccepted { index, commit } => {
             (raft_message.index, raft_message.commit) = (index, commit);
             MessageType::MsgAppendResponse
         }
-        MessageBody::AppendRejected {
-            index,
-            hint,
-            hint_term,
-            commit,
-        } => {
+        MessageBody::AppendRejected { index, hint, hint_term, commit } => {
             (
                 raft_message.index,
                 raft_message.reject_hint,
@@ -95,13 +77,7 @@ fn body_to_raft(body: MessageBody, raft_message: &mut RaftMessage) -> Option<Mes
 
 fn vote_to_raft(body: &MessageBody, raft_message: &mut RaftMessage) -> Option<MessageType> {
     match *body {
-        MessageBody::RequestVote {
-            kind,
-            index,
-            log_term,
-            commit,
-            commit_term,
-        } => {
+        MessageBody::RequestVote { kind, index, log_term, commit, commit_term } => {
             (
                 raft_message.index,
                 raft_message.log_term,
@@ -114,16 +90,9 @@ fn vote_to_raft(body: &MessageBody, raft_message: &mut RaftMessage) -> Option<Me
             })
         }
         MessageBody::VoteResponse { kind, result } => {
-            if let VoteResult::Rejected {
-                commit,
-                commit_term,
-            } = result
-            {
-                (
-                    raft_message.reject,
-                    raft_message.commit,
-                    raft_message.commit_term,
-                ) = (true, commit, commit_term);
+            if let VoteResult::Rejected { commit, commit_term } = result {
+                (raft_message.reject, raft_message.commit, raft_message.commit_term) =
+                    (true, commit, commit_term);
             }
             Some(match kind {
                 VoteKind::PreVote => MessageType::MsgRequestPreVoteResponse,
@@ -160,18 +129,9 @@ pub(crate) fn snapshot_message_to_raft(
 /// Converts a Raft library message to its wire form. Returns `None` for snapshots, which are sent
 /// separately in chunks, and for message types that the catalog never sends.
 pub(crate) fn message_from_raft(raft_message: RaftMessage) -> Option<Message> {
-    let (from, to, term) = (
-        NodeId(raft_message.from),
-        NodeId(raft_message.to),
-        raft_message.term,
-    );
+    let (from, to, term) = (NodeId(raft_message.from), NodeId(raft_message.to), raft_message.term);
     let body = body_from_raft(raft_message)?;
-    Some(Message {
-        from,
-        to,
-        term,
-        body,
-    })
+    Some(Message { from, to, term, body })
 }
 
 fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
@@ -180,11 +140,7 @@ fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
             index: raft_message.index,
             log_term: raft_message.log_term,
             commit: raft_message.commit,
-            entries: raft_message
-                .take_entries()
-                .into_iter()
-                .map(entry_from_raft)
-                .collect(),
+            entries: raft_message.take_entries().into_iter().map(entry_from_raft).collect(),
         },
         MessageType::MsgAppendResponse if raft_message.reject => MessageBody::AppendRejected {
             index: raft_message.index,
@@ -192,10 +148,9 @@ fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
             hint_term: raft_message.log_term,
             commit: raft_message.commit,
         },
-        MessageType::MsgAppendResponse => MessageBody::AppendAccepted {
-            index: raft_message.index,
-            commit: raft_message.commit,
-        },
+        MessageType::MsgAppendResponse => {
+            MessageBody::AppendAccepted { index: raft_message.index, commit: raft_message.commit }
+        }
         MessageType::MsgHeartbeat => MessageBody::Heartbeat {
             commit: raft_message.commit,
             context: raft_message.context.to_vec(),
@@ -212,9 +167,9 @@ fn body_from_raft(mut raft_message: RaftMessage) -> Option<MessageBody> {
         MessageType::MsgRequestVoteResponse => {
             vote_response_from_raft(VoteKind::Vote, &raft_message)
         }
-        MessageType::MsgReadIndex => MessageBody::ReadIndex {
-            context: raft_message.entries.first()?.data.to_vec(),
-        },
+        MessageType::MsgReadIndex => {
+            MessageBody::ReadIndex { context: raft_message.entries.first()?.data.to_vec() }
+        }
         MessageType::MsgReadIndexResp => MessageBody::ReadIndexResponse {
             index: raft_message.index,
             context: raft_message.entries.first()?.data.to_vec(),
@@ -244,10 +199,7 @@ fn request_vote_from_raft(kind: VoteKind, raft_message: &RaftMessage) -> Message
 
 fn vote_response_from_raft(kind: VoteKind, raft_message: &RaftMessage) -> MessageBody {
     let result = if raft_message.reject {
-        VoteResult::Rejected {
-            commit: raft_message.commit,
-            commit_term: raft_message.commit_term,
-        }
+        VoteResult::Rejected { commit: raft_message.commit, commit_term: raft_message.commit_term }
     } else {
         VoteResult::Granted
     };
@@ -255,10 +207,7 @@ fn vote_response_from_raft(kind: VoteKind, raft_message: &RaftMessage) -> Messag
 }
 
 pub(crate) fn data_entry(data: Vec<u8>) -> RaftEntry {
-    RaftEntry {
-        data: data.into(),
-        ..RaftEntry::default()
-    }
+    RaftEntry { data: data.into(), ..RaftEntry::default() }
 }
 
 /// Converts a log entry for the Raft library. A membership change goes into the `context` field,
@@ -283,12 +232,7 @@ pub(crate) fn entry_from_raft(raft_entry: RaftEntry) -> Entry {
             (EntryKind::Membership, raft_entry.context.to_vec())
         }
     };
-    Entry {
-        index: raft_entry.index,
-        term: raft_entry.term,
-        kind,
-        data,
-    }
+    Entry { index: raft_entry.index, term: raft_entry.term, kind, data }
 }
 
 pub(crate) fn hard_state_to_raft(hard_state: HardState) -> RaftHardState {
@@ -299,18 +243,12 @@ pub(crate) fn hard_state_to_raft(hard_state: HardState) -> RaftHardState {
 }
 
 pub(crate) fn hard_state_from_raft(raft_state: &RaftHardState) -> HardState {
-    HardState {
-        term: raft_state.term,
-        vote: NodeId(raft_state.vote),
-        commit: raft_state.commit,
-    }
+    HardState { term: raft_state.term, vote: NodeId(raft_state.vote), commit: raft_state.commit }
 }
 
 pub(crate) fn snapshot_to_raft(snapshot: &Snapshot) -> RaftSnapshot {
-    let mut raft_snapshot = RaftSnapshot {
-        data: snapshot.bytes.clone().into(),
-        ..RaftSnapshot::default()
-    };
+    let mut raft_snapshot =
+        RaftSnapshot { data: snapshot.bytes.clone().into(), ..RaftSnapshot::default() };
     let meta = raft_snapshot.mut_metadata();
     (meta.index, meta.term) = (snapshot.index, snapshot.term);
     meta.set_conf_state(membership_to_raft(&snapshot.membership));

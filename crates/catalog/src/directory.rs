@@ -128,11 +128,7 @@ impl Directory {
 
     /// Returns a hash of the whole state. Costs O(1).
     pub fn hash(&self) -> u64 {
-        let parts = [
-            self.hash_sum,
-            self.revision.0,
-            u64::from(self.command_version),
-        ];
+        let parts = [self.hash_sum, self.revision.0, u64::from(self.command_version)];
         hash_of(&parts)
     }
 
@@ -143,11 +139,7 @@ impl Directory {
     /// Returns the key, renewal count and lease duration of each leased item.
     pub fn leases(&self) -> impl Iterator<Item = LeasedItem<'_>> {
         self.items.iter().filter_map(|(key, item)| {
-            Some(LeasedItem {
-                key,
-                renewals: item.renewals,
-                lease: item.lease?,
-            })
+            Some(LeasedItem { key, renewals: item.renewals, lease: item.lease? })
         })
     }
 
@@ -168,21 +160,15 @@ impl Directory {
             return CommandReply::Refused(refusal);
         }
         let result = match command {
-            CatalogCommand::Claim {
-                key,
-                value,
-                lease,
-                claim,
-                replaces,
-            } => self.claim(requester, key, value, *lease, claim, *replaces),
+            CatalogCommand::Claim { key, value, lease, claim, replaces } => {
+                self.claim(requester, key, value, *lease, claim, *replaces)
+            }
             CatalogCommand::Release { key, master, epoch } => {
                 self.release(requester, key, *master, *epoch)
             }
-            CatalogCommand::SetPrimary {
-                master,
-                record,
-                expect: precondition,
-            } => self.set_primary(requester, *master, record, *precondition),
+            CatalogCommand::SetPrimary { master, record, expect: precondition } => {
+                self.set_primary(requester, *master, record, *precondition)
+            }
             CatalogCommand::Register { key, value, lease } => {
                 self.register(requester, key, value, *lease)
             }
@@ -195,15 +181,12 @@ impl Directory {
             CatalogCommand::MoveReplica { node, addresses } => {
                 return self.set_member_addresses(requester, *node, addresses);
             }
-            CatalogCommand::Put {
-                key,
-                value,
-                expect: precondition,
-            } => self.put_setting(requester, key, value, *precondition),
-            CatalogCommand::Delete {
-                key,
-                expect: precondition,
-            } => self.delete(requester, key, *precondition),
+            CatalogCommand::Put { key, value, expect: precondition } => {
+                self.put_setting(requester, key, value, *precondition)
+            }
+            CatalogCommand::Delete { key, expect: precondition } => {
+                self.delete(requester, key, *precondition)
+            }
             CatalogCommand::SetCommandVersion { version } => {
                 self.set_command_version(requester, *version)
             }
@@ -211,10 +194,7 @@ impl Directory {
             CatalogCommand::OpenSession | CatalogCommand::CheckHash { .. } => Ok(0),
         };
         match result {
-            Ok(version) => CommandReply::Done {
-                revision: self.revision,
-                version,
-            },
+            Ok(version) => CommandReply::Done { revision: self.revision, version },
             Err(refusal) => CommandReply::Refused(refusal),
         }
     }
@@ -240,9 +220,7 @@ impl Directory {
         require_allowed(is_role_allowed)?;
         let Some(old) = self.items.get(key) else {
             let item = self.new_item(requester, value.clone(), Some(lease));
-            return self
-                .check_capacity(key, &item)
-                .map(|()| self.insert_item(key.clone(), item));
+            return self.check_capacity(key, &item).map(|()| self.insert_item(key.clone(), item));
         };
         let item = self.renewed_item(requester, key, old, Some(value), Some(lease))?;
         Ok(self.renew_item(key, item))
@@ -263,10 +241,8 @@ impl Directory {
         value: Option<&Value>,
         lease: Option<Span>,
     ) -> Result<Item, Refusal> {
-        let is_leased_kind = matches!(
-            key.kind,
-            KeyKind::Project | KeyKind::Site | KeyKind::Foreman
-        );
+        let is_leased_kind =
+            matches!(key.kind, KeyKind::Project | KeyKind::Site | KeyKind::Foreman);
         require_allowed(is_leased_kind)?;
         // All foremen of a site may update the site; any other name has one owner.
         let is_shared_site = key.kind == KeyKind::Site
@@ -293,10 +269,7 @@ impl Directory {
     }
 
     fn remove(&mut self, requester: &Peer, key: &Key) -> CommandResult {
-        require_allowed(!matches!(
-            key.kind,
-            KeyKind::Member | KeyKind::Claim | KeyKind::Primary
-        ))?;
+        require_allowed(!matches!(key.kind, KeyKind::Member | KeyKind::Claim | KeyKind::Primary))?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
         if item.owner != *requester && requester.role != Role::User {
             return Err(Refusal::OwnedByOther);
@@ -319,8 +292,7 @@ impl Directory {
             return Err(Refusal::OwnedByOther);
         }
         let item = self.new_item(requester, Value::Token(grant.clone()), Some(lease));
-        self.check_capacity(&key, &item)
-            .map(|()| self.insert_item(key, item))
+        self.check_capacity(&key, &item).map(|()| self.insert_item(key, item))
     }
 
     /// Consumes an invitation token and replies with its grant.
@@ -344,9 +316,7 @@ impl Directory {
         self.check_may_set(requester, key, precondition)?;
         let Some(old) = self.items.get(key) else {
             let item = self.new_item(requester, value.clone(), None);
-            return self
-                .check_capacity(key, &item)
-                .map(|()| self.insert_item(key.clone(), item));
+            return self.check_capacity(key, &item).map(|()| self.insert_item(key.clone(), item));
         };
         let item = Item {
             value: value.clone(),
@@ -354,8 +324,7 @@ impl Directory {
             version: old.version + 1,
             ..old.clone()
         };
-        self.check_capacity(key, &item)
-            .map(|()| self.insert_item(key.clone(), item))
+        self.check_capacity(key, &item).map(|()| self.insert_item(key.clone(), item))
     }
 
     fn delete(&mut self, requester: &Peer, key: &Key, precondition: Precondition) -> CommandResult {
@@ -384,9 +353,7 @@ impl Directory {
             Precondition::Absent => version == 0,
             Precondition::Version(expected) => version == expected,
         };
-        is_met
-            .then_some(())
-            .ok_or(Refusal::VersionMismatch { version })
+        is_met.then_some(()).ok_or(Refusal::VersionMismatch { version })
     }
 
     fn set_command_version(&mut self, requester: &Peer, version: u16) -> CommandResult {
@@ -426,10 +393,7 @@ impl Directory {
 
     /// Checks that storing `item` under `key` keeps the directory within its count and size limits.
     fn check_capacity(&self, key: &Key, item: &Item) -> Result<(), Refusal> {
-        let old_bytes = self
-            .items
-            .get(key)
-            .map(|old_item| hash_and_size(key, old_item).bytes);
+        let old_bytes = self.items.get(key).map(|old_item| hash_and_size(key, old_item).bytes);
         let count = self.count_by_kind.get(&key.kind).copied().unwrap_or(0);
         let total_bytes = self.item_bytes - old_bytes.unwrap_or(0) + hash_and_size(key, item).bytes;
         let is_full =
@@ -484,11 +448,7 @@ impl Directory {
         if self.changes.len() >= CHANGES_KEPT_MAX {
             self.changes.pop_front();
         }
-        self.changes.push_back(Change {
-            revision: self.revision,
-            key,
-            item,
-        });
+        self.changes.push_back(Change { revision: self.revision, key, item });
     }
 }
 

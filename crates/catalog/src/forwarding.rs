@@ -151,18 +151,9 @@ impl CatalogReplica {
 
     /// Builds an output that sends `body` to `node` without waiting for pending disk writes.
     fn send_now(&self, node: NodeId, body: MessageBody) -> ReplicaOutput {
-        let message = Message {
-            from: self.id,
-            to: node,
-            term: self.raft_node.raft.term,
-            body,
-        };
+        let message = Message { from: self.id, to: node, term: self.raft_node.raft.term, body };
         let gate = Gate::Now;
-        ReplicaOutput::Send {
-            node,
-            message,
-            gate,
-        }
+        ReplicaOutput::Send { node, message, gate }
     }
 
     /// Returns the longest measured round trip to another member, capped at `ROUND_TRIP_MAX`.

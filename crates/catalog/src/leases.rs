@@ -68,16 +68,10 @@ impl RegistrationLeases {
             | CatalogCommand::SetCommandVersion { .. }
             | CatalogCommand::CheckHash { .. } => return,
         };
-        match directory
-            .get(&key)
-            .and_then(|item| Some((item.renewals, item.lease?)))
-        {
+        match directory.get(&key).and_then(|item| Some((item.renewals, item.lease?))) {
             // An unchanged renewal count means that the command was refused, so keep the timer.
             Some((renewals, _))
-                if self
-                    .by_key
-                    .get(&key)
-                    .is_some_and(|timer| timer.renewals == renewals) => {}
+                if self.by_key.get(&key).is_some_and(|timer| timer.renewals == renewals) => {}
             Some((renewals, lease)) => self.set(&key, now + lease, renewals),
             None => self.remove(&key),
         }
@@ -101,8 +95,7 @@ impl RegistrationLeases {
     fn set(&mut self, key: &Key, deadline: Time, renewals: u64) {
         self.remove(key);
         self.deadlines.insert((deadline, key.clone()));
-        self.by_key
-            .insert(key.clone(), LeaseTimer { deadline, renewals });
+        self.by_key.insert(key.clone(), LeaseTimer { deadline, renewals });
     }
 
     fn remove(&mut self, key: &Key) {

@@ -166,10 +166,7 @@ pub enum ReplicaOutput {
         gate: Gate,
     },
     /// Respond to a client.
-    Respond {
-        request: RequestId,
-        response: Response,
-    },
+    Respond { request: RequestId, response: Response },
     /// Close the link to a replica whose identity is not the registered one.
     Close { node: NodeId },
     /// The journal may be rewritten from [`CatalogReplica::journal_records`] at any time.
@@ -382,10 +379,7 @@ impl CatalogReplica {
         let log = self.raft_node.store();
         let snapshot = Some(log.snapshot()).filter(|snapshot| snapshot.index > 0);
         let mut last_index = snapshot.map_or(0, |snapshot| snapshot.index);
-        let mut update = LogUpdate {
-            snapshot: snapshot.cloned(),
-            ..LogUpdate::default()
-        };
+        let mut update = LogUpdate { snapshot: snapshot.cloned(), ..LogUpdate::default() };
         let mut records = vec![self.first_record.clone()];
         // Cap each record's commit index, because replay rejects a commit index past the entries
         // read so far.
@@ -426,15 +420,11 @@ impl Machine for CatalogReplica {
         }
         let first_output = out.len();
         match input {
-            ReplicaInput::LinkMeasured {
-                node,
-                round_trip,
-                takes_forwarded,
-            } if self.linked_replicas.contains(&node) => {
+            ReplicaInput::LinkMeasured { node, round_trip, takes_forwarded }
+                if self.linked_replicas.contains(&node) =>
+            {
                 self.round_trips.insert(node, round_trip);
-                self.forwarding
-                    .accepting_replicas
-                    .extend(takes_forwarded.then_some(node));
+                self.forwarding.accepting_replicas.extend(takes_forwarded.then_some(node));
             }
             ReplicaInput::LinkMeasured { .. } => {}
             ReplicaInput::Tick => self.tick(now, out),
@@ -465,20 +455,14 @@ impl Machine for CatalogReplica {
             let why = "something came";
             return Some(Deadline { at, why });
         }
-        let tick = Deadline {
-            at: self.next_tick,
-            why: "elections and heartbeats",
-        };
+        let tick = Deadline { at: self.next_tick, why: "elections and heartbeats" };
         self.requests.deadline().into_iter().chain([tick]).min()
     }
 
     fn check(&self) {
         self.directory.check();
         self.requests.check();
-        assert!(
-            self.durable_lsn <= self.lsn,
-            "the durable LSN is not past the last record"
-        );
+        assert!(self.durable_lsn <= self.lsn, "the durable LSN is not past the last record");
         let hard_state = self.raft_node.store().hard_state();
         assert!(
             hard_state.commit <= self.raft_node.store().last_index(),
@@ -503,21 +487,14 @@ fn creation_record(config: &Config) -> CatalogRecord {
 fn restore_founder_state(log: &mut Log, id: NodeId, member: &Member) {
     let mut directory = Directory::default();
     directory.set_members(&member.peer, &BTreeSet::from([id]), Some(member));
-    let membership = Membership {
-        voters: vec![id],
-        ..Membership::default()
-    };
+    let membership = Membership { voters: vec![id], ..Membership::default() };
     log.install_snapshot(Snapshot {
         index: 1,
         term: 1,
         membership,
         bytes: directory.to_snapshot(),
     });
-    log.set_hard_state(HardState {
-        term: 1,
-        vote: NodeId(0),
-        commit: 1,
-    });
+    log.set_hard_state(HardState { term: 1, vote: NodeId(0), commit: 1 });
 }
 
 fn raft_config(id: NodeId, applied: u64) -> RaftConfig {

@@ -40,10 +40,7 @@ pub(crate) struct EntryPosition {
 impl EntryPosition {
     /// Returns the position of the last entry that `snapshot` includes.
     pub(crate) fn of_snapshot(snapshot: &Snapshot) -> Self {
-        Self {
-            index: snapshot.index,
-            term: snapshot.term,
-        }
+        Self { index: snapshot.index, term: snapshot.term }
     }
 }
 
@@ -60,11 +57,8 @@ impl Log {
             self.install_snapshot(snapshot);
         }
         if let Some(first) = update.entries.first() {
-            let is_contiguous = update
-                .entries
-                .iter()
-                .zip(first.index..)
-                .all(|(entry, index)| entry.index == index);
+            let is_contiguous =
+                update.entries.iter().zip(first.index..).all(|(entry, index)| entry.index == index);
             if first.index <= self.last_discarded.index
                 || first.index > self.last_index() + 1
                 || !is_contiguous
@@ -92,10 +86,7 @@ impl Log {
 
     pub(crate) fn install_snapshot(&mut self, snapshot: Snapshot) {
         self.hard_state.commit = self.hard_state.commit.max(snapshot.index);
-        self.last_discarded = EntryPosition {
-            index: snapshot.index,
-            term: snapshot.term,
-        };
+        self.last_discarded = EntryPosition { index: snapshot.index, term: snapshot.term };
         self.snapshot = snapshot;
         self.entries.clear();
         self.bytes = 0;
@@ -105,9 +96,7 @@ impl Log {
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
             let offset = (entry.index - self.last_discarded.index - 1) as usize;
-            self.entries
-                .drain(offset..)
-                .for_each(|old| self.bytes -= old.data.len());
+            self.entries.drain(offset..).for_each(|old| self.bytes -= old.data.len());
             self.bytes += entry.data.len();
             self.entries.push_back(entry);
         }
@@ -120,13 +109,8 @@ impl Log {
         if discard_through > self.last_discarded.index {
             let discard_count = (discard_through - self.last_discarded.index) as usize;
             let term = self.entries[discard_count - 1].term;
-            self.entries
-                .drain(..discard_count)
-                .for_each(|old| self.bytes -= old.data.len());
-            self.last_discarded = EntryPosition {
-                index: discard_through,
-                term,
-            };
+            self.entries.drain(..discard_count).for_each(|old| self.bytes -= old.data.len());
+            self.last_discarded = EntryPosition { index: discard_through, term };
         }
         self.snapshot = snapshot;
     }
@@ -143,11 +127,7 @@ impl Log {
     /// Returns the entries after the snapshot.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
         let skip_count = (self.snapshot.index - self.last_discarded.index) as usize;
-        self.entries
-            .iter()
-            .skip(skip_count)
-            .cloned()
-            .map(convert::entry_from_raft)
+        self.entries.iter().skip(skip_count).cloned().map(convert::entry_from_raft)
     }
 
     pub(crate) fn last_index(&self) -> u64 {
@@ -163,10 +143,7 @@ pub struct InvalidJournal;
 impl Storage for Log {
     fn initial_state(&self) -> Result<RaftState> {
         let conf_state = convert::membership_to_raft(&self.snapshot.membership);
-        Ok(RaftState::new(
-            convert::hard_state_to_raft(self.hard_state),
-            conf_state,
-        ))
+        Ok(RaftState::new(convert::hard_state_to_raft(self.hard_state), conf_state))
     }
 
     fn entries(
@@ -204,9 +181,7 @@ impl Storage for Log {
             return Err(Error::Store(StorageError::Compacted));
         };
         let entry = self.entries.get(offset as usize);
-        entry
-            .map(|entry| entry.term)
-            .ok_or(Error::Store(StorageError::Unavailable))
+        entry.map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> Result<u64> {

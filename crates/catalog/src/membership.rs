@@ -67,10 +67,7 @@ impl MembershipStep {
     /// Converts the step for the library.
     fn to_raft(&self) -> ConfChangeV2 {
         let single = |node: &NodeId, change_type| {
-            let mut single = ConfChangeSingle {
-                node_id: node.0,
-                ..ConfChangeSingle::default()
-            };
+            let mut single = ConfChangeSingle { node_id: node.0, ..ConfChangeSingle::default() };
             single.set_change_type(change_type);
             single
         };
@@ -82,12 +79,8 @@ impl MembershipStep {
             MembershipStep::RemoveLearner(node) => vec![single(node, ConfChangeType::RemoveNode)],
             MembershipStep::EnterJoint { promote, remove } => {
                 change.set_transition(ConfChangeTransition::Explicit);
-                let promoted = promote
-                    .iter()
-                    .map(|node| single(node, ConfChangeType::AddNode));
-                let removed = remove
-                    .iter()
-                    .map(|node| single(node, ConfChangeType::RemoveNode));
+                let promoted = promote.iter().map(|node| single(node, ConfChangeType::AddNode));
+                let removed = remove.iter().map(|node| single(node, ConfChangeType::RemoveNode));
                 promoted.chain(removed).collect()
             }
             MembershipStep::LeaveJoint => Vec::new(),
@@ -107,9 +100,7 @@ impl CatalogReplica {
         out: &mut Vec<ReplicaOutput>,
     ) {
         let proposal_result = if !self.is_leader() {
-            Err(RequestError::NotLeader {
-                hint: self.leader_hint(),
-            })
+            Err(RequestError::NotLeader { hint: self.leader_hint() })
         } else if self
             .pending_change
             .as_ref()
@@ -122,8 +113,7 @@ impl CatalogReplica {
         };
         match proposal_result {
             Ok(id) => {
-                self.requests
-                    .insert(request, deadline, RequestStage::Proposed);
+                self.requests.insert(request, deadline, RequestStage::Proposed);
                 self.pending_change = Some(PendingChange { request, id });
             }
             Err(error) => {
@@ -140,10 +130,8 @@ impl CatalogReplica {
         requester: &Peer,
         change: &MembershipChange,
     ) -> bool {
-        let belongs_to_requester = |node: &NodeId| {
-            self.member(*node)
-                .is_some_and(|member| member.peer == *requester)
-        };
+        let belongs_to_requester =
+            |node: &NodeId| self.member(*node).is_some_and(|member| member.peer == *requester);
         match (requester.role, change) {
             (Role::User, _) => true,
             (Role::Catalog, MembershipChange::AddLearner(member)) => member.peer == *requester,
@@ -160,9 +148,7 @@ impl CatalogReplica {
 
     /// Returns the first step of a change, or `None` if the change is invalid.
     fn first_step(&self, change: MembershipChange) -> Option<MembershipStep> {
-        let Membership {
-            voters, learners, ..
-        } = &self.membership;
+        let Membership { voters, learners, .. } = &self.membership;
         let members = nodes_of(&self.membership);
         match change {
             MembershipChange::AddLearner(member) => {
@@ -172,26 +158,17 @@ impl CatalogReplica {
             }
             MembershipChange::Promote(node) => (learners.contains(&node)
                 && self.has_caught_up(node))
-            .then(|| MembershipStep::EnterJoint {
-                promote: vec![node],
-                remove: Vec::new(),
-            }),
+            .then(|| MembershipStep::EnterJoint { promote: vec![node], remove: Vec::new() }),
             MembershipChange::Remove(node) if learners.contains(&node) => {
                 Some(MembershipStep::RemoveLearner(node))
             }
-            MembershipChange::Remove(node) => {
-                (voters.contains(&node) && voters.len() > 1).then(|| MembershipStep::EnterJoint {
-                    promote: Vec::new(),
-                    remove: vec![node],
-                })
-            }
+            MembershipChange::Remove(node) => (voters.contains(&node) && voters.len() > 1)
+                .then(|| MembershipStep::EnterJoint { promote: Vec::new(), remove: vec![node] }),
             MembershipChange::Replace { old, new } => {
                 let is_valid =
                     voters.contains(&old) && learners.contains(&new) && self.has_caught_up(new);
-                is_valid.then(|| MembershipStep::EnterJoint {
-                    promote: vec![new],
-                    remove: vec![old],
-                })
+                is_valid
+                    .then(|| MembershipStep::EnterJoint { promote: vec![new], remove: vec![old] })
             }
         }
     }
@@ -200,14 +177,9 @@ impl CatalogReplica {
     /// need its vote.
     fn has_caught_up(&self, node: NodeId) -> bool {
         let last = self.raft_node.raft.raft_log.last_index();
-        self.raft_node
-            .raft
-            .prs()
-            .get(node.0)
-            .is_some_and(|progress| {
-                progress.state == ProgressState::Replicate
-                    && progress.matched + LAG_ENTRIES_MAX >= last
-            })
+        self.raft_node.raft.prs().get(node.0).is_some_and(|progress| {
+            progress.state == ProgressState::Replicate && progress.matched + LAG_ENTRIES_MAX >= last
+        })
     }
 
     fn propose_step(
@@ -245,10 +217,8 @@ impl CatalogReplica {
         if self.membership.outgoing.is_empty() || self.raft_node.raft.has_pending_conf() {
             return;
         }
-        let change_id = self
-            .pending_change
-            .as_ref()
-            .map_or((self.id, self.process_run, 0), |change| change.id);
+        let change_id =
+            self.pending_change.as_ref().map_or((self.id, self.process_run, 0), |change| change.id);
         // If the proposal is refused, the next tick tries again.
         let _ = self.propose_step(change_id, MembershipStep::LeaveJoint);
     }
@@ -276,8 +246,7 @@ impl CatalogReplica {
             self.membership = convert::membership_from_raft(&state);
         }
         let members_after = nodes_of(&self.membership);
-        self.directory
-            .set_members(&entry.by, &members_after, newcomer);
+        self.directory.set_members(&entry.by, &members_after, newcomer);
         let is_removed = members_before.contains(&self.id) && !members_after.contains(&self.id);
         self.answer_change(&entry, is_removed, out);
         if is_removed {
@@ -291,8 +260,7 @@ impl CatalogReplica {
         }
         self.needs_commit_record = true;
         self.needs_snapshot |= newcomer.is_some();
-        self.outgoing_snapshots
-            .retain(|node, _| members_after.contains(node));
+        self.outgoing_snapshots.retain(|node, _| members_after.contains(node));
         self.needs_tick = true;
     }
 
@@ -311,21 +279,17 @@ impl CatalogReplica {
         out: &mut Vec<ReplicaOutput>,
     ) {
         let is_complete = !matches!(entry.step, MembershipStep::EnterJoint { .. });
-        let completed_change = self
-            .pending_change
-            .as_ref()
-            .filter(|change| is_complete && change.id == entry.id);
+        let completed_change =
+            self.pending_change.as_ref().filter(|change| is_complete && change.id == entry.id);
         match completed_change.map(|change| change.request) {
             // This replica was removed and is about to halt, so answer without waiting for another
             // entry.
             Some(request) if is_removed => {
-                self.requests
-                    .respond(request, Response::MembershipChanged, out)
+                self.requests.respond(request, Response::MembershipChanged, out)
             }
-            Some(request) => self.internal_commands.push((
-                Some(request),
-                CatalogCommand::CheckHash { index: 0, hash: 0 },
-            )),
+            Some(request) => self
+                .internal_commands
+                .push((Some(request), CatalogCommand::CheckHash { index: 0, hash: 0 })),
             None => {}
         }
     }
@@ -342,17 +306,8 @@ pub(crate) fn member_of(directory: &Directory, node: NodeId) -> Option<&Member> 
 
 /// Returns all members, both voters and learners.
 pub(crate) fn nodes_of(membership: &Membership) -> BTreeSet<NodeId> {
-    let Membership {
-        voters,
-        outgoing,
-        learners,
-        learners_next,
-    } = membership;
-    [voters, outgoing, learners, learners_next]
-        .into_iter()
-        .flatten()
-        .copied()
-        .collect()
+    let Membership { voters, outgoing, learners, learners_next } = membership;
+    [voters, outgoing, learners, learners_next].into_iter().flatten().copied().collect()
 }
 
 fn decode_entry(context: &[u8]) -> Option<MembershipEntry> {

@@ -49,17 +49,11 @@ impl CatalogReplica {
         while let Some(round) = self.reads.unconfirmed.front()
             && now.since(round.started_at) >= retry_delay
         {
-            let requests = self
-                .reads
-                .unconfirmed
-                .pop_front()
-                .map(|round| round.requests);
+            let requests = self.reads.unconfirmed.pop_front().map(|round| round.requests);
             self.reads.waiting.extend(requests.into_iter().flatten());
         }
         let requests = &self.requests;
-        self.reads
-            .waiting
-            .retain(|request| requests.contains(*request));
+        self.reads.waiting.retain(|request| requests.contains(*request));
         let leader = NodeId(self.raft_node.raft.leader_id);
         let can_confirm = if self.is_leader() {
             // The Raft library drops reads until the leader has committed an entry in its term.
@@ -83,10 +77,7 @@ impl CatalogReplica {
     /// Returns the id of a read round. The id is unique across replicas and restarts, because it
     /// includes the node id and `process_run`, a random number chosen at startup.
     fn round_id(&self, number: u64) -> Vec<u8> {
-        [self.id.0, self.process_run, number]
-            .iter()
-            .flat_map(|part| part.to_le_bytes())
-            .collect()
+        [self.id.0, self.process_run, number].iter().flat_map(|part| part.to_le_bytes()).collect()
     }
 
     pub(crate) fn reads_confirmed(&mut self, now: Time, states: Vec<ReadState>) {

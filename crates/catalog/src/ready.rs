@@ -43,11 +43,8 @@ impl CatalogReplica {
             let is_leader = self.is_leader();
             self.persist_ready(now, &mut ready, out);
             self.update_leadership(now, is_leader);
-            let messages = if is_leader {
-                ready.take_messages()
-            } else {
-                ready.take_persisted_messages()
-            };
+            let messages =
+                if is_leader { ready.take_messages() } else { ready.take_persisted_messages() };
             let reads = ready.take_read_states();
             let committed = ready.take_committed_entries();
             self.raft_node.advance_append_async(ready);
@@ -63,11 +60,7 @@ impl CatalogReplica {
             }
             // Do not advance the applied index while a snapshot is unsynced. `on_records_durable`
             // advances it later.
-            if !self
-                .unsynced_readies
-                .iter()
-                .any(|unsynced| unsynced.snapshot_index > 0)
-            {
+            if !self.unsynced_readies.iter().any(|unsynced| unsynced.snapshot_index > 0) {
                 self.raft_node.advance_apply_to(self.last_applied.index);
             }
         }
@@ -81,12 +74,10 @@ impl CatalogReplica {
         if std::mem::take(&mut self.needs_commit_record) && !self.is_halted {
             let hard_state = self.raft_node.store().hard_state();
             self.lsn.0 += 1;
-            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(
-                LogUpdate {
-                    hard_state,
-                    ..LogUpdate::default()
-                },
-            )));
+            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(LogUpdate {
+                hard_state,
+                ..LogUpdate::default()
+            })));
         }
     }
 
@@ -96,10 +87,7 @@ impl CatalogReplica {
         let log = &self.raft_node.raft.raft_log;
         log.unstable_entries().is_empty()
             && log.unstable_snapshot().is_none()
-            && !self
-                .unsynced_readies
-                .iter()
-                .any(|unsynced| unsynced.has_log_data)
+            && !self.unsynced_readies.iter().any(|unsynced| unsynced.has_log_data)
     }
 
     /// Tells the Raft library which `Ready` batches are durable, now that the journal is synced up
@@ -130,9 +118,7 @@ impl CatalogReplica {
         let entries = ready.take_entries();
         if let Some(snapshot) = &snapshot {
             self.install_snapshot(now, snapshot, out);
-            self.raft_node
-                .mut_store()
-                .install_snapshot(snapshot.clone());
+            self.raft_node.mut_store().install_snapshot(snapshot.clone());
         }
         let snapshot_index = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let has_log_data = snapshot.is_some() || !entries.is_empty();
@@ -146,13 +132,11 @@ impl CatalogReplica {
         if ready.must_sync() {
             let hard_state = log.hard_state();
             self.lsn.0 += 1;
-            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(
-                LogUpdate {
-                    snapshot,
-                    entries: entries.into_iter().map(convert::entry_from_raft).collect(),
-                    hard_state,
-                },
-            )));
+            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(LogUpdate {
+                snapshot,
+                entries: entries.into_iter().map(convert::entry_from_raft).collect(),
+                hard_state,
+            })));
         }
         self.unsynced_readies.push_back(UnsyncedReady {
             number: ready.number(),
@@ -170,10 +154,7 @@ impl CatalogReplica {
             .or_else(|| Directory::from_snapshot(&snapshot.bytes).ok());
         self.directory = directory.expect("a snapshot is verified before the library has it");
         self.membership = snapshot.membership.clone();
-        self.last_applied = EntryPosition {
-            index: snapshot.index,
-            term: snapshot.term,
-        };
+        self.last_applied = EntryPosition { index: snapshot.index, term: snapshot.term };
         self.recent_hashes.clear();
         self.last_contact = now;
         self.entries_superseded_by_snapshot(snapshot.index, out);
@@ -182,11 +163,7 @@ impl CatalogReplica {
     /// Starts the lease timers when this replica becomes leader, and clears the leader's state when
     /// it steps down.
     fn update_leadership(&mut self, now: Time, is_leader: bool) {
-        let term = if is_leader {
-            self.raft_node.raft.term
-        } else {
-            0
-        };
+        let term = if is_leader { self.raft_node.raft.term } else { 0 };
         if term == self.leading_term {
             return;
         }
@@ -209,16 +186,8 @@ impl CatalogReplica {
     ) {
         // A follower's messages wait until all its journal records are durable. A leader's messages
         // wait only for the records up to its election.
-        let lsn = if is_leader {
-            self.leader_gate
-        } else {
-            self.lsn
-        };
-        let gate = if lsn > self.durable_lsn {
-            Gate::Durable(lsn)
-        } else {
-            Gate::Now
-        };
+        let lsn = if is_leader { self.leader_gate } else { self.lsn };
+        let gate = if lsn > self.durable_lsn { Gate::Durable(lsn) } else { Gate::Now };
         for raft_message in messages {
             let node = NodeId(raft_message.to);
             if !self.linked_replicas.contains(&node) {
@@ -270,8 +239,7 @@ impl CatalogReplica {
             self.recent_hashes.truncate(RECENT_HASHES_MAX - 1);
             self.recent_hashes.push_front(DirectoryHash { index, hash });
             if self.is_leader() {
-                self.internal_commands
-                    .push((None, CatalogCommand::CheckHash { index, hash }));
+                self.internal_commands.push((None, CatalogCommand::CheckHash { index, hash }));
                 self.needs_tick = true;
             }
         }
@@ -295,8 +263,7 @@ impl CatalogReplica {
         }
         let reply = self.directory.apply(index, &proposal);
         if self.leading_term > 0 {
-            self.leases
-                .command_applied(now, &proposal.command, &self.directory);
+            self.leases.command_applied(now, &proposal.command, &self.directory);
         }
         self.entry_applied(index, term, Some(reply), out);
     }
@@ -304,18 +271,10 @@ impl CatalogReplica {
     /// Checks the leader's directory hash in a `CheckHash` against the local hash at the same
     /// log index. Returns a reason to halt if the hashes differ (guarantee C7).
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
-        let CatalogCommand::CheckHash {
-            index,
-            hash: leader_hash,
-        } = proposal.command
-        else {
+        let CatalogCommand::CheckHash { index, hash: leader_hash } = proposal.command else {
             return None;
         };
-        let local_hash = self
-            .recent_hashes
-            .iter()
-            .find(|recent| recent.index == index)?
-            .hash;
+        let local_hash = self.recent_hashes.iter().find(|recent| recent.index == index)?.hash;
         let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
         (is_from_catalog && local_hash != leader_hash).then_some(HaltReason::Diverged {
             index,
@@ -332,10 +291,8 @@ impl CatalogReplica {
         let new_entries = index - log.snapshot().index;
         let is_long =
             new_entries >= self.compact_entries || log.bytes() > COMPACT_BYTES && new_entries > 0;
-        let is_installing = self
-            .unsynced_readies
-            .iter()
-            .any(|unsynced| unsynced.snapshot_index > 0);
+        let is_installing =
+            self.unsynced_readies.iter().any(|unsynced| unsynced.snapshot_index > 0);
         if self.is_halted || is_installing || !(is_long || self.needs_snapshot && new_entries > 0) {
             return;
         }
@@ -347,27 +304,16 @@ impl CatalogReplica {
             bytes: self.directory.to_snapshot(),
         };
         // Keep some entries for followers that are slightly behind, unless the log is too large.
-        let entries_to_keep = if log.bytes() > COMPACT_BYTES {
-            0
-        } else {
-            self.compact_entries / 4
-        };
-        self.raft_node
-            .mut_store()
-            .compact(snapshot, entries_to_keep);
+        let entries_to_keep =
+            if log.bytes() > COMPACT_BYTES { 0 } else { self.compact_entries / 4 };
+        self.raft_node.mut_store().compact(snapshot, entries_to_keep);
         out.push(ReplicaOutput::RewriteJournal);
     }
 }
 
 /// Splits an `Append` message into messages of at most `BATCH_MAX` entries.
 fn split_append(message: Message) -> Vec<Message> {
-    let MessageBody::Append {
-        mut index,
-        mut log_term,
-        commit,
-        entries,
-    } = message.body
-    else {
+    let MessageBody::Append { mut index, mut log_term, commit, entries } = message.body else {
         return vec![message];
     };
     let mut messages = Vec::new();
@@ -375,18 +321,8 @@ fn split_append(message: Message) -> Vec<Message> {
     while entries.peek().is_some() || messages.is_empty() {
         let batch: Vec<Entry> = entries.by_ref().take(BATCH_MAX).collect();
         let last = batch.last().map(|entry| (entry.index, entry.term));
-        let body = MessageBody::Append {
-            index,
-            log_term,
-            commit,
-            entries: batch,
-        };
-        messages.push(Message {
-            from: message.from,
-            to: message.to,
-            term: message.term,
-            body,
-        });
+        let body = MessageBody::Append { index, log_term, commit, entries: batch };
+        messages.push(Message { from: message.from, to: message.to, term: message.term, body });
         (index, log_term) = last.unwrap_or((index, log_term));
     }
     messages

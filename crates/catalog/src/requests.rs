@@ -97,9 +97,8 @@ impl Requests {
     /// Fails all pending requests when the replica halts.
     pub(crate) fn fail_all(&mut self, out: &mut Vec<ReplicaOutput>) {
         for request in self.by_id.keys().copied().collect::<Vec<_>>() {
-            let error = self
-                .remove(request)
-                .map_or(RequestError::NoQuorum, |stage| timeout_error(&stage));
+            let error =
+                self.remove(request).map_or(RequestError::NoQuorum, |stage| timeout_error(&stage));
             let response = Response::Error(error);
             out.push(ReplicaOutput::Respond { request, response });
         }
@@ -107,22 +106,15 @@ impl Requests {
 
     pub(crate) fn deadline(&self) -> Option<Deadline> {
         let why = "a client waits for its answer";
-        self.deadlines
-            .first()
-            .map(|(at, _)| Deadline { at: *at, why })
+        self.deadlines.first().map(|(at, _)| Deadline { at: *at, why })
     }
 
     pub(crate) fn check(&self) {
-        assert_eq!(
-            self.by_id.len(),
-            self.deadlines.len(),
-            "every request has one deadline"
-        );
-        let deadlines_match = self.deadlines.iter().all(|(at, id)| {
-            self.by_id
-                .get(id)
-                .is_some_and(|(deadline, _)| deadline == at)
-        });
+        assert_eq!(self.by_id.len(), self.deadlines.len(), "every request has one deadline");
+        let deadlines_match = self
+            .deadlines
+            .iter()
+            .all(|(at, id)| self.by_id.get(id).is_some_and(|(deadline, _)| deadline == at));
         assert!(deadlines_match, "every deadline belongs to a request");
     }
 
@@ -179,12 +171,7 @@ impl CatalogReplica {
         incoming: IncomingRequest,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let IncomingRequest {
-            id: request,
-            requester,
-            timeout,
-            operation,
-        } = incoming;
+        let IncomingRequest { id: request, requester, timeout, operation } = incoming;
         if !self.requests.can_accept(request) {
             let response = Response::Error(RequestError::Busy);
             return out.push(ReplicaOutput::Respond { request, response });
@@ -199,34 +186,17 @@ impl CatalogReplica {
                 if self.can_forward(request) =>
             {
                 let id = request;
-                self.forward(
-                    now,
-                    ForwardedRequest {
-                        id,
-                        deadline,
-                        requester,
-                        operation,
-                    },
-                    out,
-                );
+                self.forward(now, ForwardedRequest { id, deadline, requester, operation }, out);
             }
-            CatalogOperation::Command(id, command) => self.handle_command(
-                request,
-                deadline,
-                Proposal {
-                    requester,
-                    id,
-                    command,
-                },
-                out,
-            ),
+            CatalogOperation::Command(id, command) => {
+                self.handle_command(request, deadline, Proposal { requester, id, command }, out)
+            }
             CatalogOperation::Query(query, freshness) => {
                 self.handle_query(now, request, deadline, query, freshness, out)
             }
             CatalogOperation::Watch(since, filter) => {
                 if filter.is_within() {
-                    self.requests
-                        .insert(request, deadline, RequestStage::Watching(since, filter));
+                    self.requests.insert(request, deadline, RequestStage::Watching(since, filter));
                     self.notify_watch(request, out);
                 } else {
                     out.push(refusal(request, Refusal::Malformed));
@@ -270,11 +240,7 @@ impl CatalogReplica {
         if !proposal.command.is_within() {
             return out.push(refusal(request, Refusal::Malformed));
         }
-        self.requests.insert(
-            request,
-            deadline,
-            RequestStage::Waiting(encode_proposal(&proposal)),
-        );
+        self.requests.insert(request, deadline, RequestStage::Waiting(encode_proposal(&proposal)));
     }
 
     fn handle_query(
@@ -295,8 +261,7 @@ impl CatalogReplica {
                 out.push(ReplicaOutput::Respond { request, response });
             }
             (Freshness::Linearizable, Query::Get(_) | Query::List { .. }) => {
-                self.requests
-                    .insert(request, deadline, RequestStage::Reading(query));
+                self.requests.insert(request, deadline, RequestStage::Reading(query));
                 self.reads.add(request);
             }
         }
@@ -306,11 +271,9 @@ impl CatalogReplica {
     pub(crate) fn query_directory(&self, query: &Query, age: Span) -> Response {
         match query {
             Query::Get(key) => Response::Found(self.directory.get_page(key, age)),
-            Query::List {
-                filter,
-                after,
-                limit,
-            } => Response::Found(self.directory.list(filter, after.as_deref(), *limit, age)),
+            Query::List { filter, after, limit } => {
+                Response::Found(self.directory.list(filter, after.as_deref(), *limit, age))
+            }
             Query::Status => Response::Status(self.status()),
         }
     }
@@ -323,21 +286,12 @@ impl CatalogReplica {
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
             for (request, command) in internal_commands {
                 let (requester, id) = (self.peer.clone(), None);
-                batch.push((
-                    request,
-                    encode_proposal(&Proposal {
-                        requester,
-                        id,
-                        command,
-                    }),
-                ));
+                batch.push((request, encode_proposal(&Proposal { requester, id, command })));
             }
             while !batch.is_empty() || !self.requests.waiting_commands.is_empty() {
                 let client_commands = self.requests.take_batch();
                 batch.extend(
-                    client_commands
-                        .into_iter()
-                        .map(|(request, bytes)| (Some(request), bytes)),
+                    client_commands.into_iter().map(|(request, bytes)| (Some(request), bytes)),
                 );
                 self.propose(std::mem::take(&mut batch), out);
             }
@@ -346,10 +300,8 @@ impl CatalogReplica {
         self.internal_commands.clear();
         if let Some(hint) = self.leader_hint() {
             for request in std::mem::take(&mut self.requests.waiting_commands) {
-                if let Some(waiting) = self
-                    .requests
-                    .waiting_command(request)
-                    .filter(|_| self.can_forward(request))
+                if let Some(waiting) =
+                    self.requests.waiting_command(request).filter(|_| self.can_forward(request))
                 {
                     self.forward(now, waiting, out);
                     continue;
@@ -366,10 +318,8 @@ impl CatalogReplica {
         if batch.is_empty() {
             return;
         }
-        let (requests, entries): (Vec<_>, Vec<_>) = batch
-            .into_iter()
-            .map(|(request, bytes)| (request, convert::data_entry(bytes)))
-            .unzip();
+        let (requests, entries): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|(request, bytes)| (request, convert::data_entry(bytes))).unzip();
         let next_index = self.raft_node.raft.raft_log.last_index() + 1;
         let term = self.raft_node.raft.term;
         let mut message = RaftMessage::default();
@@ -382,8 +332,7 @@ impl CatalogReplica {
             if is_accepted {
                 self.requests.proposed.insert(index, (term, request));
             } else if let Some(request) = request {
-                self.requests
-                    .respond(request, Response::Error(RequestError::Busy), out);
+                self.requests.respond(request, Response::Error(RequestError::Busy), out);
             }
         }
     }
@@ -402,17 +351,13 @@ impl CatalogReplica {
         };
         // A membership change is answered through a dummy command that follows it in the log. If
         // the dummy was overwritten, the change itself may still have taken effect.
-        let is_membership_change = self
-            .pending_change
-            .take_if(|change| change.request == request)
-            .is_some();
+        let is_membership_change =
+            self.pending_change.take_if(|change| change.request == request).is_some();
         let response = match reply {
             Some(_) if proposed_term == term && is_membership_change => Response::MembershipChanged,
             Some(reply) if proposed_term == term => Response::Applied(reply),
             Some(_) | None if is_membership_change => Response::Error(RequestError::OutcomeUnknown),
-            Some(_) | None => Response::Error(RequestError::NotLeader {
-                hint: self.leader_hint(),
-            }),
+            Some(_) | None => Response::Error(RequestError::NotLeader { hint: self.leader_hint() }),
         };
         self.requests.respond(request, response, out);
     }
@@ -427,8 +372,7 @@ impl CatalogReplica {
         let later = self.requests.proposed.split_off(&(snapshot_index + 1));
         for (_, request) in std::mem::replace(&mut self.requests.proposed, later).into_values() {
             if let Some(request) = request {
-                self.requests
-                    .respond(request, Response::Error(RequestError::OutcomeUnknown), out);
+                self.requests.respond(request, Response::Error(RequestError::OutcomeUnknown), out);
             }
         }
     }
@@ -442,10 +386,9 @@ impl CatalogReplica {
                 break;
             };
             let response = match stage {
-                RequestStage::Watching(revision, _) => Response::Changes {
-                    changes: Vec::new(),
-                    revision,
-                },
+                RequestStage::Watching(revision, _) => {
+                    Response::Changes { changes: Vec::new(), revision }
+                }
                 RequestStage::Waiting(_) | RequestStage::Proposed | RequestStage::Reading(_) => {
                     Response::Error(timeout_error(&stage))
                 }
@@ -487,9 +430,7 @@ impl CatalogReplica {
         let node = NodeId(self.raft_node.raft.leader_id);
         (node.0 != 0 && node != self.id).then(|| LeaderHint {
             node,
-            addresses: self
-                .member(node)
-                .map_or_else(Vec::new, |member| member.addresses.clone()),
+            addresses: self.member(node).map_or_else(Vec::new, |member| member.addresses.clone()),
         })
     }
 }

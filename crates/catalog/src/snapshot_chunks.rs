@@ -84,9 +84,8 @@ impl CatalogReplica {
         // Keep the directory, so that `process_ready` need not decode the snapshot again.
         self.received_directory = Some(directory);
         // If the snapshot is outdated, the library acknowledges it without installing it.
-        let _ = self.raft_node.step(convert::snapshot_message_to_raft(
-            from, self.id, term, &snapshot,
-        ));
+        let _ =
+            self.raft_node.step(convert::snapshot_message_to_raft(from, self.id, term, &snapshot));
         self.process_ready(now, out);
         self.received_directory = None;
     }
@@ -100,29 +99,17 @@ impl CatalogReplica {
         snapshot: &Snapshot,
     ) -> Vec<Message> {
         let bytes = snapshot.bytes.len() as u64;
-        self.outgoing_snapshots.insert(
-            to,
-            now + SNAPSHOT_TIMEOUT + Span(bytes * SNAPSHOT_TIME_PER_BYTE.0),
-        );
+        self.outgoing_snapshots
+            .insert(to, now + SNAPSHOT_TIMEOUT + Span(bytes * SNAPSHOT_TIME_PER_BYTE.0));
         let from = self.id;
-        let message = |chunk| Message {
-            from,
-            to,
-            term,
-            body: MessageBody::SnapshotChunk(chunk),
-        };
+        let message = |chunk| Message { from, to, term, body: MessageBody::SnapshotChunk(chunk) };
         split_snapshot(snapshot).map(message).collect()
     }
 }
 
 impl IncomingSnapshot {
     fn is_next_chunk(&self, from: NodeId, term: u64, chunk: &SnapshotChunk) -> bool {
-        let Snapshot {
-            index,
-            term: log_term,
-            ref membership,
-            ref bytes,
-        } = self.snapshot;
+        let Snapshot { index, term: log_term, ref membership, ref bytes } = self.snapshot;
         // The offset check rejects a duplicate chunk, and every chunk after a missing one.
         (self.from, self.term, self.total_bytes) == (from, term, chunk.total)
             && (index, log_term) == (chunk.index, chunk.log_term)

@@ -37,8 +37,7 @@ impl CatalogReplica {
             // Remove the registrations whose leases were not renewed. No request waits for these
             // commands, so their request id is `None`.
             let expiries = self.leases.take_expired(now);
-            self.internal_commands
-                .extend(expiries.into_iter().map(|command| (None, command)));
+            self.internal_commands.extend(expiries.into_iter().map(|command| (None, command)));
             // Finish a membership change that is halfway done (Raft's joint configuration).
             self.leave_joint();
         }
@@ -88,14 +87,10 @@ impl CatalogReplica {
             progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
         };
         self.outgoing_snapshots.retain(|node, _| is_sending(node));
-        let timed_out = self
-            .outgoing_snapshots
-            .iter()
-            .filter(|(_, deadline)| **deadline <= now);
+        let timed_out = self.outgoing_snapshots.iter().filter(|(_, deadline)| **deadline <= now);
         for node in timed_out.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.outgoing_snapshots.remove(&node);
-            self.raft_node
-                .report_snapshot(node.0, SnapshotStatus::Failure);
+            self.raft_node.report_snapshot(node.0, SnapshotStatus::Failure);
         }
     }
 
@@ -129,8 +124,7 @@ impl CatalogReplica {
         // Report the loss, or the Raft library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
         if self.outgoing_snapshots.remove(&node).is_some() {
-            self.raft_node
-                .report_snapshot(node.0, SnapshotStatus::Failure);
+            self.raft_node.report_snapshot(node.0, SnapshotStatus::Failure);
         }
         self.needs_tick = true;
     }
@@ -144,20 +138,9 @@ impl CatalogReplica {
     ) {
         let is_member =
             (message.from, message.to) == (from, self.id) && self.member(from).is_some();
-        if let MessageBody::Forward {
-            number,
-            requester,
-            timeout,
-            operation,
-        } = message.body
-        {
+        if let MessageBody::Forward { number, requester, timeout, operation } = message.body {
             let (id, operation) = (RequestId(number), *operation);
-            let incoming = IncomingRequest {
-                id,
-                requester,
-                timeout,
-                operation,
-            };
+            let incoming = IncomingRequest { id, requester, timeout, operation };
             if is_member {
                 self.receive_forwarded(now, from, incoming, out);
             }
@@ -183,10 +166,7 @@ impl CatalogReplica {
             is_leader: self.is_leader(),
             is_log_durable: self.is_log_durable(),
             pending_reads: raft.pending_read_count(),
-            matched: raft
-                .prs()
-                .get(from.0)
-                .map_or(0, |progress| progress.matched),
+            matched: raft.prs().get(from.0).map_or(0, |progress| progress.matched),
         };
         if !validate::is_valid_message(&message, from, &context) {
             return;
@@ -250,10 +230,7 @@ impl CatalogReplica {
 }
 
 fn is_follower_ack(body: &MessageBody) -> bool {
-    matches!(
-        body,
-        MessageBody::AppendAccepted { .. } | MessageBody::HeartbeatResponse { .. }
-    )
+    matches!(body, MessageBody::AppendAccepted { .. } | MessageBody::HeartbeatResponse { .. })
 }
 
 /// If a tick is this late, the process is assumed to have been paused.

@@ -50,12 +50,7 @@ pub(crate) fn is_valid_message(
 
 fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
     match &message.body {
-        MessageBody::Append {
-            index,
-            log_term,
-            commit,
-            entries,
-        } => {
+        MessageBody::Append { index, log_term, commit, entries } => {
             // Check the position, because a `log_term` of 0 would match any missing entry.
             is_valid_position(*index, *log_term)
                 && *commit <= TERM_OR_INDEX_MAX
@@ -66,12 +61,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
         MessageBody::AppendAccepted { index, commit } => {
             *index <= replica.last_index && *commit <= TERM_OR_INDEX_MAX
         }
-        MessageBody::AppendRejected {
-            index,
-            hint,
-            hint_term,
-            commit,
-        } => {
+        MessageBody::AppendRejected { index, hint, hint_term, commit } => {
             let numbers = [*index, *hint, *hint_term, *commit];
             // Drop a rejection of an entry that the follower has already acknowledged. It is
             // outdated, and could move the follower's next index before its matched index.
@@ -84,17 +74,9 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
         MessageBody::HeartbeatResponse { commit, context } => {
             *commit <= TERM_OR_INDEX_MAX && context.len() <= READ_ID_BYTES
         }
-        MessageBody::RequestVote {
-            index,
-            log_term,
-            commit,
-            commit_term,
-            ..
-        } => {
+        MessageBody::RequestVote { index, log_term, commit, commit_term, .. } => {
             is_valid_position(*index, *log_term)
-                && [*commit, *commit_term]
-                    .iter()
-                    .all(|number| *number <= TERM_OR_INDEX_MAX)
+                && [*commit, *commit_term].iter().all(|number| *number <= TERM_OR_INDEX_MAX)
         }
         // Drop votes while the log is unsynced, because an unsolicited vote could elect this
         // replica, and the library panics if a new leader's log is not durable.
@@ -153,12 +135,7 @@ fn is_valid_chunk(chunk: &SnapshotChunk, id: NodeId) -> bool {
 /// Returns whether `membership` includes `id` and satisfies the library's rules for joint
 /// configurations.
 pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
-    let Membership {
-        voters,
-        outgoing,
-        learners,
-        learners_next,
-    } = membership;
+    let Membership { voters, outgoing, learners, learners_next } = membership;
     let lists = [voters, outgoing, learners, learners_next];
     let is_valid_list = |nodes: &Vec<NodeId>| {
         nodes.len() <= MEMBERS_MAX
@@ -179,9 +156,7 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
         && are_disjoint(learners_next, voters)
         && are_disjoint(learners_next, learners)
         && learners_next.iter().all(|node| contains(outgoing, node))
-        && [voters, outgoing, learners]
-            .iter()
-            .any(|nodes| contains(nodes, &id))
+        && [voters, outgoing, learners].iter().any(|nodes| contains(nodes, &id))
 }
 
 /// Returns whether `context` is the id of a read that `node` started.

@@ -20,18 +20,14 @@ async fn main() -> Result<ExitCode, Error> {
 
     let mut sum = Task::shell("cat part-* | awk '{ sum += $1 } END { print sum }'");
     for part in 0..10 {
-        let (first, last, name) = (
-            part * PART_SIZE,
-            (part + 1) * PART_SIZE - 1,
-            format!("part-{part}"),
-        );
-        let count = Task::shell(format!(
-            "seq {first} {last} | factor | awk 'NF == 2' | wc -l > {name}"
-        ))
-        .output(&name)
-        .output_dir("primes")
-        .time_limit("5m")
-        .retries(1);
+        let (first, last, name) =
+            (part * PART_SIZE, (part + 1) * PART_SIZE - 1, format!("part-{part}"));
+        let count =
+            Task::shell(format!("seq {first} {last} | factor | awk 'NF == 2' | wc -l > {name}"))
+                .output(&name)
+                .output_dir("primes")
+                .time_limit("5m")
+                .retries(1);
         sum = sum.input_from(queue.submit(count).await?, &name);
     }
     let sum = queue.submit(sum).await?;

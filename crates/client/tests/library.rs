@@ -47,16 +47,11 @@ fn an_output_keeps_its_mode_and_time() {
     let (dir, queue) = local_queue();
     let task = Task::shell("touch -d @1577836800 out; chmod 640 out");
 
-    queue
-        .submit(task.output("out").output_dir(dir.path()))
-        .unwrap();
+    queue.submit(task.output("out").output_dir(dir.path())).unwrap();
     queue.wait().unwrap().unwrap();
 
     let metadata = fs::metadata(dir.path().join("out")).unwrap();
-    assert_eq!(
-        (metadata.mode() & 0o777, metadata.mtime()),
-        (0o640, 1_577_836_800)
-    );
+    assert_eq!((metadata.mode() & 0o777, metadata.mtime()), (0o640, 1_577_836_800));
 }
 
 #[test]
@@ -68,20 +63,9 @@ fn every_kind_of_failure_is_an_error() {
         (Task::shell("exit 3"), FailureKind::Exit(3)),
         (Task::shell("kill -9 $$"), FailureKind::Signal(9)),
         (Task::new("no-such-program"), FailureKind::CannotStart),
-        (
-            Task::new("true").output("absent"),
-            FailureKind::OutputMissing,
-        ),
-        (
-            Task::shell("sleep 100").time_limit("50ms"),
-            FailureKind::TimeLimit,
-        ),
-        (
-            Task::shell("echo > a")
-                .output("a")
-                .output_dir(&not_a_directory),
-            FailureKind::Other,
-        ),
+        (Task::new("true").output("absent"), FailureKind::OutputMissing),
+        (Task::shell("sleep 100").time_limit("50ms"), FailureKind::TimeLimit),
+        (Task::shell("echo > a").output("a").output_dir(&not_a_directory), FailureKind::Other),
     ] {
         queue.submit(task).unwrap();
         assert_eq!(expect_failure(queue.wait()), kind);
@@ -94,22 +78,13 @@ fn an_invalid_task_is_refused_and_has_no_outcome() {
     let new = || Task::new("true");
     for (task, message) in [
         (new().memory("much").cores(1), "memory cannot be \"much\""),
-        (
-            new().speculate(2.0).in_place(),
-            "speculate cannot be used with in_place",
-        ),
+        (new().speculate(2.0).in_place(), "speculate cannot be used with in_place"),
         (new().cores(3), "needs 3 cores, and this queue has 2"),
         (new().memory("1000T"), "bytes of memory"),
         (new().input("/no/such/file"), "/no/such/file"),
         (new().output("../up"), "name in a sandbox"),
-        (
-            new().option("after", Some("1-99999999999")),
-            "is not in this queue",
-        ),
-        (
-            Task::shell("echo").arg("word"),
-            "takes no separate arguments",
-        ),
+        (new().option("after", Some("1-99999999999")), "is not in this queue"),
+        (Task::shell("echo").arg("word"), "takes no separate arguments"),
         (Task::default(), "needs a command"),
     ] {
         let error = queue.submit(task).unwrap_err().to_string();
@@ -124,25 +99,13 @@ fn task_can_depend_on_an_already_returned_task() {
     let failed = queue.submit(Task::new("false")).unwrap();
     assert_eq!(expect_failure(queue.wait()), FailureKind::Exit(1));
 
-    let producer = Task::shell("echo made > a")
-        .output("a")
-        .output_dir(dir.path());
+    let producer = Task::shell("echo made > a").output("a").output_dir(dir.path());
     let producer_number = queue.submit(producer.after_failure(failed)).unwrap();
-    queue
-        .submit(
-            Task::shell("cat a")
-                .input_from(producer_number, "a")
-                .after_end(failed),
-        )
-        .unwrap();
-    let stdouts = queue
-        .outcomes()
-        .map(|outcome| outcome.unwrap().stdout().unwrap());
+    queue.submit(Task::shell("cat a").input_from(producer_number, "a").after_end(failed)).unwrap();
+    let stdouts = queue.outcomes().map(|outcome| outcome.unwrap().stdout().unwrap());
     assert_eq!(stdouts.collect::<String>(), "made\n");
 
-    queue
-        .submit(Task::new("true").after(producer_number).after(failed))
-        .unwrap();
+    queue.submit(Task::new("true").after(producer_number).after(failed)).unwrap();
     assert_eq!(expect_failure(queue.wait()), FailureKind::Dependency);
 }
 
@@ -151,10 +114,7 @@ fn a_wait_times_out_and_a_cancelled_task_has_an_outcome() {
     let (_dir, queue) = local_queue();
     let number = queue.submit(Task::shell("sleep 100")).unwrap();
 
-    assert!(matches!(
-        queue.wait_timeout(Duration::from_millis(10)),
-        Err(TimedOut)
-    ));
+    assert!(matches!(queue.wait_timeout(Duration::from_millis(10)), Err(TimedOut)));
     queue.cancel(number).unwrap();
 
     assert_eq!(expect_failure(queue.wait()), FailureKind::Cancelled);
@@ -163,25 +123,15 @@ fn a_wait_times_out_and_a_cancelled_task_has_an_outcome() {
 #[tokio::test]
 async fn concurrent_streams_share_the_outcomes_and_all_end() {
     let dir = tempdir().unwrap();
-    let queue = muster_client::Queue::local_with(local_options(dir.path()))
-        .await
-        .unwrap();
+    let queue = muster_client::Queue::local_with(local_options(dir.path())).await.unwrap();
     let mut submitted = Vec::new();
     for count in 0..50 {
         // A local queue ignores required features.
-        let task = Task::new("cat")
-            .arg("n")
-            .input_bytes(count.to_string(), "n")
-            .feature("gpu");
+        let task = Task::new("cat").arg("n").input_bytes(count.to_string(), "n").feature("gpu");
         submitted.push(queue.submit(task).await.unwrap());
     }
 
-    let numbers = || {
-        queue
-            .outcomes()
-            .map(|outcome| outcome.unwrap().number())
-            .collect::<Vec<_>>()
-    };
+    let numbers = || queue.outcomes().map(|outcome| outcome.unwrap().number()).collect::<Vec<_>>();
     let (mut returned, others) = tokio::join!(numbers(), numbers());
 
     returned.extend(others);
@@ -200,9 +150,7 @@ fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
     let queue = Queue::connect_with(&master.address().to_string(), options).unwrap();
     // No worker has this feature, so these two tasks are still waiting when the master dies.
     for _ in 0..2 {
-        queue
-            .submit(Task::new("true").feature("absent").priority(1))
-            .unwrap();
+        queue.submit(Task::new("true").feature("absent").priority(1)).unwrap();
     }
     queue.submit(Task::new("echo").arg("a  b")).unwrap();
     assert_eq!(queue.wait().unwrap().unwrap().stdout().unwrap(), "a  b\n");
@@ -211,10 +159,7 @@ fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
 
     assert!(matches!(queue.wait(), Some(Err(Error::Disconnected(_)))));
     assert!(queue.wait().is_none());
-    assert!(matches!(
-        queue.submit(Task::new("true")),
-        Err(Error::Disconnected(_))
-    ));
+    assert!(matches!(queue.submit(Task::new("true")), Err(Error::Disconnected(_))));
 }
 
 #[test]
@@ -275,10 +220,7 @@ fn tasks_run_when_their_total_input_exceeds_the_disk() {
         }
     }
     stdouts.sort();
-    assert_eq!(
-        (stdouts.concat(), refused),
-        ("abcefghijk".to_owned(), vec![numbers[3]])
-    );
+    assert_eq!((stdouts.concat(), refused), ("abcefghijk".to_owned(), vec![numbers[3]]));
 }
 
 #[test]
@@ -290,9 +232,7 @@ fn task_waiting_for_disk_space_blocks_no_others_and_can_be_cancelled() {
     let queue = Queue::local_with(local_options(&dir.path().join("small"))).unwrap();
     let large = dir.path().join("large");
     fs::write(&large, vec![1; 50 << 20]).unwrap();
-    let long = queue
-        .submit(Task::shell("sleep 1000").input_bytes("1", "in"))
-        .unwrap();
+    let long = queue.submit(Task::shell("sleep 1000").input_bytes("1", "in")).unwrap();
     queue.flush().unwrap();
 
     // The 50 MiB input does not fit on the 40 MiB disk.
@@ -336,10 +276,7 @@ fn local_queue() -> (TempDir, Queue) {
 }
 
 fn local_options(dir: &Path) -> LocalOptions {
-    LocalOptions::default()
-        .cores(2)
-        .program(built_program())
-        .scratch_dir(dir)
+    LocalOptions::default().cores(2).program(built_program()).scratch_dir(dir)
 }
 
 fn expect_failure(outcome: Option<Outcome>) -> FailureKind {

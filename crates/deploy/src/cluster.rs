@@ -30,10 +30,7 @@ pub enum ClusterError {
         "{system} is set up on this host, but does not answer: {answer}. Try again later, or give \
          --pool local to run the tasks on this host"
     )]
-    SilentBatchSystem {
-        system: &'static str,
-        answer: String,
-    },
+    SilentBatchSystem { system: &'static str, answer: String },
     #[error(
         "this host has {0}, which `muster up` does not support, and tasks should not run on a login \
          node. Use --pool none and then `muster pool add command`, or --pool local to compute here"
@@ -42,11 +39,7 @@ pub enum ClusterError {
     #[error(
         "the {role} of {name} was started by hand ({holder}): stop it first, or choose another name"
     )]
-    StartedByHand {
-        role: &'static str,
-        name: String,
-        holder: String,
-    },
+    StartedByHand { role: &'static str, name: String, holder: String },
     #[error(
         "the service {0} has options of your own, which `muster up` does not change: pass the data options to `muster service install`, or remove the service first"
     )]

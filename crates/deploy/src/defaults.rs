@@ -22,20 +22,14 @@ pub fn cache_bytes(dir: &std::path::Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
 
     let is_remote_home = || {
-        let dir = dir
-            .ancestors()
-            .find_map(|ancestor| std::fs::File::open(ancestor).ok())?;
+        let dir = dir.ancestors().find_map(|ancestor| std::fs::File::open(ancestor).ok())?;
         let home = std::fs::metadata(std::env::var_os("HOME")?).ok()?;
         Some(
             muster_store::FileSystem::of(&dir).ok()?.is_remote()
                 && dir.metadata().ok()?.dev() == home.dev(),
         )
     };
-    if is_remote_home() == Some(true) {
-        HOME_CACHE_BYTES
-    } else {
-        CACHE_BYTES
-    }
+    if is_remote_home() == Some(true) { HOME_CACHE_BYTES } else { CACHE_BYTES }
 }
 
 /// Returns the member name that a site's host uses when it joins to run a standby master.

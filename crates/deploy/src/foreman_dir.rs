@@ -11,9 +11,8 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     let foremen = dirs::state()?.join("foremen");
     let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
-    let mut sites: Vec<String> = entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect();
+    let mut sites: Vec<String> =
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     sites.sort();
     // Only a foreman that has run has a `port` file.
     let has_run = |name: &String| foremen.join(name).join("port").exists();

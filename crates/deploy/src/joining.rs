@@ -66,12 +66,7 @@ pub fn join_with_free_name(
             break;
         }
         // Truncate the base name, so that the result fits the limit of 64 bytes.
-        result = join_as(
-            dir,
-            token,
-            &format!("{base_name:.58}-{number}"),
-            replace_keys,
-        );
+        result = join_as(dir, token, &format!("{base_name:.58}-{number}"), replace_keys);
     }
     result
 }

@@ -55,9 +55,8 @@ impl KeyDistribution {
         let credentials = Arc::new(user_credentials(location.keys.clone())?);
         let mut replicas = replicas_of(location);
         let configured_addresses = replicas.iter().flatten().chain(&location.address);
-        let mut targets: Vec<Target> = configured_addresses
-            .map(|address| (address.clone(), vec![address.clone()]))
-            .collect();
+        let mut targets: Vec<Target> =
+            configured_addresses.map(|address| (address.clone(), vec![address.clone()])).collect();
         for project in find_master::projects_here()? {
             let address = find_master::find_on_this_host(&project).ok().flatten();
             targets.push((
@@ -66,27 +65,18 @@ impl KeyDistribution {
             ));
         }
         let mut distribution = KeyDistribution::default();
-        distribution
-            .send_to_all(targets, &credentials, location)
-            .await;
+        distribution.send_to_all(targets, &credentials, location).await;
         if replicas.is_none() {
-            replicas = distribution
-                .find_catalog(authority, &credentials, location)
-                .await;
+            replicas = distribution.find_catalog(authority, &credentials, location).await;
         }
         let mut has_catalog_list = false;
         if let Some(replicas) = replicas {
             let mut targets = list_registered_daemons(replicas, &credentials).await;
             has_catalog_list = !targets.is_empty();
             targets.retain(|(name, _)| {
-                !distribution
-                    .reached
-                    .keys()
-                    .any(|peer| peer.to_string() == *name)
+                !distribution.reached.keys().any(|peer| peer.to_string() == *name)
             });
-            distribution
-                .send_to_all(targets, &credentials, location)
-                .await;
+            distribution.send_to_all(targets, &credentials, location).await;
         }
         // Wait for the hosts that were not reached to confirm by polling.
         let mut hosts = authority.members()?;
@@ -107,10 +97,7 @@ impl KeyDistribution {
         // catalog lists an unconfirmed master at its site, or if the catalog gave no list.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
         let has_unconfirmed_master = |host: &JoinedMember| {
-            distribution
-                .unconfirmed
-                .iter()
-                .any(|name| name.starts_with(&master_prefix(host)))
+            distribution.unconfirmed.iter().any(|name| name.starts_with(&master_prefix(host)))
         };
         hosts.retain(|host| {
             host.peer.role == Role::Master
@@ -123,10 +110,7 @@ impl KeyDistribution {
 
     /// Returns the project name and address of each master that was reached.
     pub fn masters(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
-        let masters = self
-            .reached
-            .iter()
-            .filter(|(peer, _)| peer.role == Role::Master);
+        let masters = self.reached.iter().filter(|(peer, _)| peer.role == Role::Master);
         masters.map(|(peer, address)| (peer.name.as_str(), *address))
     }
 
@@ -143,13 +127,9 @@ impl KeyDistribution {
             .invited_addresses()
             .into_iter()
             .map(|address| (address.clone(), vec![address]));
-        self.send_to_all(targets.collect(), credentials, location)
-            .await;
+        self.send_to_all(targets.collect(), credentials, location).await;
         self.unconfirmed = unconfirmed;
-        let replicas = self
-            .reached
-            .iter()
-            .filter(|(peer, _)| peer.role == Role::Catalog);
+        let replicas = self.reached.iter().filter(|(peer, _)| peer.role == Role::Catalog);
         let replicas: Vec<String> = replicas.map(|(_, address)| address.to_string()).collect();
         (!replicas.is_empty()).then_some(replicas)
     }
@@ -173,10 +153,7 @@ impl KeyDistribution {
                         return;
                     }
                 }
-                sender
-                    .send(Err((name, addresses.first().copied())))
-                    .await
-                    .ok();
+                sender.send(Err((name, addresses.first().copied()))).await.ok();
             });
         }
         drop(sender);
@@ -203,12 +180,8 @@ impl KeyDistribution {
                 .filter(move |host| authority.has_confirmed(host) == is_confirmed)
                 .map(|host| format!("the host {}", host.peer))
         };
-        let confirmed: Vec<String> = self
-            .reached
-            .keys()
-            .map(ToString::to_string)
-            .chain(hosts_where(true))
-            .collect();
+        let confirmed: Vec<String> =
+            self.reached.keys().map(ToString::to_string).chain(hosts_where(true)).collect();
         // A foreman behind NAT cannot be reached from here, but its host sends a confirmation
         // itself. Do not report such a foreman as unconfirmed.
         let has_confirmed = |name: &String| {
@@ -216,33 +189,23 @@ impl KeyDistribution {
                 name.starts_with(&format!("{}/foreman/", host.peer.site))
                     && host.peer.role == Role::Foreman
             };
-            hosts
-                .iter()
-                .filter(is_foreman_host)
-                .any(|host| authority.has_confirmed(host))
+            hosts.iter().filter(is_foreman_host).any(|host| authority.has_confirmed(host))
         };
         let unconfirmed = self.unconfirmed.iter().filter(|name| !has_confirmed(name));
         let unconfirmed: Vec<String> = unconfirmed.cloned().chain(hosts_where(false)).collect();
         if confirmed.is_empty() {
             notify(&Notice::NoKeyConfirmation)
         } else {
-            notify(&Notice::KeysConfirmed {
-                peers: confirmed.join(", "),
-            })
+            notify(&Notice::KeysConfirmed { peers: confirmed.join(", ") })
         }
         if !unconfirmed.is_empty() {
-            notify(&Notice::KeysUnconfirmed {
-                peers: unconfirmed.join(", "),
-            });
+            notify(&Notice::KeysUnconfirmed { peers: unconfirmed.join(", ") });
         }
     }
 }
 
 fn has_daemons(member: &JoinedMember) -> bool {
-    matches!(
-        member.peer.role,
-        Role::Master | Role::Foreman | Role::Catalog
-    )
+    matches!(member.peer.role, Role::Master | Role::Foreman | Role::Catalog)
 }
 
 /// Returns the masters, foremen and replicas that the catalog knows.
@@ -254,14 +217,7 @@ async fn list_registered_daemons(
     let mut targets = Vec::new();
     for kind in [KeyKind::Project, KeyKind::Foreman, KeyKind::Member] {
         let Ok((items, _)) = client
-            .list(
-                &Filter {
-                    kind,
-                    names: Pattern::All,
-                },
-                Freshness::Stale,
-                SEND_TIMEOUT,
-            )
+            .list(&Filter { kind, names: Pattern::All }, Freshness::Stale, SEND_TIMEOUT)
             .await
         else {
             break;
@@ -283,11 +239,9 @@ async fn list_registered_daemons(
 /// Connects to a master and disconnects again. This delivers the list to a master with wire version
 /// 8, which receives it during the handshake and sends no confirmation.
 async fn send_to_legacy_master(address: SocketAddr, location: &MasterLocation) {
-    if let Ok(Ok(client)) = timeout(
-        LEGACY_MASTER_TIMEOUT,
-        location_at(address, location).connect(CONNECT_TIMEOUT),
-    )
-    .await
+    if let Ok(Ok(client)) =
+        timeout(LEGACY_MASTER_TIMEOUT, location_at(address, location).connect(CONNECT_TIMEOUT))
+            .await
     {
         client.close().await;
     }

@@ -62,11 +62,7 @@ pub enum Notice {
         "muster: warning: the services of {site} run on {host}, and ssh from {here} to there fails. To \
          restart or upgrade them, name that login node with --ssh"
     )]
-    OtherLoginNode {
-        site: String,
-        here: String,
-        host: String,
-    },
+    OtherLoginNode { site: String, here: String, host: String },
     #[error("muster: warning: the site's login shell runs no command, so its profile is not used")]
     NoLoginShell,
     #[error("muster: {message}")]
@@ -114,11 +110,7 @@ pub enum Notice {
     )]
     LargerThanJob { option: &'static str },
     #[error("muster: warning: cannot read the data {name} at {remote}: {error}")]
-    DataUnreadable {
-        name: String,
-        remote: String,
-        error: String,
-    },
+    DataUnreadable { name: String, remote: String, error: String },
 }
 
 /// Sets the function that receives the notices of this process. Only the first call has an effect.

@@ -31,10 +31,7 @@ pub struct Site {
 impl Site {
     /// Returns the site with this name, using the default state directory.
     pub fn named(name: &str) -> Result<Site, CommandError> {
-        Ok(Site {
-            name: name.to_owned(),
-            state_dir: dirs::state()?.join("foremen").join(name),
-        })
+        Ok(Site { name: name.to_owned(), state_dir: dirs::state()?.join("foremen").join(name) })
     }
 
     pub fn pools_dir(&self) -> PathBuf {
@@ -69,11 +66,8 @@ pub fn check_with_batch_system(
     definition: &Definition,
 ) -> Result<(), CommandError> {
     let answers = dry_run_job(site, dir, definition)?;
-    let refusals: Vec<String> = answers
-        .iter()
-        .filter(|output| output.code != Some(0))
-        .map(describe)
-        .collect();
+    let refusals: Vec<String> =
+        answers.iter().filter(|output| output.code != Some(0)).map(describe).collect();
     if !answers.is_empty() && refusals.len() == answers.len() {
         // The pool was never saved, so delete the files that the dry run created.
         if !dir.exists() {
@@ -119,9 +113,7 @@ pub fn dry_run_job(
 /// Warns if workers on other hosts would be given a loopback address for the foreman.
 pub fn warn_if_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
     let parent = site.parent()?.addresses_for_workers(definition);
-    let is_loopback = parent
-        .parse()
-        .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    let is_loopback = parent.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
     // `definition.parent` is set if the user chose the address with `--address`.
     if is_loopback && definition.parent.is_none() && definition.system != BatchSystem::Local {
         notify(&Notice::OnlyLoopback { parent });
@@ -133,16 +125,11 @@ pub fn warn_if_loopback(site: &Site, definition: &Definition) -> Result<(), Comm
 pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, CommandError> {
     let mut names = Vec::new();
     for dir in pools {
-        let definition = Definition {
-            desired: Desired::Removed,
-            ..dir.definition()?
-        };
+        let definition = Definition { desired: Desired::Removed, ..dir.definition()? };
         dir.save_definition(&definition)?;
         names.push(definition.name);
     }
-    pools
-        .iter()
-        .try_for_each(|dir| wait_for_removal(site, dir))?;
+    pools.iter().try_for_each(|dir| wait_for_removal(site, dir))?;
     Ok(names)
 }
 

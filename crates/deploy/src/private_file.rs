@@ -32,9 +32,7 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
     match fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result
-            .map(Some)
-            .map_err(|source| FileError::new(path, source)),
+        result => result.map(Some).map_err(|source| FileError::new(path, source)),
     }
 }
 

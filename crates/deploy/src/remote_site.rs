@@ -94,29 +94,17 @@ impl SiteRecord {
 
     /// Reads the records of all sites, by name.
     pub fn all() -> Result<BTreeMap<String, SiteRecord>, CommandError> {
-        let entries = fs::read_dir(dirs::state()?.join(RECORDS_DIR))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries =
+            fs::read_dir(dirs::state()?.join(RECORDS_DIR)).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| {
-            Some(
-                entry
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".json")?
-                    .to_owned(),
-            )
+            Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned())
         });
-        names
-            .map(|name| SiteRecord::read(&name).map(|record| (name, record)))
-            .collect()
+        names.map(|name| SiteRecord::read(&name).map(|record| (name, record))).collect()
     }
 
     /// Returns the path of a site's record.
     pub fn path(site: &str) -> Result<PathBuf, CommandError> {
-        Ok(dirs::state()?
-            .join(RECORDS_DIR)
-            .join(format!("{site}.json")))
+        Ok(dirs::state()?.join(RECORDS_DIR).join(format!("{site}.json")))
     }
 }
 

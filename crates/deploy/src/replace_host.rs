@@ -63,19 +63,12 @@ impl Deployment {
             .flat_map(Replicas::voters)
             .partition(|(member, _)| Some(&member.peer) == own_replica.as_ref());
         let replicas = if others.len() > local.len() {
-            others
-                .iter()
-                .flat_map(|(member, _)| member.addresses.clone())
-                .collect()
+            others.iter().flat_map(|(member, _)| member.addresses.clone()).collect()
         } else {
             Vec::new()
         };
         Ok(Deployment {
-            tunnels: sites
-                .keys()
-                .filter(|site| tunnel::find(site).is_some())
-                .cloned()
-                .collect(),
+            tunnels: sites.keys().filter(|site| tunnel::find(site).is_some()).cloned().collect(),
             sites,
             replicas,
             own_replica,
@@ -86,10 +79,7 @@ impl Deployment {
     /// Writes any missing site records and tunnel definitions, without starting anything.
     pub fn restore(mut self) -> Result<(), CommandError> {
         for (site, record) in &self.sites {
-            let (path, host) = (
-                SiteRecord::path(site)?,
-                record.ssh.as_deref().unwrap_or_default(),
-            );
+            let (path, host) = (SiteRecord::path(site)?, record.ssh.as_deref().unwrap_or_default());
             // Skip existing records, invalid names, and hosts that `ssh` would read as an option.
             if path.exists() || !is_name(site) || host.starts_with('-') {
                 continue;
@@ -105,13 +95,7 @@ impl Deployment {
                 )?
                 .save()?;
             }
-            private_file::write(
-                &path,
-                &SiteRecord {
-                    needs_login: false,
-                    ..record.clone()
-                },
-            )?;
+            private_file::write(&path, &SiteRecord { needs_login: false, ..record.clone() })?;
         }
         // Use the surviving replicas if this host knows no catalog yet. Only in that case does
         // `finish` have to replace the lost host's replica.
@@ -121,8 +105,7 @@ impl Deployment {
             self.own_replica = None;
         }
         let masters = dirs::state()?.join("masters");
-        self.projects
-            .retain(|project| !masters.join(project).exists());
+        self.projects.retain(|project| !masters.join(project).exists());
         if !self.projects.is_empty() {
             private_file::write(&pending_file()?, &self)?;
         }
@@ -163,10 +146,8 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
 /// on that state with `--take-over`. The temporary service is then removed, so that `muster up` can
 /// start the master normally.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
-    let (master, location) = (
-        Daemon::master(project)?.on_this_host()?,
-        primary::of_project(project),
-    );
+    let (master, location) =
+        (Daemon::master(project)?.on_this_host()?, primary::of_project(project));
     let start = |option| master.start(manager, &["master", "--project", project, option]);
     // The master is already installed as a normal service, so there is nothing to move.
     if master.installed.is_some()
@@ -177,10 +158,7 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     }
     if !master.is_primary() && primary::status(&location).is_some() {
         start("--standby")?;
-        for key in Credentials::load(&master.state_dir)?
-            .iter()
-            .flat_map(Credentials::keys)
-        {
+        for key in Credentials::load(&master.state_dir)?.iter().flat_map(Credentials::keys) {
             primary::request(&location, &CopyRequest::AllowStandby(key))?;
         }
         if !primary::wait_for_standby(&location) {
@@ -205,10 +183,7 @@ fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     {
         // Recognize the lost host by its absence from `members`. That list has only the hosts that
         // joined the federation, and the lost host founded it.
-        for key in keys
-            .into_iter()
-            .filter(|key| members.iter().all(|member| member.key != *key))
-        {
+        for key in keys.into_iter().filter(|key| members.iter().all(|member| member.key != *key)) {
             primary::request(master, &CopyRequest::DenyStandby(key))?;
         }
     }

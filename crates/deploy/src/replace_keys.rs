@@ -56,9 +56,7 @@ pub fn check_replaceable(dir: &Path, force: bool) -> Result<(), CommandError> {
 pub fn set_aside(dir: &Path) -> Result<(), CommandError> {
     let backup_dir = dir.with_extension(format!("until-{}", wall_ms() / 1_000));
     fs::rename(dir, &backup_dir).map_err(|source| FileError::new(dir, source))?;
-    notify(&Notice::KeysSetAside {
-        dir: backup_dir.display().to_string(),
-    });
+    notify(&Notice::KeysSetAside { dir: backup_dir.display().to_string() });
     Ok(())
 }
 
@@ -77,8 +75,6 @@ pub fn set_aside_within(dir: &Path) -> Result<(), CommandError> {
         Ok(())
     });
     result.map_err(|source| FileError::new(dir, source))?;
-    notify(&Notice::KeysSetAside {
-        dir: backup_dir.display().to_string(),
-    });
+    notify(&Notice::KeysSetAside { dir: backup_dir.display().to_string() });
     Ok(())
 }

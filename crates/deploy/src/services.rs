@@ -126,17 +126,11 @@ pub fn ensure_running(
         let rollback = match &previous {
             Some(previous) => (manager.replace(desired, previous))
                 .and_then(|mut restored| restored.wait_until_ready())
-                .map(|_| {
-                    notify(&Notice::ServiceRestored {
-                        service: previous.name().to_owned(),
-                    })
-                }),
+                .map(|_| notify(&Notice::ServiceRestored { service: previous.name().to_owned() })),
             None => remove(desired),
         };
         if let Err(error) = rollback {
-            notify(&Notice::ServiceNotRestored {
-                error: error.to_string(),
-            });
+            notify(&Notice::ServiceNotRestored { error: error.to_string() });
         }
     }
     ready
@@ -155,19 +149,9 @@ pub fn foreman_name(site: &str) -> String {
 /// Returns the projects whose masters are installed as services, sorted by name.
 pub fn projects() -> Result<Vec<String>, CommandError> {
     let project = |service: &ServiceDefinition| {
-        Some(
-            service
-                .name()
-                .strip_prefix(MASTER_PREFIX)?
-                .split(OWNER_SEPARATOR)
-                .next()?
-                .to_owned(),
-        )
+        Some(service.name().strip_prefix(MASTER_PREFIX)?.split(OWNER_SEPARATOR).next()?.to_owned())
     };
-    Ok(definition::of_current_keys()?
-        .iter()
-        .filter_map(project)
-        .collect())
+    Ok(definition::of_current_keys()?.iter().filter_map(project).collect())
 }
 
 /// Returns the service of this name, if there is one. Fails if it belongs to another host.
@@ -197,10 +181,7 @@ pub fn stop_process(definition: &ServiceDefinition) -> Result<(), CommandError> 
     if let ServiceLocation::Process(pid) = definition.location()? {
         // Errors are ignored, because the process may have exited already.
         let send = |signal| {
-            i32::try_from(pid)
-                .ok()
-                .and_then(Pid::from_raw)
-                .map(|pid| kill_process(pid, signal))
+            i32::try_from(pid).ok().and_then(Pid::from_raw).map(|pid| kill_process(pid, signal))
         };
         send(Signal::TERM);
         if !definition.wait_for_exit(pid)? {

@@ -80,16 +80,9 @@ impl ProtectionArgs {
         worker: &DaemonOptions,
         identity: Option<&Path>,
     ) -> Result<TaskProtection, CommandError> {
-        let keys = [
-            Some(worker.keys_dir.clone()),
-            dirs::keys().ok(),
-            dirs::default_keys().ok(),
-        ];
-        let keys: Vec<PathBuf> = keys
-            .into_iter()
-            .flatten()
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .collect();
+        let keys = [Some(worker.keys_dir.clone()), dirs::keys().ok(), dirs::default_keys().ok()];
+        let keys: Vec<PathBuf> =
+            keys.into_iter().flatten().filter(|dir| !dir.as_os_str().is_empty()).collect();
         let state = [
             Some(worker.state_dir.clone()),
             dirs::default_state().ok(),
@@ -101,10 +94,7 @@ impl ProtectionArgs {
             worker
                 .state_dir
                 .ancestors()
-                .find(|dir| {
-                    dir.parent()
-                        .is_some_and(|base| batch_job_state_dir(base) == *dir)
-                })
+                .find(|dir| dir.parent().is_some_and(|base| batch_job_state_dir(base) == *dir))
                 .map(Path::to_owned),
         ];
         let hidden = keys
@@ -127,32 +117,20 @@ impl ProtectionArgs {
         // The person whose account runs the worker. Only `--confine` restricts that person's tasks.
         let own_person =
             host.and_then(|host| person_of(host.credentials.peer()).map(str::to_owned));
-        Ok(TaskProtection {
-            access: Arc::new(access),
-            own_person,
-        })
+        Ok(TaskProtection { access: Arc::new(access), own_person })
     }
 
     /// Converts these options back into command-line arguments for a worker.
     pub fn to_options(&self) -> Vec<String> {
-        let mechanism = self
-            .hide_keys
-            .to_possible_value()
-            .filter(|_| self.hide_keys != HideKeys::Auto);
+        let mechanism =
+            self.hide_keys.to_possible_value().filter(|_| self.hide_keys != HideKeys::Auto);
         let mut options =
             Vec::from_iter(mechanism.map(|choice| format!("--hide-keys={}", choice.get_name())));
-        let hidden = self
-            .hide
-            .iter()
-            .filter_map(|path| std::path::absolute(path).ok());
+        let hidden = self.hide.iter().filter_map(|path| std::path::absolute(path).ok());
         options.extend(hidden.map(|path| format!("--hide={}", path.display())));
         options.extend(self.confine.then(|| "--confine".to_owned()));
         for (option, paths) in [("read", &self.allow_read), ("write", &self.allow_write)] {
-            options.extend(
-                paths
-                    .iter()
-                    .map(|path| format!("--allow-{option}={}", path.display())),
-            );
+            options.extend(paths.iter().map(|path| format!("--allow-{option}={}", path.display())));
         }
         options
     }
@@ -161,10 +139,7 @@ impl ProtectionArgs {
         let require = |protection, option, mechanism| {
             is_available(protection)
                 .then_some(protection)
-                .ok_or(Unavailable {
-                    option,
-                    means: mechanism,
-                })
+                .ok_or(Unavailable { option, means: mechanism })
         };
         match self.hide_keys {
             _ if self.confine => require(Protection::Confined, "--confine", "Landlock"),
@@ -183,23 +158,15 @@ impl ProtectionArgs {
 
 /// Returns a key directory, and the former key directories that `muster join` moved aside.
 fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
-    let siblings = dir
-        .parent()
-        .and_then(|parent| fs::read_dir(parent).ok())
-        .into_iter()
-        .flatten()
-        .flatten();
+    let siblings =
+        dir.parent().and_then(|parent| fs::read_dir(parent).ok()).into_iter().flatten().flatten();
     let is_former = |path: &PathBuf| {
         path.file_stem() == dir.file_stem()
             && path
                 .extension()
                 .is_some_and(|extension| extension.as_encoded_bytes().starts_with(b"until-"))
     };
-    siblings
-        .map(|entry| entry.path())
-        .filter(is_former)
-        .chain([dir.to_owned()])
-        .collect()
+    siblings.map(|entry| entry.path()).filter(is_former).chain([dir.to_owned()]).collect()
 }
 
 /// Creates a custom state or key directory, and registers it so that all of this user's workers
@@ -224,10 +191,7 @@ pub fn register_hidden(path: &Path) {
     // home directory, and a valid link to another host's local disk looks dangling from here.
     let host_prefix = format!("{}-", muster_node::daemon::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
-        if link
-            .file_name()
-            .as_encoded_bytes()
-            .starts_with(host_prefix.as_bytes())
+        if link.file_name().as_encoded_bytes().starts_with(host_prefix.as_bytes())
             && !link.path().exists()
         {
             fs::remove_file(link.path()).ok();
@@ -240,11 +204,7 @@ pub fn register_hidden(path: &Path) {
 /// Returns the directory in which workers started over ssh keep their keys. Several hosts may share
 /// it.
 fn ssh_pools_dir() -> Option<PathBuf> {
-    let env_path = |name| {
-        std::env::var_os(name)
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from)
-    };
+    let env_path = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     let cache = env_path("XDG_CACHE_HOME").or_else(|| Some(env_path("HOME")?.join(".cache")));
     Some(cache?.join("muster/pools"))
 }

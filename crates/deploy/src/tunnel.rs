@@ -77,10 +77,7 @@ pub fn open(manager: Manager, desired: &ServiceDefinition) -> Result<Step, Comma
         restart(
             manager,
             desired,
-            &TunnelState {
-                is_being_set_up: true,
-                ..TunnelState::default()
-            },
+            &TunnelState { is_being_set_up: true, ..TunnelState::default() },
         )?;
     }
     let result = wait_until_open(desired);
@@ -96,10 +93,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
     if let Some(argument) = arguments.get_mut(HOST_ARGUMENT) {
         host.clone_into(argument);
     }
-    open(
-        Manager::find_persistent(),
-        &service.with_command(&arguments)?.with_current_login(),
-    )
+    open(Manager::find_persistent(), &service.with_command(&arguments)?.with_current_login())
 }
 
 /// Stops a tunnel and removes its service.
@@ -134,19 +128,13 @@ pub(crate) fn wait_until_open(service: &ServiceDefinition) -> Result<Step, SiteE
     let host = host_of(service).to_owned();
     let finished_attempt =
         || Some(TunnelState::of(service)).filter(|state| state.is_open || state.reason.is_some());
-    let state = wait_for(
-        &format!("the ssh tunnel to {host}"),
-        OPEN_TIMEOUT,
-        finished_attempt,
-    )
-    .unwrap_or_default();
+    let state = wait_for(&format!("the ssh tunnel to {host}"), OPEN_TIMEOUT, finished_attempt)
+        .unwrap_or_default();
     if state.is_open {
         return Ok(Step::TunnelOpen { host });
     }
     let reason = state.reason.as_deref().unwrap_or("ssh does not answer");
-    Err(SiteError::Failed(format!(
-        "cannot open an ssh tunnel to {host}: {reason}"
-    )))
+    Err(SiteError::Failed(format!("cannot open an ssh tunnel to {host}: {reason}")))
 }
 
 /// Returns a status note for each site tunnel that is down.
@@ -160,11 +148,7 @@ pub fn notes() -> Vec<NoteKind> {
         } else {
             state.reason?
         };
-        Some(NoteKind::TunnelDown {
-            site,
-            reason,
-            needs_login,
-        })
+        Some(NoteKind::TunnelDown { site, reason, needs_login })
     };
     site_tunnels().filter_map(note).collect()
 }
@@ -183,22 +167,13 @@ fn restart(
 }
 
 fn host_of(service: &ServiceDefinition) -> &str {
-    service
-        .words()
-        .get(HOST_ARGUMENT)
-        .map_or("", String::as_str)
+    service.words().get(HOST_ARGUMENT).map_or("", String::as_str)
 }
 
 fn site_tunnels() -> impl Iterator<Item = (String, ServiceDefinition)> {
-    let services = definition::of_current_keys()
-        .unwrap_or_default()
-        .into_iter();
-    services.filter_map(|service| {
-        Some((
-            service.name().strip_prefix(SITE_PREFIX)?.to_owned(),
-            service,
-        ))
-    })
+    let services = definition::of_current_keys().unwrap_or_default().into_iter();
+    services
+        .filter_map(|service| Some((service.name().strip_prefix(SITE_PREFIX)?.to_owned(), service)))
 }
 
 const SITE_PREFIX: &str = "muster-tunnel-";

@@ -87,15 +87,9 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     };
     let (mut results, mut previous_results) = ResultWriter::open(lines_path.as_deref())?;
     // Every comparison uses these files.
-    let shared_files = options
-        .input_files
-        .iter()
-        .map(PathBuf::as_path)
-        .chain(comparison.program());
+    let shared_files = options.input_files.iter().map(PathBuf::as_path).chain(comparison.program());
     let previous_inputs = Vec::from_iter(
-        sets.files_with_results(&previous_results)
-            .into_iter()
-            .chain(shared_files.clone()),
+        sets.files_with_results(&previous_results).into_iter().chain(shared_files.clone()),
     );
     let members = sets.members.iter().flatten().map(|member| &*member.path);
     // Discard the previous results if a file from which they were computed has changed.
@@ -168,12 +162,8 @@ fn partial_results_path(output: &Path) -> PathBuf {
 /// Builds the output matrix from the result lines in `text`. Unlike the table of pairs, the matrix
 /// has one row for each member of the first set.
 fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
-    let names = [0, 1].map(|set| {
-        sets.members[set]
-            .iter()
-            .map(|member| member.name.clone())
-            .collect()
-    });
+    let names =
+        [0, 1].map(|set| sets.members[set].iter().map(|member| member.name.clone()).collect());
     let width = sets.members[1].len();
     let mut cells = vec![None; sets.members[0].len() * width];
     for pair in sets.results(text) {
@@ -185,11 +175,9 @@ fn build_matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     // the index of file b in the first set, and the index of file a in the second set.
     let [index_in_second, index_in_first] = sets.indices_in_other_set();
     for index in (0..cells.len()).filter(|_| is_symmetric) {
-        if let (None, Some(first), Some(second)) = (
-            &cells[index],
-            index_in_first[index % width],
-            index_in_second[index / width],
-        ) {
+        if let (None, Some(first), Some(second)) =
+            (&cells[index], index_in_first[index % width], index_in_second[index / width])
+        {
             cells[index] = cells[first * width + second].clone();
         }
     }
@@ -245,8 +233,7 @@ impl AllPairsRun<'_> {
                     return Ok(ExitCode::Interrupted);
                 }
             }
-            self.reporter
-                .progress(&format!("{done} of {} pairs", self.total_pairs));
+            self.reporter.progress(&format!("{done} of {} pairs", self.total_pairs));
         }
         self.reporter.clear_progress();
         let Some(failure) = &self.first_failure else {
@@ -266,22 +253,14 @@ impl AllPairsRun<'_> {
     /// second. A block on a worker should take a minute. If there are few pairs, blocks are made
     /// smaller, but a block on a worker still takes at least one second.
     fn block_size(&self) -> (usize, usize) {
-        let (target_seconds, min_seconds) = if self.options.place.is_local() {
-            (0.25, 0.0)
-        } else {
-            (60.0, 1.0)
-        };
+        let (target_seconds, min_seconds) =
+            if self.options.place.is_local() { (0.25, 0.0) } else { (60.0, 1.0) };
         // Cap the block size, so that workers do not sit idle while a few large blocks finish.
         let max_pairs = self.total_pairs as f64 / BLOCKS_MIN;
-        let pair_count = self
-            .seconds_per_pair
-            .map_or(INITIAL_BLOCK_PAIRS, |seconds| {
-                let seconds = seconds.max(1e-6);
-                max_pairs
-                    .min(target_seconds / seconds)
-                    .max(min_seconds / seconds)
-                    .max(1.0)
-            });
+        let pair_count = self.seconds_per_pair.map_or(INITIAL_BLOCK_PAIRS, |seconds| {
+            let seconds = seconds.max(1e-6);
+            max_pairs.min(target_seconds / seconds).max(min_seconds / seconds).max(1.0)
+        });
         let side = pair_count.sqrt().max(1.0);
         let width = self.options.width.unwrap_or(side as usize);
         let height = (pair_count / width.max(1) as f64).ceil() as usize;
@@ -308,10 +287,7 @@ impl AllPairsRun<'_> {
         let used_members = members_of(block);
         for set in [0, 1] {
             let mut list = String::new();
-            for member in used_members[set]
-                .iter()
-                .map(|member| &self.sets.members[set][*member])
-            {
+            for member in used_members[set].iter().map(|member| &self.sets.members[set][*member]) {
                 list += &format!("{}\n", member.sandbox_name);
                 inputs.push(JobFile::path(&member.path, &member.sandbox_name));
             }
@@ -348,10 +324,8 @@ impl AllPairsRun<'_> {
             "B.list",
             &function,
         ];
-        let arguments: Vec<String> = arguments
-            .iter()
-            .map(|word| muster_proto::text::shell::quote(word))
-            .collect();
+        let arguments: Vec<String> =
+            arguments.iter().map(|word| muster_proto::text::shell::quote(word)).collect();
         let command = format!("./muster allpairs {}", arguments.join(" "));
         WorkflowJob::of_block(command, inputs, "allpairs")
     }
@@ -361,23 +335,11 @@ impl AllPairsRun<'_> {
     /// that looks like another pair's result is indented by one space, so that a resumed run does
     /// not skip that pair.
     fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
-        let writes_matrix = self
-            .options
-            .output
-            .as_deref()
-            .and_then(MatrixFormat::of)
-            .is_some();
-        let mut lines = result
-            .strip_suffix(b"\n")
-            .unwrap_or(result)
-            .split(|byte| *byte == b'\n');
+        let writes_matrix = self.options.output.as_deref().and_then(MatrixFormat::of).is_some();
+        let mut lines = result.strip_suffix(b"\n").unwrap_or(result).split(|byte| *byte == b'\n');
         text.extend(lines.next().unwrap_or_default());
         for line in lines {
-            text.push(if writes_matrix {
-                NEWLINE_PLACEHOLDER
-            } else {
-                b'\n'
-            });
+            text.push(if writes_matrix { NEWLINE_PLACEHOLDER } else { b'\n' });
             text.extend(
                 (!writes_matrix && self.sets.results(line).next().is_some()).then_some(b' '),
             );
@@ -394,12 +356,7 @@ impl AllPairsRun<'_> {
         let used_members = members_of(&block);
         let mut text = Vec::new();
         let mut done = 0;
-        for PairResult {
-            column,
-            row,
-            text: result,
-        } in parse_results(&end.stdout)
-        {
+        for PairResult { column, row, text: result } in parse_results(&end.stdout) {
             // A worker numbers only the members of its block, so map its numbers back to the set.
             let find_member = |set: usize, number: usize| {
                 let member = if self.options.place.is_local() {
@@ -420,19 +377,13 @@ impl AllPairsRun<'_> {
         self.pairs_without_result += total.saturating_sub(done);
         if let Some(failure) = &end.failure {
             let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
-            let text = if stderr.trim().is_empty() {
-                failure.clone()
-            } else {
-                stderr
-            };
+            let text = if stderr.trim().is_empty() { failure.clone() } else { stderr };
             self.first_failure.get_or_insert(text);
         }
         if done > 0 && end.wall > Span::ZERO && self.options.estimated_time.is_none() {
             let seconds = end.wall.as_secs_f64() / done as f64;
-            self.seconds_per_pair = Some(
-                self.seconds_per_pair
-                    .map_or(seconds, |previous| previous.midpoint(seconds)),
-            );
+            self.seconds_per_pair =
+                Some(self.seconds_per_pair.map_or(seconds, |previous| previous.midpoint(seconds)));
         }
         Ok(done)
     }

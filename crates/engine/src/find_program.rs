@@ -10,11 +10,8 @@ use rustix::fs::{Access, access};
 /// in the current directory.
 pub fn find_program(name: &str) -> Result<PathBuf, FileError> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let directories: Vec<PathBuf> = if name.contains('/') {
-        Vec::new()
-    } else {
-        env::split_paths(&path).collect()
-    };
+    let directories: Vec<PathBuf> =
+        if name.contains('/') { Vec::new() } else { env::split_paths(&path).collect() };
     let mut candidates = directories.iter().map(|directory| directory.join(name));
     let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
     if let Some(program) = candidates.find(is_program) {

@@ -69,10 +69,7 @@ impl WorkflowJob {
         WorkflowJob {
             command,
             inputs,
-            resources: Resources {
-                cores_milli: 1_000,
-                ..Resources::default()
-            },
+            resources: Resources { cores_milli: 1_000, ..Resources::default() },
             retries: 1,
             category: category.to_owned(),
             ..WorkflowJob::default()
@@ -83,18 +80,12 @@ impl WorkflowJob {
 impl JobFile {
     /// Creates a file that is stored at `local` on this host.
     pub fn path(local: &Path, sandbox_name: &str) -> JobFile {
-        JobFile {
-            source: JobSource::Path(local.to_owned()),
-            sandbox_name: sandbox_name.to_owned(),
-        }
+        JobFile { source: JobSource::Path(local.to_owned()), sandbox_name: sandbox_name.to_owned() }
     }
 
     /// Creates an input from bytes in memory.
     pub fn bytes(contents: impl Into<Arc<[u8]>>, sandbox_name: &str) -> JobFile {
-        JobFile {
-            source: JobSource::Bytes(contents.into()),
-            sandbox_name: sandbox_name.to_owned(),
-        }
+        JobFile { source: JobSource::Bytes(contents.into()), sandbox_name: sandbox_name.to_owned() }
     }
 }
 

@@ -50,10 +50,7 @@ pub use source::{Language, read_workflow};
 
 /// The options of a run.
 #[derive(Debug)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each is an option of the command"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "each is an option of the command")]
 pub struct MakeflowOptions {
     pub file: PathBuf,
     pub language: Language,
@@ -140,13 +137,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     // Rules must also rerun when their context outside the workflow file changes. The context
     // consists of the wrappers and, in a nested workflow, the parent's rule that started this run.
     makeflow.context = RuleContext {
-        texts: Vec::from_iter(
-            options
-                .wrappers
-                .iter()
-                .cloned()
-                .chain(Nesting::parent_context()),
-        ),
+        texts: Vec::from_iter(options.wrappers.iter().cloned().chain(Nesting::parent_context())),
         files: options.wrapper_inputs.clone(),
     };
     for warning in &makeflow.warnings {
@@ -159,14 +150,9 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
     let mut site_files = SiteFiles::default();
     loop {
-        if let Some(exit) = run_pass(
-            options,
-            &makeflow,
-            &graph,
-            nesting.clone(),
-            &mut site_files,
-            reporter,
-        )? {
+        if let Some(exit) =
+            run_pass(options, &makeflow, &graph, nesting.clone(), &mut site_files, reporter)?
+        {
             return Ok(exit);
         }
         site_files = site_files.for_next_pass();
@@ -186,11 +172,7 @@ fn run_pass(
 ) -> Result<Option<ExitCode>, CommandError> {
     let (mut log, outputs, statuses) = resume::open_log(&options.log, makeflow, graph, &nesting)?;
     site_files.tasks_with_site_files = log.take_site_tasks();
-    let complete = Vec::from_iter(
-        statuses
-            .iter()
-            .map(|status| *status == RuleStatus::UpToDate),
-    );
+    let complete = Vec::from_iter(statuses.iter().map(|status| *status == RuleStatus::UpToDate));
     let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
     if let Some(limit) = options.storage_limit {
         let result = schedule.limit_storage(makeflow, graph, limit);
@@ -200,11 +182,7 @@ fn run_pass(
     send_interrupts(events.clone())?;
     // If the workflow is recursive (one of its own rules started this run), run one rule at a time.
     // Otherwise the number of processes would multiply at each level.
-    let slots = if nesting.is_recursive() {
-        1
-    } else {
-        options.place.max_local
-    };
+    let slots = if nesting.is_recursive() { 1 } else { options.place.max_local };
     let local = LocalJobs::new(slots, &events)?;
     let [waiting, ..] = schedule.counts();
     let master_queue = match waiting {
@@ -223,10 +201,7 @@ fn run_pass(
         files: HostFiles::new(makeflow, &options.log),
         load: LocalLoad::new(options.local_cores, options.local_memory),
         shared_directory: SharedDirectory::open(options, master_queue.is_some(), reporter),
-        has_batch_options: makeflow
-            .rules
-            .iter()
-            .any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
+        has_batch_options: makeflow.rules.iter().any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
         nested_uses: nested_command::count_nested(makeflow),
         local_jobs: local,
         master_queue,
@@ -257,19 +232,13 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
             *was_checked = true;
             let name = makeflow.name(input);
             if !local_path(name).exists() {
-                let first_output = rule
-                    .outputs
-                    .first()
-                    .map_or("(no output)", |output| makeflow.name(output));
+                let first_output =
+                    rule.outputs.first().map_or("(no output)", |output| makeflow.name(output));
                 missing.push((name.to_owned(), first_output.to_owned()));
             }
         }
     }
-    if missing.is_empty() {
-        Ok(())
-    } else {
-        Err(MakeflowError::Missing(missing))
-    }
+    if missing.is_empty() { Ok(()) } else { Err(MakeflowError::Missing(missing)) }
 }
 
 /// Builds the dependency graph of a workflow.
@@ -278,10 +247,7 @@ fn build_graph(file: &Path, makeflow: &Makeflow) -> Result<Graph, MakeflowError>
 }
 
 fn invalid(file: &Path, message: &impl ToString) -> MakeflowError {
-    MakeflowError::Invalid {
-        file: file.display().to_string(),
-        message: message.to_string(),
-    }
+    MakeflowError::Invalid { file: file.display().to_string(), message: message.to_string() }
 }
 
 /// Returns the default path of the log of the workflow in `path`.

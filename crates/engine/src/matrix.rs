@@ -44,9 +44,7 @@ impl Matrix {
     pub fn write(&self, path: &Path, format: MatrixFormat) -> Result<(), FileError> {
         let bytes = match format {
             MatrixFormat::Csv => self.csv().into_bytes(),
-            MatrixFormat::Npy => self
-                .to_npy()
-                .map_err(|source| FileError::new(path, source))?,
+            MatrixFormat::Npy => self.to_npy().map_err(|source| FileError::new(path, source))?,
         };
         fs::write(path, bytes).map_err(|source| FileError::new(path, source))
     }
@@ -109,10 +107,7 @@ mod tests {
     fn matrix(cells: [&str; 4]) -> Matrix {
         let names = ["=a", "b"].map(str::to_owned).to_vec();
         let cells = cells.map(|cell| Some(cell.to_owned()).filter(|cell| !cell.is_empty()));
-        Matrix {
-            names: [names.clone(), names],
-            cells: cells.to_vec(),
-        }
+        Matrix { names: [names.clone(), names], cells: cells.to_vec() }
     }
 
     #[test]
@@ -129,9 +124,6 @@ mod tests {
         assert_eq!(bytes.len() % 64, 32);
         assert_eq!(bytes[bytes.len() - 8..], (-300.0_f64).to_le_bytes());
         let error = matrix(["1", "x", "", ""]).to_npy().unwrap_err();
-        assert!(
-            error.to_string().contains("=a and b is not a number"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("=a and b is not a number"), "{error}");
     }
 }

@@ -77,21 +77,14 @@ impl Place {
 
     /// Returns the project to which jobs are submitted, if any.
     pub(crate) fn project(&self) -> Option<&str> {
-        if let Workers::Project(name) = &self.workers {
-            Some(name)
-        } else {
-            None
-        }
+        if let Workers::Project(name) = &self.workers { Some(name) } else { None }
     }
 
     /// Returns the location of the project's master, if jobs are submitted to a project.
     pub(crate) fn master(&self) -> Option<MasterLocation> {
         let name = self.project()?.to_owned();
-        let (address, project) = if name.contains(':') {
-            (Some(name), None)
-        } else {
-            (None, Some(name))
-        };
+        let (address, project) =
+            if name.contains(':') { (Some(name), None) } else { (None, Some(name)) };
         // Prefer the catalog, because only the catalog knows whether a standby has taken over. Use
         // a local master directly only if the user named no catalog, and the default catalog does
         // not list the project.
@@ -185,11 +178,7 @@ impl Place {
         };
         let workflow_master = WorkflowMaster::Embedded {
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
-            project: self
-                .listen
-                .name
-                .clone()
-                .unwrap_or_else(|| "workflow".to_owned()),
+            project: self.listen.name.clone().unwrap_or_else(|| "workflow".to_owned()),
             catalog: self
                 .catalog
                 .clone()
@@ -201,9 +190,7 @@ impl Place {
         if let Some(file) = &self.listen.port_file {
             write_port(file, port)?;
         }
-        reporter.message(&format!(
-            "workers connect to port {port}: work_queue_worker HOST {port}"
-        ));
+        reporter.message(&format!("workers connect to port {port}: work_queue_worker HOST {port}"));
         Ok(queue)
     }
 }

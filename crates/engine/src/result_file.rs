@@ -30,44 +30,22 @@ impl ResultWriter {
     pub fn open(path: Option<&Path>) -> Result<(ResultWriter, Vec<u8>), FileError> {
         let Some(path) = path else {
             let path = PathBuf::from("standard output");
-            return Ok((
-                ResultWriter {
-                    file: None,
-                    path,
-                    last_written: None,
-                },
-                Vec::new(),
-            ));
+            return Ok((ResultWriter { file: None, path, last_written: None }, Vec::new()));
         };
         let to_error = |source| FileError::new(path, source);
         let mut options = File::options();
-        let mut file = options
-            .create(true)
-            .read(true)
-            .append(true)
-            .open(path)
-            .map_err(to_error)?;
+        let mut file = options.create(true).read(true).append(true).open(path).map_err(to_error)?;
         let last_written = file.metadata().and_then(|stat| stat.modified()).ok();
         let mut text = Vec::new();
         file.read_to_end(&mut text).map_err(to_error)?;
-        let complete_len = text
-            .iter()
-            .rposition(|byte| *byte == b'\n')
-            .map_or(0, |end| end + 1);
+        let complete_len = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         if complete_len < text.len() {
             file.set_len(complete_len as u64).map_err(to_error)?;
             text.truncate(complete_len);
         }
         let path = path.to_owned();
         let file = Some(file);
-        Ok((
-            ResultWriter {
-                file,
-                path,
-                last_written,
-            },
-            text,
-        ))
+        Ok((ResultWriter { file, path, last_written }, text))
     }
 
     /// If an input of `previous_results` has changed, copies the result file to `FILE.outdated`,
@@ -105,17 +83,15 @@ impl ResultWriter {
                 .and_then(|fingerprints| fingerprints.has_changed(input))
                 .unwrap_or_else(|| is_newer(input))
         };
-        if let Some(changed) = used_inputs
-            .iter()
-            .find(|input| !previous_results.is_empty() && has_changed(input))
+        if let Some(changed) =
+            used_inputs.iter().find(|input| !previous_results.is_empty() && has_changed(input))
         {
             self.restart(changed, reporter)?;
             previous_results.clear();
         }
         if let Some(Err(error)) = fingerprints.as_ref().map(ResultSources::save) {
-            reporter.message(&format!(
-                "the fingerprints of the inputs cannot be recorded: {error}"
-            ));
+            reporter
+                .message(&format!("the fingerprints of the inputs cannot be recorded: {error}"));
         }
         Ok(())
     }
@@ -125,11 +101,7 @@ impl ResultWriter {
         let mut backup_path = self.path.clone().into_os_string();
         backup_path.push(".outdated");
         fs::copy(&self.path, &backup_path).map_err(to_error)?;
-        self.file
-            .as_ref()
-            .map(|file| file.set_len(0))
-            .transpose()
-            .map_err(to_error)?;
+        self.file.as_ref().map(|file| file.set_len(0)).transpose().map_err(to_error)?;
         reporter.message(&escape_control(&format!(
             "{} has changed, so all results are computed again; the earlier results are in {}",
             changed.display(),
@@ -145,9 +117,7 @@ impl ResultWriter {
     pub fn write(&mut self, text: &[u8]) -> Result<(), FileError> {
         let result = match &mut self.file {
             Some(file) => file.write_all(text),
-            None => io::stdout()
-                .write_all(text)
-                .and_then(|()| io::stdout().flush()),
+            None => io::stdout().write_all(text).and_then(|()| io::stdout().flush()),
         };
         result.map_err(|source| FileError::new(&self.path, source))
     }

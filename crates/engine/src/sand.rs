@@ -68,9 +68,7 @@ fn make_unique(name: &mut Vec<u8>, name_counts: &mut HashMap<Vec<u8>, u64>) -> b
         number += 1;
         *name = [&original[..], format!("/{number}").as_bytes()].concat();
     }
-    name_counts
-        .entry(original.clone())
-        .and_modify(|last| *last = number);
+    name_counts.entry(original.clone()).and_modify(|last| *last = number);
     name_counts.insert(name.clone(), 1);
     *name != original
 }

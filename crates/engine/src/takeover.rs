@@ -26,9 +26,7 @@ pub(crate) async fn connect(master: &MasterLocation) -> Result<Client, CommandEr
         return result;
     }
     while clock.now() < deadline
-        && result
-            .as_ref()
-            .is_err_and(|error| error.exit_code() == ExitCode::Unreachable)
+        && result.as_ref().is_err_and(|error| error.exit_code() == ExitCode::Unreachable)
     {
         // Blocking is harmless here, because no other task runs on this runtime yet.
         std::thread::sleep(Duration::from_secs(1));

@@ -154,23 +154,18 @@ impl Run<'_> {
                 BlockEvent::Ended(end) => self.handle_block_end(&end)?,
                 BlockEvent::TimedOut => {}
                 BlockEvent::Interrupted => {
-                    self.reporter
-                        .message("interrupted; run the same command again to resume");
+                    self.reporter.message("interrupted; run the same command again to resume");
                     return Ok(ExitCode::Interrupted);
                 }
             }
-            self.reporter
-                .progress(&format!("{} of {total} cells", self.wavefront.known()));
+            self.reporter.progress(&format!("{} of {total} cells", self.wavefront.known()));
         }
         self.reporter.clear_progress();
         self.finish()
     }
 
     fn finish(&self) -> Result<ExitCode, CommandError> {
-        let (known, total) = (
-            self.wavefront.known(),
-            self.options.width * self.options.height,
-        );
+        let (known, total) = (self.wavefront.known(), self.options.width * self.options.height);
         if let Some(failure) = &self.first_failure {
             let failure = escape_control(failure.trim());
             self.reporter.message(&format!(
@@ -182,14 +177,9 @@ impl Run<'_> {
         if let Some(output) = &self.options.output {
             let format = MatrixFormat::of(output);
             let unknown = || {
-                Unsupported(format!(
-                    "{}: a table that is neither .csv nor .npy",
-                    output.display()
-                ))
+                Unsupported(format!("{}: a table that is neither .csv nor .npy", output.display()))
             };
-            self.table
-                .matrix()
-                .write(output, format.ok_or_else(unknown)?)?;
+            self.table.matrix().write(output, format.ok_or_else(unknown)?)?;
         }
         if known < total {
             self.reporter.message(&format!(
@@ -198,8 +188,7 @@ impl Run<'_> {
             ));
             return Ok(ExitCode::Failed);
         }
-        self.reporter
-            .message(&format!("all {total} cells are known"));
+        self.reporter.message(&format!("all {total} cells are known"));
         Ok(ExitCode::Success)
     }
 
@@ -213,10 +202,7 @@ impl Run<'_> {
         // Keep at least 8 blocks along each side of the table. A block waits for its left and lower
         // neighbours, so a few large blocks would hardly run in parallel.
         let max = self.options.width.min(self.options.height) / 8;
-        self.options
-            .block_size
-            .unwrap_or(side.clamp(1, max.max(1)))
-            .max(1)
+        self.options.block_size.unwrap_or(side.clamp(1, max.max(1))).max(1)
     }
 
     fn start(&mut self, number: u64, block: WavefrontBlock) -> Result<(), CommandError> {
@@ -276,11 +262,7 @@ impl Run<'_> {
             Some(_) if self.blocks.is_interrupted() => {}
             Some(failure) => {
                 let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
-                let text = if stderr.trim().is_empty() {
-                    failure.clone()
-                } else {
-                    stderr
-                };
+                let text = if stderr.trim().is_empty() { failure.clone() } else { stderr };
                 self.first_failure.get_or_insert(text);
             }
         }

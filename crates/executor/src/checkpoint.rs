@@ -45,10 +45,7 @@ pub(crate) fn build_snapshot(
     finished: &FinishedRun,
     saved: &SavedFiles,
 ) -> io::Result<Checkpoint> {
-    let Some(spec) = run
-        .checkpoint
-        .as_ref()
-        .filter(|_| checkpoint_outputs(run).next().is_some())
+    let Some(spec) = run.checkpoint.as_ref().filter(|_| checkpoint_outputs(run).next().is_some())
     else {
         // Return an empty snapshot, because a task that declares no checkpoint files restarts from
         // the beginning.
@@ -77,10 +74,7 @@ pub(crate) fn build_snapshot(
 /// Returns a stream's stored file. A stream that is only in memory is stored first.
 fn store_stream(store: &ContentStore, stream: &CapturedStream) -> io::Result<Option<FileRef>> {
     match stream.file {
-        Some(digest) => Ok(Some(FileRef {
-            digest,
-            bytes: stream.bytes,
-        })),
+        Some(digest) => Ok(Some(FileRef { digest, bytes: stream.bytes })),
         None => store_bytes(store, &stream.tail),
     }
 }
@@ -100,9 +94,5 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
 fn to_snapshot_input(name: &str, file: FileRef) -> InputFile {
     let name =
         RelPath::new(&format!("(checkpoint's {name})")).expect("the fixed name is a valid path");
-    InputFile {
-        name,
-        file,
-        kind: InputKind::Data,
-    }
+    InputFile { name, file, kind: InputKind::Data }
 }

@@ -30,14 +30,9 @@ struct Attributes {
 impl CleanMark {
     /// Marks the directory `name` in `parent` as clean. An empty name means `parent` itself.
     pub fn set(&mut self, parent: BorrowedFd<'_>, name: &CStr) {
-        let backdated_time = Timespec {
-            tv_sec: (wall_ms() / 1_000) as i64 - BACKDATE_S,
-            tv_nsec: 0,
-        };
-        let times = Timestamps {
-            last_access: backdated_time,
-            last_modification: backdated_time,
-        };
+        let backdated_time =
+            Timespec { tv_sec: (wall_ms() / 1_000) as i64 - BACKDATE_S, tv_nsec: 0 };
+        let times = Timestamps { last_access: backdated_time, last_modification: backdated_time };
         let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
         let result = rustix::fs::utimensat(parent, name, &times, flags);
         self.0 = result.ok().and_then(|()| read_attributes(parent, name));
@@ -87,10 +82,7 @@ mod tests {
         let dir = base.path().join("dir");
         fs::create_dir(&dir).expect("the directory is created");
         let mut mark = CleanMark::default();
-        assert!(
-            !mark.is_valid(parent.as_fd(), c"dir"),
-            "a mark that was never set is invalid"
-        );
+        assert!(!mark.is_valid(parent.as_fd(), c"dir"), "a mark that was never set is invalid");
         let changes: [&dyn Fn(); 4] = [
             &|| fs::write(dir.join("file"), "").expect("the file is written"),
             &|| fs::remove_file(dir.join("file")).expect("the file is removed"),
@@ -110,10 +102,7 @@ mod tests {
             assert!(!mark.is_valid(parent.as_fd(), c"dir"), "{index}");
         }
         mark.set(parent.as_fd(), c"");
-        assert!(
-            mark.is_valid(parent.as_fd(), c""),
-            "an empty name marks the parent directory"
-        );
+        assert!(mark.is_valid(parent.as_fd(), c""), "an empty name marks the parent directory");
         fs::write(base.path().join("beside"), "").expect("the file is written");
         assert!(!mark.is_valid(parent.as_fd(), c""));
     }

@@ -103,10 +103,7 @@ pub(super) fn collect(
     };
     for output in run.outputs.iter().filter(applies) {
         let need = glob::effective_need(output);
-        collector.collect_declared(&OutputFile {
-            need,
-            ..output.clone()
-        })?;
+        collector.collect_declared(&OutputFile { need, ..output.clone() })?;
     }
     collector.collect_links()?;
     collector.finish_pack()?;
@@ -122,9 +119,7 @@ pub(super) fn collect(
         // limit.
         let undeclared_files = collector.find_undeclared_files(run).unwrap_or_default();
         let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
-        collector
-            .dropped
-            .extend(undeclared_files.into_iter().take(entries_left));
+        collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
     }
     Ok(CollectedOutputs {
         outputs: collector.outputs,
@@ -145,9 +140,7 @@ pub(super) fn move_into_store(
 ) -> io::Result<Digest> {
     let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if !is_same_file(&stat, expected) {
-        return Err(io::Error::other(
-            "the output was replaced while it was being collected",
-        ));
+        return Err(io::Error::other("the output was replaced while it was being collected"));
     }
     let mut path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     path.push(OsStr::from_bytes(name));
@@ -160,18 +153,12 @@ pub(super) fn store_failure(name: &str, error: &io::Error) -> ExitReason {
     if is_no_space(error) {
         return ExitReason::NoSpace;
     }
-    ExitReason::CollectingFailed {
-        name: name.to_owned(),
-        reason: error.to_string(),
-    }
+    ExitReason::CollectingFailed { name: name.to_owned(), reason: error.to_string() }
 }
 
 /// Returns whether the disk or the quota is full. On another disk the run may succeed.
 pub(super) fn is_no_space(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 struct Collector<'a> {
@@ -329,12 +316,8 @@ impl Collector<'_> {
     ) -> Result<BTreeMap<String, EntryNames>, ExitReason> {
         let mut matches: BTreeMap<String, EntryNames> = BTreeMap::new();
         let (base_name, mut count) = (pattern.base(), 0);
-        let full_name = |path: &[u8]| {
-            format!(
-                "{base_name}/{}",
-                os_text::encode_except(path, char::is_control)
-            )
-        };
+        let full_name =
+            |path: &[u8]| format!("{base_name}/{}", os_text::encode_except(path, char::is_control));
         let add_link = |path: Vec<u8>| {
             if self.unsearched_links.len() < UNDECLARED_SCANNED_MAX {
                 self.unsearched_links
@@ -559,8 +542,7 @@ impl Collector<'_> {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let file = File::from(rustix::fs::openat(dir, file_name, flags, Mode::empty())?);
             let attributes = self.attributes_of(stat);
-            self.pack
-                .add_file(&name.as_bytes(), attributes, bytes, file)?;
+            self.pack.add_file(&name.as_bytes(), attributes, bytes, file)?;
             rustix::fs::unlinkat(dir, file_name, AtFlags::empty())?;
         }
         self.collected_names.insert(name.clone());
@@ -664,10 +646,7 @@ impl Collector<'_> {
                 Err(ExitReason::TooMuchOutput)
             }
             OutputNeed::Required | OutputNeed::Present => {
-                self.missing.push(MissingOutput {
-                    name: name.to_owned(),
-                    reason,
-                });
+                self.missing.push(MissingOutput { name: name.to_owned(), reason });
                 Ok(())
             }
         }

@@ -79,10 +79,7 @@ impl ControlGroup {
         {
             control.cores_milli = cores_milli;
             // If the write fails, run the task with the previous share.
-            let _ = write(
-                &control.weight,
-                &control.version.weight(cores_milli).to_string(),
-            );
+            let _ = write(&control.weight, &control.version.weight(cores_milli).to_string());
         }
     }
 
@@ -123,19 +120,13 @@ impl ControlGroup {
 impl MemoryControl {
     fn open(group: &Path, version: Version) -> io::Result<Self> {
         let (limit, events, swap) = match version {
-            Version::V1 => (
-                "memory.limit_in_bytes",
-                "memory.oom_control",
-                "memory.swappiness",
-            ),
+            Version::V1 => ("memory.limit_in_bytes", "memory.oom_control", "memory.swappiness"),
             Version::V2 => ("memory.max", "memory.events", "memory.swap.max"),
         };
         // Disable swap, because a swapping task slows down the others. Kernels without swap lack
         // this file.
-        let _ = File::options()
-            .write(true)
-            .open(group.join(swap))
-            .and_then(|file| write(&file, "0"));
+        let _ =
+            File::options().write(true).open(group.join(swap)).and_then(|file| write(&file, "0"));
         Ok(Self {
             limit: File::options().write(true).open(group.join(limit))?,
             events: File::open(group.join(events))?,
@@ -235,10 +226,7 @@ fn prepare_v2_parent() {
             return;
         }
         for process in read("cgroup.procs").lines() {
-            let _ = fs::write(
-                current_group.join(WORKER_GROUP).join("cgroup.procs"),
-                process,
-            );
+            let _ = fs::write(current_group.join(WORKER_GROUP).join("cgroup.procs"), process);
         }
         let enable =
             |controller| fs::write(current_group.join("cgroup.subtree_control"), controller);
@@ -316,10 +304,7 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
         let (root, mount_point) = (mount.next()?, mount.next()?);
-        let (kind, options) = (
-            file_system.split(' ').next()?,
-            file_system.split(' ').next_back()?,
-        );
+        let (kind, options) = (file_system.split(' ').next()?, file_system.split(' ').next_back()?);
         let is_wanted = match controller {
             "" => kind == "cgroup2",
             _named => kind == "cgroup" && has_word(options, ',', controller),
@@ -330,9 +315,7 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
 }
 
 fn has_word(text: &str, separator: char, word: &str) -> bool {
-    text.trim()
-        .split(separator)
-        .any(|candidate| candidate == word)
+    text.trim().split(separator).any(|candidate| candidate == word)
 }
 
 /// Replaces the value of a control file.
@@ -371,22 +354,13 @@ mod tests {
         assert_eq!(find(""), Some("/sys/fs/cgroup/unified/user.slice/a".into()));
         assert_eq!(find("pids"), None);
         // The group of another container is not mounted here.
-        assert_eq!(
-            find_directory("5:memory:/docker/2e", MOUNTS, "memory"),
-            None
-        );
+        assert_eq!(find_directory("5:memory:/docker/2e", MOUNTS, "memory"), None);
     }
 
     #[test]
     fn cpu_weight_scales_with_cores() {
-        assert_eq!(
-            [500, 1_000, 8_000].map(|cores| Version::V1.weight(cores)),
-            [512, 1_024, 8_192]
-        );
-        assert_eq!(
-            [500, 1_000, 8_000].map(|cores| Version::V2.weight(cores)),
-            [50, 100, 800]
-        );
+        assert_eq!([500, 1_000, 8_000].map(|cores| Version::V1.weight(cores)), [512, 1_024, 8_192]);
+        assert_eq!([500, 1_000, 8_000].map(|cores| Version::V2.weight(cores)), [50, 100, 800]);
         assert_eq!((Version::V1.weight(0), Version::V2.weight(0)), (2, 1));
     }
 
@@ -412,11 +386,7 @@ mod tests {
             let written_limit = fs::read_to_string(group.path().join(limit)).expect("read");
             // The task's 200 MiB, plus 8 MiB for the supervisor.
             assert_eq!(written_limit, (208_u64 << 20).to_string());
-            assert_eq!(
-                slot.exceeded_memory(),
-                None,
-                "OOM kills of earlier tasks are ignored"
-            );
+            assert_eq!(slot.exceeded_memory(), None, "OOM kills of earlier tasks are ignored");
             fs::write(group.path().join(events), "low 0\noom_kill 4\n")
                 .expect("the control file is written");
             assert_eq!(slot.exceeded_memory(), Some(208 << 20));

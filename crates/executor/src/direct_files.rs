@@ -28,19 +28,13 @@ pub(super) struct DirectOutput {
 /// Places an input in the current directory. Moves the copy that the command prepared in
 /// `direct_dir` if it still exists, and otherwise copies the user's original file.
 pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), ExitReason> {
-    let (copy, name) = (
-        DirectInput::path(direct_dir, input.number),
-        path_of(&input.name),
-    );
+    let (copy, name) = (DirectInput::path(direct_dir, input.number), path_of(&input.name));
     let move_result = fs::rename(&copy, &name).or_else(|_| {
         // Fall back to copying, because files cannot be renamed into an overlay mount.
         let metadata = copy.metadata()?;
         // `copy_input` checks its source's ctime, so give it the ctime of the prepared copy.
         let changed_ns = muster_store::direct_copy::changed_ns(&metadata);
-        let prepared_input = DirectInput {
-            changed_ns,
-            ..input.clone()
-        };
+        let prepared_input = DirectInput { changed_ns, ..input.clone() };
         copy_input(&copy, &prepared_input, &name).and_then(|()| fs::remove_file(&copy))
     });
     let source = os_text::decode(&input.source);
@@ -48,10 +42,7 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
     match move_result.or_else(|_| copy_input(source, input, &name)) {
         Ok(()) => Ok(()),
         Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::InvalidData | io::ErrorKind::NotFound
-            ) =>
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) =>
         {
             Err(ExitReason::InputMissing(input.name.clone()))
         }
@@ -77,9 +68,7 @@ pub(super) fn move_output(
         return None;
     }
     // Pick a random number, because several workers share the directory without coordinating.
-    let number = RandomState::new()
-        .hash_one((std::process::id(), stat.st_ino))
-        .max(1);
+    let number = RandomState::new().hash_one((std::process::id(), stat.st_ino)).max(1);
     let target = direct_output_path(direct_dir, number);
     rustix::fs::renameat_with(dir, name, CWD, target, RenameFlags::NOREPLACE).ok()?;
     Some(DirectOutput { digest, number })

@@ -82,13 +82,11 @@ impl DiskQuota {
             (Resource::Files, usage.files, self.files_max),
         ];
         let exceeded = limits.into_iter().find(|(_, usage, max)| usage > max);
-        Ok(
-            exceeded.map(|(resource, measured, limit)| ExitReason::Exhausted {
-                resource,
-                measured,
-                limit,
-            }),
-        )
+        Ok(exceeded.map(|(resource, measured, limit)| ExitReason::Exhausted {
+            resource,
+            measured,
+            limit,
+        }))
     }
 
     /// Measures the sandbox down to [`DEPTH_MAX`] levels. The task may change it meanwhile; files

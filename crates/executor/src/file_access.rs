@@ -72,12 +72,8 @@ impl Restriction {
         always_allowed: Vec<(PathBuf, Access)>,
         working_dir: PathBuf,
     ) -> Restriction {
-        let links = rules
-            .state_links
-            .iter()
-            .filter_map(|dir| fs::read_dir(dir).ok())
-            .flatten()
-            .flatten();
+        let links =
+            rules.state_links.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
         // Hide a link's target if it is a file, or a directory that contains credentials.
         let link_targets = links.map(|link| link.path()).filter(|target| {
             target.is_file()
@@ -90,15 +86,9 @@ impl Restriction {
         hidden.sort();
         hidden.dedup_by(|descendant, ancestor| descendant.starts_with(ancestor));
         let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
-            let readable = SYSTEM_PATHS
-                .iter()
-                .map(Path::new)
-                .chain(rules.readable.iter().map(Path::new));
-            let writable = rules
-                .writable
-                .iter()
-                .map(Path::new)
-                .chain([Path::new(DEVICES)]);
+            let readable =
+                SYSTEM_PATHS.iter().map(Path::new).chain(rules.readable.iter().map(Path::new));
+            let writable = rules.writable.iter().map(Path::new).chain([Path::new(DEVICES)]);
             readable
                 .map(|path| (path, Access::Read))
                 .chain(writable.map(|path| (path, Access::Write)))
@@ -110,13 +100,7 @@ impl Restriction {
             .into_iter()
             .filter_map(|(path, access)| Some((path.canonicalize().ok()?, access)))
             .collect();
-        Restriction {
-            protection: rules.protection,
-            hidden,
-            allowed,
-            always_allowed,
-            working_dir,
-        }
+        Restriction { protection: rules.protection, hidden, allowed, always_allowed, working_dir }
     }
 
     /// Returns whether the task may send signals only to its own processes, on kernels that can

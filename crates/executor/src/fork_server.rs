@@ -125,11 +125,7 @@ impl ForkServer {
             generation: 0,
             slots_link: ShortLink::create(&config.state_dir.join("slots")),
         };
-        Ok(Self {
-            config,
-            running: Mutex::new(running),
-            starter,
-        })
+        Ok(Self { config, running: Mutex::new(running), starter })
     }
 
     /// Reads what the task in a slot has written to `source`, starting at byte offset `from`.
@@ -315,19 +311,11 @@ impl RunningServer {
 
 /// Creates a directory that only its owner can access, and any missing parents.
 fn create_directory(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 pub(super) fn socket_pair(kind: SocketType) -> io::Result<(OwnedFd, OwnedFd)> {
-    Ok(rustix::net::socketpair(
-        AddressFamily::UNIX,
-        kind,
-        SocketFlags::CLOEXEC,
-        None,
-    )?)
+    Ok(rustix::net::socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)?)
 }
 
 fn utf8_path(path: &Path) -> io::Result<String> {
@@ -339,10 +327,7 @@ fn utf8_path(path: &Path) -> io::Result<String> {
 }
 
 /// How long a fork server that has closed one of its sockets may take to close the others.
-const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 50_000_000,
-};
+const SERVER_EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 /// Linux's `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4_096;
 

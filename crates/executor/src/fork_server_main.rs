@@ -143,11 +143,7 @@ impl ForkServerLoop {
                     .values()
                     .map(|supervisor| PollFd::new(&supervisor.exit_fd, PollFlags::IN)),
             );
-            fds.extend(
-                self.relay
-                    .iter()
-                    .map(|relay| PollFd::new(&relay.signals, PollFlags::IN)),
-            );
+            fds.extend(self.relay.iter().map(|relay| PollFd::new(&relay.signals, PollFlags::IN)));
             match poll(&mut fds, None) {
                 Err(Errno::INTR) => continue,
                 result => result?,
@@ -160,10 +156,8 @@ impl ForkServerLoop {
                 ))?;
             }
             let slots: Vec<u32> = self.supervisors.keys().copied().collect();
-            for (slot, _) in slots
-                .into_iter()
-                .zip(&ready[1..])
-                .filter(|(_, has_exited)| **has_exited)
+            for (slot, _) in
+                slots.into_iter().zip(&ready[1..]).filter(|(_, has_exited)| **has_exited)
             {
                 // The supervisor has exited, but its task's processes may still be running.
                 self.kill_supervisor(slot)?;
@@ -194,13 +188,8 @@ impl ForkServerLoop {
         loop {
             let mut orphans = process_tree::list_children()?;
             orphans.retain(|orphan| {
-                self.relay
-                    .as_ref()
-                    .is_none_or(|relay| relay.probe != *orphan)
-                    && self
-                        .supervisors
-                        .values()
-                        .all(|supervisor| supervisor.pid != *orphan)
+                self.relay.as_ref().is_none_or(|relay| relay.probe != *orphan)
+                    && self.supervisors.values().all(|supervisor| supervisor.pid != *orphan)
             });
             if orphans.is_empty() {
                 return Ok(());
@@ -225,14 +214,12 @@ impl ForkServerLoop {
         match unsafe { sys::fork_process(confinement) } {
             Ok(Fork::Parent(pid)) => {
                 let exit_fd = pidfd_open(pid, PidfdFlags::empty()).unwrap_or(exit_fd);
-                self.supervisors
-                    .insert(request.slot, Supervisor { pid, exit_fd });
+                self.supervisors.insert(request.slot, Supervisor { pid, exit_fd });
             }
             Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &exit_pipe_writer),
-            Err(error) => send_refusal(
-                &link,
-                &format!("a slot supervisor cannot be started: {error}"),
-            ),
+            Err(error) => {
+                send_refusal(&link, &format!("a slot supervisor cannot be started: {error}"))
+            }
         }
         Ok(())
     }
@@ -266,10 +253,7 @@ impl ForkServerLoop {
                 sys::exit_immediately(1)
             }
             Err(_) => {
-                send_refusal(
-                    link,
-                    &format!("slot {}: its supervisor panicked", request.slot),
-                );
+                send_refusal(link, &format!("slot {}: its supervisor panicked", request.slot));
                 sys::exit_immediately(101)
             }
         }
@@ -293,9 +277,7 @@ impl ForkServerLoop {
 
     fn kill_all(mut self) -> io::Result<()> {
         // Signal all supervisors before waiting, because a large process takes seconds to exit.
-        std::mem::take(&mut self.supervisors)
-            .values()
-            .for_each(Supervisor::kill);
+        std::mem::take(&mut self.supervisors).values().for_each(Supervisor::kill);
         self.relay = None;
         self.kill_orphans()?;
         control_group::clean_up_groups();

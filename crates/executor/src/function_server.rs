@@ -70,10 +70,7 @@ impl FunctionServer {
         let (ours, theirs) = UnixStream::pair().map_err(to_exit_reason)?;
         ours.set_nonblocking(true).map_err(to_exit_reason)?;
         // Make the socket our own standard input temporarily, so that the server inherits it.
-        let saved_stdin = io::stdin()
-            .as_fd()
-            .try_clone_to_owned()
-            .map_err(to_exit_reason)?;
+        let saved_stdin = io::stdin().as_fd().try_clone_to_owned().map_err(to_exit_reason)?;
         sys::redirect(StandardStream::In, theirs.as_fd()).map_err(to_exit_reason)?;
         let start_result = starter.start(run, context);
         sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
@@ -124,11 +121,8 @@ impl FunctionServer {
 
     /// The socket, and the events to poll it for.
     pub fn poll_interest(&self) -> (BorrowedFd<'_>, PollFlags) {
-        let flags = if self.unsent.is_empty() {
-            PollFlags::IN
-        } else {
-            PollFlags::IN | PollFlags::OUT
-        };
+        let flags =
+            if self.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
         (self.socket.as_fd(), flags)
     }
 
@@ -152,10 +146,7 @@ impl FunctionServer {
             }
         }
         while self.answer_bytes_read < ANSWER_BYTES {
-            match self
-                .socket
-                .read(&mut self.answer[self.answer_bytes_read..])?
-            {
+            match self.socket.read(&mut self.answer[self.answer_bytes_read..])? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 read => self.answer_bytes_read += read,
             }

@@ -17,11 +17,7 @@ use muster_proto::task::{OutputFile, OutputNeed};
 /// `Present` (must exist). Older workers expand wildcards only in the last component. With
 /// `Optional` they would silently drop the files, whereas with `Present` they fail the task.
 pub fn declared_need(pattern: &str) -> OutputNeed {
-    if has_wildcard_directory(pattern) {
-        OutputNeed::Present
-    } else {
-        OutputNeed::Optional
-    }
+    if has_wildcard_directory(pattern) { OutputNeed::Present } else { OutputNeed::Optional }
 }
 
 /// Returns the `OutputNeed` that the worker applies to an output. A pattern such as `out/*/stats`
@@ -37,8 +33,7 @@ pub(super) fn effective_need(output: &OutputFile) -> OutputNeed {
 
 /// Returns whether a component before the last contains a wildcard.
 pub fn has_wildcard_directory(name: &str) -> bool {
-    name.rsplit_once('/')
-        .is_some_and(|(directory, _)| is_pattern(directory))
+    name.rsplit_once('/').is_some_and(|(directory, _)| is_pattern(directory))
 }
 
 /// Returns the path whose parent directories are created before the task starts. For `out/*/stats`

@@ -34,11 +34,7 @@ impl UserDirectory {
             // The check writes a probe file. On a network file system, tasks could see that file in
             // the user's directory, so write it in the marker directory instead.
             file_system
-                .find_lack_of_space(if file_system.is_remote() {
-                    &self.marker
-                } else {
-                    &self.dir
-                })
+                .find_lack_of_space(if file_system.is_remote() { &self.marker } else { &self.dir })
                 .is_some()
         })
     }
@@ -53,10 +49,8 @@ impl UserDirectory {
         };
         let dir = open(&spec.directory, OFlags::empty())?;
         let marker = open(&spec.marker, OFlags::NOFOLLOW)?;
-        let (dir_stat, marker_stat) = (
-            rustix::fs::fstat(&dir).ok()?,
-            rustix::fs::fstat(&marker).ok()?,
-        );
+        let (dir_stat, marker_stat) =
+            (rustix::fs::fstat(&dir).ok()?, rustix::fs::fstat(&marker).ok()?);
         // Ignore the setgid bit, which the marker inherits in a group's project directory.
         let is_private = marker_stat.st_uid == rustix::process::geteuid().as_raw()
             && Mode::from_raw_mode(marker_stat.st_mode) - Mode::SGID == Mode::RWXU;
@@ -72,16 +66,11 @@ pub(super) fn lower_limits(spec: &InPlace) -> Vec<LowerLimit> {
         return Vec::new();
     }
     // Each entry is `(resource number, soft limit, hard limit)`.
-    let lower = spec
-        .limits
-        .iter()
-        .filter_map(|(rlimit_number, _, user_limit)| {
-            let (resource, kind) = LIMITS.get(usize::from(*rlimit_number)).cloned().flatten()?;
-            let value = getrlimit(resource)
-                .maximum
-                .filter(|host_limit| host_limit < user_limit)?;
-            Some(LowerLimit { kind, value })
-        });
+    let lower = spec.limits.iter().filter_map(|(rlimit_number, _, user_limit)| {
+        let (resource, kind) = LIMITS.get(usize::from(*rlimit_number)).cloned().flatten()?;
+        let value = getrlimit(resource).maximum.filter(|host_limit| host_limit < user_limit)?;
+        Some(LowerLimit { kind, value })
+    });
     lower.collect()
 }
 
@@ -105,12 +94,7 @@ pub(super) struct OutputStamps(Vec<Option<FileStamp>>);
 
 impl OutputStamps {
     pub fn record(dir: BorrowedFd<'_>, run: &RunSpec) -> Self {
-        Self(
-            run.outputs
-                .iter()
-                .map(|output| read_stamp(dir, output))
-                .collect(),
-        )
+        Self(run.outputs.iter().map(|output| read_stamp(dir, output)).collect())
     }
 
     /// Returns the required outputs that the run has not written.
@@ -145,10 +129,7 @@ impl OutputStamps {
                     }
                     Some(_) => return None,
                 };
-                Some(MissingOutput {
-                    name: output.name.as_str().to_owned(),
-                    reason,
-                })
+                Some(MissingOutput { name: output.name.as_str().to_owned(), reason })
             })
             .collect()
     }

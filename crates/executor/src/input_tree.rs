@@ -44,19 +44,13 @@ impl<'a> InputTree<'a> {
     /// its path must not overlap with another archive or with an input that another task produces.
     pub fn find_all(run: &'a RunSpec) -> Vec<Self> {
         let mut archives: BTreeMap<&RelPath, Vec<&InputFile>> = BTreeMap::new();
-        for input in run
-            .inputs
-            .iter()
-            .filter(|input| input.kind == InputKind::Archive)
-        {
+        for input in run.inputs.iter().filter(|input| input.kind == InputKind::Archive) {
             archives.entry(&input.name).or_default().push(input);
         }
         // `made_inputs` are outputs of other tasks. Their `overlay` field is unrelated to overlay
         // mounts: it means that the files are merged into another input directory.
-        let has_merged_input = run
-            .made_inputs
-            .iter()
-            .any(|made_input| made_input.overlay.is_some());
+        let has_merged_input =
+            run.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
         // An archive named `HERE` is unpacked at the top of the sandbox, so it overlaps everything.
         if has_merged_input || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
@@ -73,11 +67,7 @@ impl<'a> InputTree<'a> {
             let files = (run.inputs.iter()).filter(|input| {
                 input.kind != InputKind::Archive && input.name.below(name).is_some()
             });
-            InputTree {
-                name,
-                archives: parts.clone(),
-                files: files.collect(),
-            }
+            InputTree { name, archives: parts.clone(), files: files.collect() }
         });
         trees.collect()
     }
@@ -122,10 +112,8 @@ impl<'a> InputTree<'a> {
             names.push(result.map_err(|error| staging_failure(&input.name, &error))?);
         }
         let mut directories = Vec::new();
-        let with_destination = |input: &InputFile| InputFile {
-            name: destination.clone(),
-            ..input.clone()
-        };
+        let with_destination =
+            |input: &InputFile| InputFile { name: destination.clone(), ..input.clone() };
         for input in &self.archives {
             // The last argument can rename or skip entries. `&Some` keeps them all unchanged.
             let unpacked = unpack_archive(store, run, dir, &with_destination(input), &Some)?;

@@ -21,10 +21,7 @@ impl IoCounter {
     pub fn new() -> Self {
         let files = File::open("/proc/self/io")
             .and_then(|process_io| Ok([process_io, File::open("/proc/thread-self/io")?]));
-        let mut counter = Self {
-            files: files.ok(),
-            previous_totals: [0; 2],
-        };
+        let mut counter = Self { files: files.ok(), previous_totals: [0; 2] };
         counter.take();
         counter
     }

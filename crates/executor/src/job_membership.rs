@@ -56,9 +56,7 @@ pub(super) fn is_in_job() -> bool {
 
 /// Returns whether a process group belongs to the worker or the fork server of a batch job.
 pub(super) fn is_job_group(group: Pid) -> bool {
-    JOB_GROUPS
-        .get()
-        .is_some_and(|groups| groups.contains(&group))
+    JOB_GROUPS.get().is_some_and(|groups| groups.contains(&group))
 }
 
 /// Stops and continues the tasks together with the worker's process group.
@@ -98,11 +96,7 @@ impl SuspensionRelay {
         sys::drain_signals(std::os::fd::AsFd::as_fd(&self.signals));
         let changes = WaitIdOptions::STOPPED | WaitIdOptions::CONTINUED | WaitIdOptions::NOHANG;
         while let Ok(Some(status)) = waitid(WaitId::Pid(self.probe), changes) {
-            let signal = if status.stopped() {
-                Signal::STOP
-            } else {
-                Signal::CONT
-            };
+            let signal = if status.stopped() { Signal::STOP } else { Signal::CONT };
             process_tree::signal_trees(supervisors.to_vec(), signal)?;
         }
         Ok(())

@@ -21,11 +21,9 @@ pub(super) fn end_steps(processes: &[Pid]) {
     }
     // Kill the other processes first, so that the task's script cannot continue when `srun`
     // returns.
-    for (targets, signal) in [
-        (&others, Signal::KILL),
-        (&launchers, Signal::TERM),
-        (&launchers, Signal::CONT),
-    ] {
+    for (targets, signal) in
+        [(&others, Signal::KILL), (&launchers, Signal::TERM), (&launchers, Signal::CONT)]
+    {
         for process in targets {
             // Ignore errors, because the process may already have exited.
             let _ = kill_process(*process, signal);
@@ -50,7 +48,4 @@ fn is_srun(process: Pid) -> bool {
 /// How long to wait for steps to end. This exceeds the 32 seconds that `srun` waits by default for
 /// an unresponsive node.
 const STEP_END_TIMEOUT: Span = Span::secs(40);
-const CHECK_INTERVAL: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 20_000_000,
-};
+const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };

@@ -38,11 +38,8 @@ fn save_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
         os_text::decode(&format!("{name}={value}\0")).into_owned()
     };
     let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(kept_variables_path(copy))?;
+    let mut file =
+        options.write(true).create_new(true).mode(0o600).open(kept_variables_path(copy))?;
     file.write_all(&Vec::from_iter(run.user_variables().flat_map(entry)))
 }
 
@@ -135,11 +132,6 @@ mod tests {
         let found = find_kept_sandbox(dir.path(), 3);
         assert_eq!(found, Some(dir.path().join(format!("3-{future_ms}"))));
         assert_eq!(find_kept_sandbox(dir.path(), 4), None);
-        assert_eq!(
-            fs::read_dir(dir.path())
-                .expect("the directory can be listed")
-                .count(),
-            3
-        );
+        assert_eq!(fs::read_dir(dir.path()).expect("the directory can be listed").count(), 3);
     }
 }

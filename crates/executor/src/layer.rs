@@ -83,15 +83,11 @@ pub(super) fn choose_files(
         let InputKind::File(attributes) = input.kind else {
             return None;
         };
-        let store_path = store
-            .apply_user_attributes(input.file.digest, attributes)
-            .ok()??;
+        let store_path = store.apply_user_attributes(input.file.digest, attributes).ok()??;
         let name = path_from_sandbox_root(&input.name, work_depth)?;
         Some(LayerFile { name, store_path })
     });
-    files
-        .collect::<Option<Vec<LayerFile>>>()
-        .unwrap_or_default()
+    files.collect::<Option<Vec<LayerFile>>>().unwrap_or_default()
 }
 
 /// Returns an input's path relative to the sandbox root. The working directory is nested in
@@ -129,13 +125,7 @@ pub(super) fn mount_layer(
     let overlay_workdir = open_directory(slot, LAYER_WORK_DIR)?;
     for file in files {
         create_parents(layer_dir.as_fd(), &file.name)?;
-        rustix::fs::linkat(
-            CWD,
-            &file.store_path,
-            &layer_dir,
-            &file.name,
-            AtFlags::empty(),
-        )?;
+        rustix::fs::linkat(CWD, &file.store_path, &layer_dir, &file.name, AtFlags::empty())?;
     }
     // Without `volatile`, unmounting waits until the whole disk is synced.
     let options = match mounts {
@@ -154,13 +144,7 @@ pub(super) fn mount_layer(
     );
     let options = CString::new(options)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    rustix::mount::mount(
-        "muster",
-        path(sandbox_root),
-        "overlay",
-        flags,
-        options.as_c_str(),
-    )?;
+    rustix::mount::mount("muster", path(sandbox_root), "overlay", flags, options.as_c_str())?;
     open_directory(slot, SANDBOX_DIR)
 }
 
@@ -182,21 +166,14 @@ fn create_parents(layer_dir: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
 pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]) -> u64 {
     let path_of = |fd: BorrowedFd<'_>| PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()));
     let layer_dir = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
-    let lower_dirs = trees
-        .iter()
-        .map(|tree| path_of(tree.dir.as_fd()))
-        .chain([layer_dir]);
+    let lower_dirs = trees.iter().map(|tree| path_of(tree.dir.as_fd())).chain([layer_dir]);
     let mut pending = Vec::from_iter(lower_dirs.map(|lower| lower.join(OsStr::from_bytes(path))));
     let mut bytes = 0;
     while let Some(path) = pending.pop() {
         match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {
                 pending.extend(
-                    path.read_dir()
-                        .into_iter()
-                        .flatten()
-                        .flatten()
-                        .map(|entry| entry.path()),
+                    path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
                 );
             }
             Ok(metadata) => bytes += metadata.len().next_multiple_of(DISK_BLOCK_BYTES),

@@ -45,8 +45,7 @@ pub(super) fn read_output(
     let offset = from.min(file.metadata()?.len());
     file.seek(SeekFrom::Start(offset))?;
     let mut bytes = Vec::new();
-    file.take(OUTPUT_CHUNK_BYTES_MAX as u64)
-        .read_to_end(&mut bytes)?;
+    file.take(OUTPUT_CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes)?;
     Ok((offset, bytes))
 }
 
@@ -72,10 +71,7 @@ mod tests {
         let read_from = |from| {
             read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read")
         };
-        assert_eq!(
-            read_from(0),
-            (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec())
-        );
+        assert_eq!(read_from(0), (0, contents[..OUTPUT_CHUNK_BYTES_MAX].to_vec()));
         assert_eq!(read_from(20), (20, contents[20..].to_vec()));
         let length = contents.len() as u64;
         assert_eq!(read_from(length), (length, Vec::new()));
@@ -101,10 +97,7 @@ mod tests {
         let chunk = read_output(&slot, &file("dir/log"), 5).expect("the output can be read");
         assert_eq!(chunk, (5, b"1".to_vec()));
         for name in ["link", "away/secret", "near/log", "pipe", "dir", "none"] {
-            assert!(
-                read_output(&slot, &file(name), 0).is_err(),
-                "reading {name} must fail"
-            );
+            assert!(read_output(&slot, &file(name), 0).is_err(), "reading {name} must fail");
         }
         assert!(
             read_output(&slot, &OutputSource::Stderr, 0).is_err(),

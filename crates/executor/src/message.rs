@@ -238,11 +238,7 @@ impl RunSpec {
 impl RunSpec {
     /// The program and its arguments.
     pub(super) fn program(&self) -> &Argv {
-        if self.argv.is_empty() {
-            &self.shared.argv
-        } else {
-            &self.argv
-        }
+        if self.argv.is_empty() { &self.shared.argv } else { &self.argv }
     }
 
     /// Returns the directory for direct inputs and outputs.
@@ -395,11 +391,7 @@ pub enum ExitReason {
     /// too many outputs.
     TooMuchOutput,
     /// The run exceeded a resource limit.
-    Exhausted {
-        resource: Resource,
-        measured: u64,
-        limit: u64,
-    },
+    Exhausted { resource: Resource, measured: u64, limit: u64 },
     /// An input archive cannot be unpacked.
     BadArchive { name: RelPath, fault: ArchiveFault },
     /// This input is unavailable, for example because an earlier task did not produce it.
@@ -443,10 +435,7 @@ pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let mut buffer = postcard::to_extend(message, std::mem::take(out))
         .expect("serializing into a Vec cannot fail");
     let length = buffer.len() - start - HEADER_BYTES;
-    assert!(
-        length <= FRAME_BYTES_MAX,
-        "a frame of {length} bytes for a slot supervisor"
-    );
+    assert!(length <= FRAME_BYTES_MAX, "a frame of {length} bytes for a slot supervisor");
     buffer[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
     *out = buffer;
 }
@@ -508,14 +497,8 @@ mod tests {
         let argv = Argv::new(&["echo", "a b"]).expect("the arguments are valid");
         let messages = [
             ToSupervisor::Run(Box::new(RunSpec::new(7, argv))),
-            ToSupervisor::Cancel {
-                run_id: 7,
-                grace_max: Span::ZERO,
-            },
-            ToSupervisor::Cancel {
-                run_id: u64::MAX,
-                grace_max: Span(u64::MAX),
-            },
+            ToSupervisor::Cancel { run_id: 7, grace_max: Span::ZERO },
+            ToSupervisor::Cancel { run_id: u64::MAX, grace_max: Span(u64::MAX) },
             ToSupervisor::DropIdleCopies,
         ];
         let mut bytes = Vec::new();
@@ -527,9 +510,8 @@ mod tests {
             let mut decoded = Vec::new();
             for chunk in bytes.chunks(size) {
                 decoder.push(chunk);
-                while let Some(message) = decoder
-                    .next_message::<ToSupervisor>()
-                    .expect("the frame decodes")
+                while let Some(message) =
+                    decoder.next_message::<ToSupervisor>().expect("the frame decodes")
                 {
                     decoded.push(message);
                 }

@@ -109,20 +109,8 @@ mod tests {
         let dir = fs::File::open(&root).expect("the sandbox directory opens");
         let (no_links, no_mounts) = (ResolveFlags::NO_SYMLINKS, ResolveFlags::NO_XDEV);
         let beneath = ResolveFlags::BENEATH;
-        for path in [
-            ".",
-            "a/b/file",
-            "inner",
-            "outer",
-            "dir/b/file",
-            "missing",
-            "a/missing",
-        ] {
-            for resolve_flags in [
-                no_mounts,
-                beneath | no_mounts,
-                beneath | no_mounts | no_links,
-            ] {
+        for path in [".", "a/b/file", "inner", "outer", "dir/b/file", "missing", "a/missing"] {
+            for resolve_flags in [no_mounts, beneath | no_mounts, beneath | no_mounts | no_links] {
                 let flags = OFlags::RDONLY | OFlags::CLOEXEC;
                 let kernel_result =
                     openat2(&dir, path, flags, Mode::empty(), resolve_flags).map(|_| ());

@@ -84,11 +84,7 @@ impl<'a> OrphanGuard<'a> {
         self.other_groups.retain(|group, _| {
             Pid::from_raw(*group).is_some_and(|group| test_kill_process_group(group).is_ok())
         });
-        for group in processes
-            .iter()
-            .copied()
-            .filter_map(process_tree::find_task_group)
-        {
+        for group in processes.iter().copied().filter_map(process_tree::find_task_group) {
             if self.other_groups.len() < GROUPS_MAX
                 && !self.other_groups.contains_key(&group.as_raw_pid())
                 && let Ok(pipe) = KillOnClose::new()

@@ -73,9 +73,7 @@ impl<'a> OutputPack<'a> {
             let file = BufWriter::with_capacity(2 * HOLE_BYTES_MIN, SparseWriter::new(file.into()));
             self.archive = Some(ArchiveWriter::new(file));
         }
-        self.archive
-            .as_mut()
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.archive.as_mut().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 

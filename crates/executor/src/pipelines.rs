@@ -27,12 +27,8 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
         .collect();
     let mut filters = Vec::new();
     loop {
-        let reads_known_pipe = |stage: &mut Stage| {
-            stage
-                .inputs
-                .iter()
-                .any(|pipe| upstream_pipes.contains(pipe))
-        };
+        let reads_known_pipe =
+            |stage: &mut Stage| stage.inputs.iter().any(|pipe| upstream_pipes.contains(pipe));
         let downstream_stages: Vec<Stage> = others.extract_if(.., reads_known_pipe).collect();
         if downstream_stages.is_empty() {
             return filters;
@@ -62,24 +58,15 @@ impl Stage {
     fn read(pid: Pid) -> Stage {
         let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
         let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
-        for link in descriptors
-            .into_iter()
-            .flatten()
-            .flatten()
-            .take(DESCRIPTORS_INSPECTED_MAX)
-        {
-            let Some(pipe) = fs::metadata(link.path())
-                .ok()
-                .filter(|metadata| metadata.file_type().is_fifo())
+        for link in descriptors.into_iter().flatten().flatten().take(DESCRIPTORS_INSPECTED_MAX) {
+            let Some(pipe) =
+                fs::metadata(link.path()).ok().filter(|metadata| metadata.file_type().is_fifo())
             else {
                 continue;
             };
             let is_named = fs::read_link(link.path()).is_ok_and(|target| target.is_absolute());
             // The `/proc` link has write permission if the descriptor is open for writing.
-            if link
-                .metadata()
-                .is_ok_and(|metadata| metadata.mode() & 0o200 != 0)
-            {
+            if link.metadata().is_ok_and(|metadata| metadata.mode() & 0o200 != 0) {
                 outputs.push((pipe.dev(), pipe.ino()));
             } else if is_named || link.file_name() == "0" {
                 inputs.push((pipe.dev(), pipe.ino()));
@@ -87,12 +74,7 @@ impl Stage {
         }
         let status = fs::read(format!("/proc/{}/status", pid.as_raw_pid())).unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
-        let field = |name| {
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix(name))
-                .map(str::trim)
-        };
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         // `SigCgt` (caught) and `SigBlk` (blocked) are hex masks, with bit n - 1 for signal n.
         let has_sigterm = |name| {
             let signals = field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
@@ -113,6 +95,5 @@ impl Stage {
 /// The maximum number of file descriptors to inspect per process, lowest first.
 const DESCRIPTORS_INSPECTED_MAX: usize = 64;
 /// Filters that handle SIGTERM only to remove their temporary files.
-const FILTERS_WITH_SIGTERM_HANDLER: [&str; 8] = [
-    "gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "sort",
-];
+const FILTERS_WITH_SIGTERM_HANDLER: [&str; 8] =
+    ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "sort"];

@@ -65,21 +65,13 @@ pub(super) fn unpacking_failure(
     error: UnpackError,
 ) -> ExitReason {
     let name = input.name.clone();
-    let staging_failed = |reason: String| ExitReason::StagingFailed {
-        name: input.name.clone(),
-        reason,
-    };
+    let staging_failed =
+        |reason: String| ExitReason::StagingFailed { name: input.name.clone(), reason };
     match error {
         UnpackError::Fault(fault) => ExitReason::BadArchive { name, fault },
-        UnpackError::Exhausted {
-            resource,
-            measured,
-            limit,
-        } => ExitReason::Exhausted {
-            resource,
-            measured,
-            limit,
-        },
+        UnpackError::Exhausted { resource, measured, limit } => {
+            ExitReason::Exhausted { resource, measured, limit }
+        }
         UnpackError::Corrupt => {
             // Verifying removes the corrupt archive from the store, so that it is fetched again.
             let _ = store.verify(input.file.digest);
@@ -100,9 +92,7 @@ impl Sandbox {
         umask: Mode,
     ) -> Result<(), ExitReason> {
         let run = &*mask_made_input_modes(run, umask);
-        self.private_copies
-            .iter_mut()
-            .for_each(PrivateCopies::begin_run);
+        self.private_copies.iter_mut().for_each(PrivateCopies::begin_run);
         self.store_links.shared_links.clear();
         self.staged.clear();
         // Nest the working directory, so that inputs such as `../a` stay inside the sandbox.
@@ -196,13 +186,9 @@ impl Sandbox {
     ) -> Result<Vec<Unpacked>, ExitReason> {
         let (mut placed, mut overlays) = (Vec::new(), Vec::new());
         for made in &run.made_inputs {
-            let mut unpacked = self
-                .unpack_made_input(store, run, made, umask)?
-                .unwrap_or_default();
+            let mut unpacked = self.unpack_made_input(store, run, made, umask)?.unwrap_or_default();
             if let Some(overlay) = &made.overlay {
-                unpacked
-                    .names
-                    .extend(made.files.iter().map(|file| file.name.clone()));
+                unpacked.names.extend(made.files.iter().map(|file| file.name.clone()));
                 overlays.push(StagedOverlay {
                     overlay,
                     producer: made.producer,
@@ -221,10 +207,7 @@ impl Sandbox {
         if let Some(first) = overlays.first() {
             let names = place_overlays(self.work_dir.as_fd(), &overlays)
                 .map_err(|error| staging_failure(&first.overlay.target, &error))?;
-            placed.push(Unpacked {
-                names,
-                ..Unpacked::default()
-            });
+            placed.push(Unpacked { names, ..Unpacked::default() });
         }
         Ok(placed)
     }
@@ -275,19 +258,12 @@ impl Sandbox {
     /// unchanged.
     pub fn find_corrupted_inputs(&mut self, store: &ContentStore, staged_ms: u64) -> Vec<Digest> {
         let links = &mut self.store_links;
-        let modified_links = links
-            .exclusive_links
-            .iter()
-            .filter(|(_, link)| !link.is_untouched());
+        let modified_links = links.exclusive_links.iter().filter(|(_, link)| !link.is_untouched());
         let modified_links: BTreeMap<&ObjectKey, &ExclusiveLink> = modified_links.collect();
         for link in modified_links.values() {
             remove_tree::clear_immutable(link.as_fd());
         }
-        for (digest, file_use) in links
-            .shared_links
-            .keys()
-            .chain(modified_links.keys().copied())
-        {
+        for (digest, file_use) in links.shared_links.keys().chain(modified_links.keys().copied()) {
             // Ignore errors, because the problem is detected when the file is next placed.
             let _ = store.repair_permissions(*digest, *file_use);
         }
@@ -335,9 +311,7 @@ impl Sandbox {
             // The overlay mount already provides the file.
             InputKind::File(_) if mounted_inputs.has_files => {
                 let stamp = store.stamp(digest, file_use);
-                self.store_links
-                    .shared_links
-                    .insert((digest, file_use), stamp);
+                self.store_links.shared_links.insert((digest, file_use), stamp);
                 return Ok(());
             }
             InputKind::File(_) => self.place_private_copy(store, input),
@@ -379,16 +353,9 @@ impl Sandbox {
     fn place_link(&mut self, store: &ContentStore, input: &InputFile) -> Result<(), ContentError> {
         let digest = input.file.digest;
         let file_use = usage_of(input.kind);
-        store.checkout(
-            digest,
-            &path_of(&input.name),
-            CheckoutMode::HardLink,
-            file_use,
-        )?;
+        store.checkout(digest, &path_of(&input.name), CheckoutMode::HardLink, file_use)?;
         let stamp = store.stamp(digest, file_use);
-        self.store_links
-            .shared_links
-            .insert((digest, file_use), stamp);
+        self.store_links.shared_links.insert((digest, file_use), stamp);
         Ok(())
     }
 
@@ -411,9 +378,7 @@ impl Sandbox {
         if !is_shared && !self.store_links.overwritten.contains(&digest) {
             match store.checkout_exclusive(digest, &path_of(&input.name), file_use) {
                 Ok(Some(link)) => {
-                    self.store_links
-                        .exclusive_links
-                        .insert((digest, file_use), link);
+                    self.store_links.exclusive_links.insert((digest, file_use), link);
                     return Ok(());
                 }
                 Ok(None) | Err(ContentError::Full(_)) => {}
@@ -453,11 +418,7 @@ fn mask_made_input_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     let mut run = run.clone();
     let made = run.made_inputs.iter().flat_map(|made| &made.files);
     let made = BTreeSet::from_iter(made.map(|file| &file.name));
-    for input in run
-        .inputs
-        .iter_mut()
-        .filter(|input| made.contains(&input.name))
-    {
+    for input in run.inputs.iter_mut().filter(|input| made.contains(&input.name)) {
         if let InputKind::File(attributes) = &mut input.kind {
             attributes.mode = mask_default_mode(attributes.mode, umask);
         }
@@ -467,11 +428,7 @@ fn mask_made_input_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
 
 /// Applies `umask` to the modes 666 and 777, which outputs use to mean "default permissions".
 pub(super) fn mask_default_mode(mode: u16, umask: Mode) -> u16 {
-    if matches!(mode, 0o666 | 0o777) {
-        mode & !(umask.as_raw_mode() as u16)
-    } else {
-        mode
-    }
+    if matches!(mode, 0o666 | 0o777) { mode & !(umask.as_raw_mode() as u16) } else { mode }
 }
 
 /// Creates a directory with mode 755, regardless of the supervisor's umask.
@@ -514,11 +471,7 @@ pub(super) fn unpack_archive(
     input: &InputFile,
     select: Selection<'_>,
 ) -> Result<Unpacked, ExitReason> {
-    unpack_with(
-        store,
-        Unpacker::new(dir, &input.name, run).with_selection(select),
-        input,
-    )
+    unpack_with(store, Unpacker::new(dir, &input.name, run).with_selection(select), input)
 }
 
 fn unpack_with(
@@ -575,10 +528,7 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     if collect_outputs::is_no_space(error) {
         return ExitReason::NoSpace;
     }
-    ExitReason::StagingFailed {
-        name: name.clone(),
-        reason: error.to_string(),
-    }
+    ExitReason::StagingFailed { name: name.clone(), reason: error.to_string() }
 }
 
 /// The maximum number of digests in `StoreLinks::overwritten`.

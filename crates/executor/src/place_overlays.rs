@@ -124,12 +124,7 @@ impl Entry {
             return target.make_directory();
         }
         target.remove()?;
-        Ok(rustix::fs::renameat(
-            &self.parent,
-            &*self.name,
-            &target.parent,
-            &*target.name,
-        )?)
+        Ok(rustix::fs::renameat(&self.parent, &*self.name, &target.parent, &*target.name)?)
     }
 
     fn make_directory(&self) -> io::Result<()> {
@@ -141,8 +136,7 @@ impl Entry {
     }
 
     fn remove(&self) -> io::Result<()> {
-        self.kind()?
-            .map_or(Ok(()), |_| remove_at(self.parent.as_fd(), &self.name))
+        self.kind()?.map_or(Ok(()), |_| remove_at(self.parent.as_fd(), &self.name))
     }
 
     fn kind(&self) -> io::Result<Option<FileType>> {

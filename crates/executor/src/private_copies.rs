@@ -150,9 +150,7 @@ impl PrivateCopies {
                 modified_keys.push(*key);
             }
         }
-        modified_keys
-            .into_iter()
-            .try_for_each(|key| self.remove(key))?;
+        modified_keys.into_iter().try_for_each(|key| self.remove(key))?;
         self.remove_used_once()?;
         if sandbox::free_bytes(self.dir.as_fd())? < self.bytes() {
             // Free space is scarce, so drop all copies.
@@ -160,10 +158,7 @@ impl PrivateCopies {
             return copies.into_iter().try_for_each(|key| self.remove(key));
         }
         while self.copies.len() > COUNT_MAX || self.bytes() > BYTES_MAX {
-            let unused = self
-                .copies
-                .iter()
-                .filter(|(_, copy)| copy.last_run < self.run_count);
+            let unused = self.copies.iter().filter(|(_, copy)| copy.last_run < self.run_count);
             let Some((key, _)) = unused.min_by_key(|(_, copy)| copy.last_run) else {
                 break;
             };
@@ -223,9 +218,9 @@ impl PrivateCopies {
     /// Even idle copies need this check, because tasks can access their directory.
     fn is_unchanged(&self, key: CopyKey) -> bool {
         match self.copies.get(&key).map(|copy| &copy.state) {
-            Some(CopyState::Idle(before) | CopyState::InUse(before)) => self
-                .stat(key)
-                .is_ok_and(|current| is_same(before, &current)),
+            Some(CopyState::Idle(before) | CopyState::InUse(before)) => {
+                self.stat(key).is_ok_and(|current| is_same(before, &current))
+            }
             Some(CopyState::Returned) | None => false,
         }
     }
@@ -262,11 +257,7 @@ impl PrivateCopies {
     }
 
     fn copy_from_store(&self, store: &ContentStore, key: CopyKey) -> Result<(), ContentError> {
-        let usage = if key.is_executable {
-            FileUse::Program
-        } else {
-            FileUse::Data
-        };
+        let usage = if key.is_executable { FileUse::Program } else { FileUse::Data };
         let file = file_name(key);
         // Go through the descriptor, because a task may have replaced the slot's path with a
         // symbolic link.
@@ -283,14 +274,8 @@ impl PrivateCopies {
         }
         // Backdate the copy, so that any later write changes its timestamp, even within the same
         // clock tick.
-        let backdated_time = Timespec {
-            tv_sec: wall_ms() as i64 / 1_000 - 1,
-            tv_nsec: 0,
-        };
-        let times = Timestamps {
-            last_access: backdated_time,
-            last_modification: backdated_time,
-        };
+        let backdated_time = Timespec { tv_sec: wall_ms() as i64 / 1_000 - 1, tv_nsec: 0 };
+        let times = Timestamps { last_access: backdated_time, last_modification: backdated_time };
         rustix::fs::utimensat(&self.dir, &file, &times, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(io::Error::from)?;
         Ok(())

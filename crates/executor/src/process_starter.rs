@@ -48,10 +48,7 @@ impl ProcessStarter {
                 }
             }
         })?;
-        Ok(Self {
-            requests: Some(requests),
-            thread: Some(thread),
-        })
+        Ok(Self { requests: Some(requests), thread: Some(thread) })
     }
 
     /// Starts a fork server.
@@ -62,10 +59,7 @@ impl ProcessStarter {
         let send_result = requests.send((remote, sender));
         send_result.map_err(|_| io::ErrorKind::NotConnected)?;
         let process = reply_receiver.recv().map_err(io::Error::other)??;
-        Ok(ServerProcess {
-            link: Some(local),
-            process,
-        })
+        Ok(ServerProcess { link: Some(local), process })
     }
 }
 
@@ -81,9 +75,7 @@ impl Drop for ProcessStarter {
 impl ServerProcess {
     /// The socket for requests.
     pub fn link(&self) -> &OwnedFd {
-        self.link
-            .as_ref()
-            .expect("the socket stays open until drop")
+        self.link.as_ref().expect("the socket stays open until drop")
     }
 
     /// Returns the fork server's PID.

@@ -32,11 +32,7 @@ pub(super) fn list_descendant_names(count_max: usize) -> io::Result<Vec<String>>
     let grandchildren = children.iter().take(count_max);
     let grandchildren =
         grandchildren.flat_map(|child| table.list_children(*child).unwrap_or_default());
-    let processes = children
-        .iter()
-        .copied()
-        .chain(grandchildren)
-        .take(NAMED_PROCESSES_MAX);
+    let processes = children.iter().copied().chain(grandchildren).take(NAMED_PROCESSES_MAX);
     let names: BTreeSet<String> = processes.filter_map(name).collect();
     Ok(names.into_iter().take(count_max).collect())
 }
@@ -161,17 +157,9 @@ enum ProcessTable {
 impl ProcessTable {
     fn open() -> io::Result<Self> {
         static HAS_CHILDREN_FILES: LazyLock<bool> = LazyLock::new(|| {
-            Path::new(&format!(
-                "/proc/self/task/{}/children",
-                getpid().as_raw_pid()
-            ))
-            .exists()
+            Path::new(&format!("/proc/self/task/{}/children", getpid().as_raw_pid())).exists()
         });
-        if *HAS_CHILDREN_FILES {
-            Ok(Self::ChildrenFiles)
-        } else {
-            Self::take_snapshot()
-        }
+        if *HAS_CHILDREN_FILES { Ok(Self::ChildrenFiles) } else { Self::take_snapshot() }
     }
 
     fn take_snapshot() -> io::Result<Self> {
@@ -264,12 +252,8 @@ mod tests {
             .spawn()
             .expect("the shell starts");
         let mut lines = BufReader::new(shell.stdout.take().expect("stdout is piped")).lines();
-        let grandchild = parse_pid(
-            &lines
-                .next()
-                .expect("the grandchild prints its PID")
-                .expect("text"),
-        );
+        let grandchild =
+            parse_pid(&lines.next().expect("the grandchild prints its PID").expect("text"));
         let expected = [Pid::from_child(&shell), grandchild.expect("a PID")];
 
         for table in [ProcessTable::open(), ProcessTable::take_snapshot()] {

@@ -56,10 +56,8 @@ pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
 /// # Errors
 /// Fails if an entry cannot be listed or removed.
 pub(super) fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
-    let mut dir_stack = vec![OpenDirectory::new(
-        tree_root.try_clone_to_owned()?,
-        CString::default(),
-    )];
+    let mut dir_stack =
+        vec![OpenDirectory::new(tree_root.try_clone_to_owned()?, CString::default())];
     loop {
         let depth = dir_stack.len();
         let Some(directory) = dir_stack.last_mut() else {
@@ -70,10 +68,7 @@ pub(super) fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
             directory.subdirectories = remove_files(current_dir.as_fd())?;
         }
         let Some(name) = directory.subdirectories.pop() else {
-            let emptied_name = dir_stack
-                .pop()
-                .map(|directory| directory.name)
-                .unwrap_or_default();
+            let emptied_name = dir_stack.pop().map(|directory| directory.name).unwrap_or_default();
             if let Some(parent) = dir_stack.last() {
                 remove_directory(parent.fd.as_fd(), &emptied_name)?;
             }
@@ -136,11 +131,7 @@ struct OpenDirectory {
 
 impl OpenDirectory {
     fn new(fd: OwnedFd, name: CString) -> Self {
-        Self {
-            fd,
-            name,
-            subdirectories: Vec::new(),
-        }
+        Self { fd, name, subdirectories: Vec::new() }
     }
 }
 
@@ -154,11 +145,7 @@ fn remove_files(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     })?;
     let mut subdirectories = Vec::new();
     for (name, kind) in names {
-        let flags = if kind == FileType::Directory {
-            AtFlags::REMOVEDIR
-        } else {
-            AtFlags::empty()
-        };
+        let flags = if kind == FileType::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         let result = match flags {
             AtFlags::REMOVEDIR => rustix::fs::unlinkat(dir, &name, flags),
             _ => unlink(dir, &name),

@@ -29,12 +29,7 @@ impl ResultLog {
         let path = |n| Path::new(dir).join(format!("{slot}.{n}"));
         let paths = [path(0), path(1)];
         let file = (!dir.is_empty()).then(|| File::create(&paths[0]).ok());
-        ResultLog {
-            paths,
-            file: file.flatten(),
-            bytes: 0,
-            buffer: Vec::new(),
-        }
+        ResultLog { paths, file: file.flatten(), bytes: 0, buffer: Vec::new() }
     }
 
     /// Returns whether results are being logged.

@@ -116,11 +116,8 @@ impl RunningProgram {
                 stop.kill_at = stop.kill_at.min(kill_at);
             }
             None => {
-                self.stop = Some(Stop {
-                    reason: Some(reason),
-                    kill_at,
-                    has_received_sigterm: false,
-                });
+                self.stop =
+                    Some(Stop { reason: Some(reason), kill_at, has_received_sigterm: false });
             }
         }
     }
@@ -162,10 +159,7 @@ impl RunningProgram {
             };
             Some(*measured)
         };
-        let previous_usage = self
-            .stop
-            .as_ref()
-            .and_then(|stop| measured(stop.reason.as_ref()?));
+        let previous_usage = self.stop.as_ref().and_then(|stop| measured(stop.reason.as_ref()?));
         match previous_usage {
             Some(previous_usage) if measured(new_reason) > Some(previous_usage) => Span::ZERO,
             Some(_) | None => self.grace,
@@ -184,9 +178,7 @@ impl RunningProgram {
 
     /// Records the exit status and resource usage of one of the task's processes.
     pub fn record_exit(&mut self, process: &ExitedProcess) {
-        self.has_crashed |= process
-            .code
-            .is_err_and(|signal| CRASH_SIGNALS.contains(&signal));
+        self.has_crashed |= process.code.is_err_and(|signal| CRASH_SIGNALS.contains(&signal));
         self.user_us += process.user_us;
         self.system_us += process.system_us;
         self.rss_bytes_max = self.rss_bytes_max.max(process.rss_bytes_max);
@@ -216,9 +208,7 @@ impl RunningProgram {
     /// shell reports this as exit code 128 plus the signal.
     pub fn was_killed_or_crashed(&self) -> bool {
         self.has_crashed
-            || self
-                .exit_code()
-                .is_some_and(|code| CRASH_SIGNALS.contains(&(code - 128)))
+            || self.exit_code().is_some_and(|code| CRASH_SIGNALS.contains(&(code - 128)))
     }
 
     /// Replaces exit code 0 with a failure. Call this when a process that executes function calls
@@ -250,10 +240,7 @@ impl RunningProgram {
 
     /// Returns the time until the program is stopped for a checkpoint, if one is scheduled.
     pub fn time_until_checkpoint(&self, run: &RunSpec) -> Option<Duration> {
-        Some(
-            self.clock
-                .until(self.started + run.checkpoint.as_ref()?.stop_after?),
-        )
+        Some(self.clock.until(self.started + run.checkpoint.as_ref()?.stop_after?))
     }
 
     /// Returns the time to wait until the limits must be checked.
@@ -263,11 +250,7 @@ impl RunningProgram {
         }
         let time_left = match &self.stop {
             Some(stop) => Some(self.clock.until(stop.kill_at)),
-            None => self
-                .time_left(run)
-                .into_iter()
-                .chain(self.time_until_checkpoint(run))
-                .min(),
+            None => self.time_left(run).into_iter().chain(self.time_until_checkpoint(run)).min(),
         };
         let timeout = self.clock.until(self.usage_watch.next_check);
         let timeout = time_left.map_or(timeout, |time_left| time_left.min(timeout));

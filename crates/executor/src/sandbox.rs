@@ -131,10 +131,7 @@ impl Sandbox {
     /// temporary directory. The inputs in an overlay's lower layers are not visible through them.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
-            open_directory(
-                self.underlying_root.as_ref().unwrap_or(&self.root).as_fd(),
-                c".",
-            )?,
+            open_directory(self.underlying_root.as_ref().unwrap_or(&self.root).as_fd(), c".")?,
             open_directory(self.slot.as_fd(), TEMP_DIR)?,
         ])
     }
@@ -193,11 +190,7 @@ impl Sandbox {
                 && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
             {
                 let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
-                lower_trees.push(LowerTree {
-                    dir,
-                    path_in_layer: place,
-                    name,
-                });
+                lower_trees.push(LowerTree { dir, path_in_layer: place, name });
             }
         }
         // Use no overlay unless every tree could be opened.
@@ -213,10 +206,8 @@ impl Sandbox {
         if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
             return Ok(OverlayInputs::default());
         }
-        let overlay_inputs = OverlayInputs {
-            has_files: !files.is_empty(),
-            has_trees: !lower_trees.is_empty(),
-        };
+        let overlay_inputs =
+            OverlayInputs { has_files: !files.is_empty(), has_trees: !lower_trees.is_empty() };
         if !overlay_inputs.has_files && !overlay_inputs.has_trees {
             return Ok(overlay_inputs);
         }
@@ -227,9 +218,7 @@ impl Sandbox {
             Ok(merged) => {
                 self.underlying_root = Some(std::mem::replace(&mut self.root, merged));
                 self.staged.set_trees(lower_trees);
-                self.enter_root()
-                    .map(|()| overlay_inputs)
-                    .map_err(to_exit_reason)
+                self.enter_root().map(|()| overlay_inputs).map_err(to_exit_reason)
             }
             Err(error) => {
                 tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
@@ -270,9 +259,7 @@ impl Sandbox {
     pub fn drop_idle_copies(&mut self) -> io::Result<()> {
         self.shared_trees.remove_idle();
         self.slot_trees.drop_idle(self.slot.as_fd())?;
-        self.private_copies
-            .iter_mut()
-            .try_for_each(PrivateCopies::drop_idle)
+        self.private_copies.iter_mut().try_for_each(PrivateCopies::drop_idle)
     }
 
     /// Returns whether the disk is nearly out of space or inodes.
@@ -356,9 +343,7 @@ impl Sandbox {
         self.store_links.release();
         self.reset_temp()?;
         self.remove_stray_entries()?;
-        self.private_copies
-            .iter_mut()
-            .try_for_each(PrivateCopies::mark_returned_as_idle)
+        self.private_copies.iter_mut().try_for_each(PrivateCopies::mark_returned_as_idle)
     }
 
     fn reset_directory(&mut self) -> io::Result<()> {

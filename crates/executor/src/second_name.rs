@@ -16,18 +16,13 @@ pub(crate) fn link_or_copy(
     target_dir: BorrowedFd<'_>,
     target_name: &[u8],
 ) -> io::Result<()> {
-    let link_error = match linkat(
-        source_dir,
-        source_name,
-        target_dir,
-        target_name,
-        AtFlags::empty(),
-    )
-    .map_err(io::Error::from)
-    {
-        Err(error) if cannot_link(&error) => error,
-        result => return result,
-    };
+    let link_error =
+        match linkat(source_dir, source_name, target_dir, target_name, AtFlags::empty())
+            .map_err(io::Error::from)
+        {
+            Err(error) if cannot_link(&error) => error,
+            result => return result,
+        };
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut source = File::from(openat(source_dir, source_name, flags, Mode::empty())?);
     let metadata = source.metadata()?;

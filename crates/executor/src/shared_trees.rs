@@ -42,10 +42,7 @@ impl SharedTrees {
     pub fn new(slot_dir: &Path, idle_bytes_max: u64) -> Self {
         // `slot_dir` is `STATE_DIR/slots/N`.
         let state_dir = slot_dir.parent().and_then(Path::parent);
-        Self {
-            dir: state_dir.unwrap_or(slot_dir).join(TREES_DIR),
-            idle_bytes_max,
-        }
+        Self { dir: state_dir.unwrap_or(slot_dir).join(TREES_DIR), idle_bytes_max }
     }
 
     /// Opens a directory that contains `tree` at the relative path `destination`. The tree is not evicted
@@ -143,11 +140,7 @@ impl CachedTree {
         let (bytes, _) = path.file_name()?.to_str()?.split_once('-')?;
         let bytes = bytes.parse().ok()?;
         let last_used = fs::symlink_metadata(&path).ok()?.modified().ok()?;
-        Some(Self {
-            path,
-            bytes,
-            last_used,
-        })
+        Some(Self { path, bytes, last_used })
     }
 }
 
@@ -168,14 +161,8 @@ fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
 }
 
 const MODIFIED_NOW: Timestamps = Timestamps {
-    last_access: Timespec {
-        tv_sec: 0,
-        tv_nsec: UTIME_OMIT,
-    },
-    last_modification: Timespec {
-        tv_sec: 0,
-        tv_nsec: UTIME_NOW,
-    },
+    last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+    last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_NOW },
 };
 /// The maximum number of attempts to open a tree, which another slot may evict right after it is
 /// built. If all attempts fail, the slot makes its own copy.

@@ -26,10 +26,7 @@ impl ShortLink {
         } else {
             None
         };
-        Self {
-            is_link: link.is_some(),
-            path: link.unwrap_or_else(|| target.to_owned()),
-        }
+        Self { is_link: link.is_some(), path: link.unwrap_or_else(|| target.to_owned()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -119,9 +116,6 @@ mod tests {
 
         create_link(base.path(), base.path()).unwrap();
 
-        assert_eq!(
-            (local_link.is_symlink(), foreign_link.is_symlink()),
-            (false, true)
-        );
+        assert_eq!((local_link.is_symlink(), foreign_link.is_symlink()), (false, true));
     }
 }

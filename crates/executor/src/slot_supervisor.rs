@@ -202,21 +202,14 @@ impl<'a> SlotSupervisor<'a> {
                 let is_logged = run.call.is_none() && self.result_log.is_open();
                 self.store.begin_attempt(
                     &run.small_inputs,
-                    if is_logged {
-                        0
-                    } else {
-                        run.small_output_bytes_max
-                    },
+                    if is_logged { 0 } else { run.small_output_bytes_max },
                 );
                 let Some(finished) = self.execute(&run)? else {
                     return Ok(());
                 };
                 let outputs = self.store.end_attempt();
                 if !outputs.is_empty() {
-                    encode(
-                        &FromSupervisor::SmallOutputs(outputs),
-                        &mut self.unsent_messages,
-                    );
+                    encode(&FromSupervisor::SmallOutputs(outputs), &mut self.unsent_messages);
                 }
                 self.disarm_if_childless()?;
                 // Do not log function calls. Recovery identifies results by command line, and all
@@ -263,11 +256,7 @@ impl<'a> SlotSupervisor<'a> {
     /// Executes `run` from staging to cleanup. Returns `None` if the worker has closed the link
     /// meanwhile.
     fn execute(&mut self, run: &RunSpec) -> io::Result<Option<FinishedRun>> {
-        if self
-            .function_server
-            .as_ref()
-            .is_some_and(|server| !server.can_handle(run))
-        {
+        if self.function_server.as_ref().is_some_and(|server| !server.can_handle(run)) {
             // Kill the function server before it can access this run's files.
             self.kill_survivors(None)?;
         }
@@ -323,10 +312,7 @@ impl<'a> SlotSupervisor<'a> {
                         if finished.has_failed() {
                             keep_sandbox(self.kept_dir, run, self.sandbox.dir());
                         }
-                        FinishedRun {
-                            corrupted_inputs,
-                            ..finished
-                        }
+                        FinishedRun { corrupted_inputs, ..finished }
                     }
                     LinkState::Closed => return Ok(None),
                 }
@@ -351,10 +337,7 @@ impl<'a> SlotSupervisor<'a> {
             quota.find_exceeded_limit(&self.sandbox)?;
             // Include space that the task used for temporary files and has
             // freed again.
-            let deleted_bytes = self
-                .space_watch
-                .filled_bytes()
-                .saturating_sub(quota.peak_bytes);
+            let deleted_bytes = self.space_watch.filled_bytes().saturating_sub(quota.peak_bytes);
             finished.disk_bytes = finished.disk_bytes.max(deleted_bytes);
         }
         finished.disk_bytes += quota.peak_bytes;
@@ -446,11 +429,8 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Recreates the slot's directory after a task has moved or replaced it.
     fn recreate_slot(&mut self) -> io::Result<()> {
-        let new_sandbox = Sandbox::create(
-            self.slot_dir,
-            self.sandbox.mounts,
-            self.sandbox.cache_bytes_max,
-        )?;
+        let new_sandbox =
+            Sandbox::create(self.slot_dir, self.sandbox.mounts, self.sandbox.cache_bytes_max)?;
         self.streams = Streams::create(new_sandbox.slot()?)?;
         std::mem::replace(&mut self.sandbox, new_sandbox).remove_slot()
     }
@@ -471,11 +451,7 @@ impl<'a> SlotSupervisor<'a> {
                     .map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty()))),
                 Err(error) => Err(error),
             };
-        let ready = match self
-            .function_server
-            .as_ref()
-            .map(FunctionServer::poll_interest)
-        {
+        let ready = match self.function_server.as_ref().map(FunctionServer::poll_interest) {
             None => wait(&mut [fork_server_exit, link, signals])?,
             Some((server, flags)) => wait(&mut [
                 fork_server_exit,
@@ -484,21 +460,12 @@ impl<'a> SlotSupervisor<'a> {
                 PollFd::from_borrowed_fd(server, flags),
             ])?,
         };
-        let [
-            has_fork_server_died,
-            has_message,
-            has_exited_children,
-            is_server_ready,
-        ] = ready;
+        let [has_fork_server_died, has_message, has_exited_children, is_server_ready] = ready;
         if has_fork_server_died {
             self.kill_survivors(None)?;
             sys::exit_immediately(1);
         }
-        Ok(ReadyEvents {
-            has_message,
-            has_exited_children,
-            is_server_ready,
-        })
+        Ok(ReadyEvents { has_message, has_exited_children, is_server_ready })
     }
 
     /// Collects streams and outputs into the result. All of the task's processes must be dead.
@@ -508,9 +475,8 @@ impl<'a> SlotSupervisor<'a> {
         program: RunningProgram,
         checkpoint_action: CheckpointAction,
     ) -> io::Result<FinishedRun> {
-        let (code, exit_time) = program
-            .exit
-            .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
+        let (code, exit_time) =
+            program.exit.unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
         let oom_reason = program.usage_watch.exceeded_memory(&self.cgroup);
         let reason = program.stop.and_then(|stop| stop.reason).or(oom_reason);
         let reason = match (reason, code) {
@@ -543,11 +509,7 @@ impl<'a> SlotSupervisor<'a> {
         finished.user = Span(program.user_us);
         finished.system = Span(program.system_us);
         finished.rss_bytes_max = program.rss_bytes_max.max(program.usage_watch.peak_bytes);
-        if let ExitReason::Exhausted {
-            resource: Resource::Memory,
-            measured,
-            ..
-        } = finished.reason
+        if let ExitReason::Exhausted { resource: Resource::Memory, measured, .. } = finished.reason
         {
             // Use the value that exceeded the limit, because the periodic checks may have missed
             // the peak.
@@ -684,10 +646,8 @@ impl<'a> SlotSupervisor<'a> {
                     if run_id == *current =>
                 {
                     // Keep the longer limit. `None` means unlimited, so it always wins.
-                    program.extended_limit = program
-                        .extended_limit
-                        .zip(wall_max)
-                        .map(|(old, new)| old.max(new));
+                    program.extended_limit =
+                        program.extended_limit.zip(wall_max).map(|(old, new)| old.max(new));
                 }
                 (ToSupervisor::Extend { run_id, wall_max }, _) => {
                     for run in self.queue.iter_mut().filter(|run| run.run_id == run_id) {
@@ -715,9 +675,7 @@ impl<'a> SlotSupervisor<'a> {
             return Ok(());
         };
         self.queue.remove(index);
-        self.send(&FromSupervisor::Finished(Box::new(
-            FinishedRun::not_started(run_id, reason),
-        )))
+        self.send(&FromSupervisor::Finished(Box::new(FinishedRun::not_started(run_id, reason))))
     }
 
     /// Queues a report of the size of the slot's cached input copies, if it has changed by at least
@@ -726,20 +684,14 @@ impl<'a> SlotSupervisor<'a> {
         let bytes = self.sandbox.copies_bytes();
         if bytes.abs_diff(self.reported_copies_bytes) >= 1 << 20 {
             self.reported_copies_bytes = bytes;
-            encode(
-                &FromSupervisor::CopiesKept(bytes),
-                &mut self.unsent_messages,
-            );
+            encode(&FromSupervisor::CopiesKept(bytes), &mut self.unsent_messages);
         }
     }
 
     /// Queues a result. Results are batched for up to [`LINGER`], because every write wakes the
     /// worker.
     fn queue_result(&mut self, finished: FinishedRun) -> io::Result<()> {
-        encode(
-            &FromSupervisor::Finished(Box::new(finished)),
-            &mut self.unsent_messages,
-        );
+        encode(&FromSupervisor::Finished(Box::new(finished)), &mut self.unsent_messages);
         let now = self.clock.now();
         let due = *self.flush_at.get_or_insert(now + LINGER);
         if due <= now { self.flush() } else { Ok(()) }

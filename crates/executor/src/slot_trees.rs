@@ -81,11 +81,7 @@ impl SlotTrees {
         let digest = tree.digest(tree.name);
         create_parents(dirs.work, tree.name).map_err(to_exit_reason)?;
         let reused_tree = match self.idle.iter().position(|idle| idle.digest == digest) {
-            Some(index) => self
-                .idle
-                .remove(index)
-                .move_in(dirs)
-                .map_err(to_exit_reason)?,
+            Some(index) => self.idle.remove(index).move_in(dirs).map_err(to_exit_reason)?,
             None => None,
         };
         let slot_tree = match reused_tree {
@@ -113,15 +109,11 @@ impl SlotTrees {
         }
         let names = tree.build(store, run, dirs.work, tree.name, LargeFiles::Copied)?;
         // Add each entry's parent directories, because an archive may not list them.
-        let parents = names
-            .iter()
-            .flat_map(|name| parents_within(name, tree.name));
+        let parents = names.iter().flat_map(|name| parents_within(name, tree.name));
         let mut descendants = BTreeSet::from_iter(parents);
         // `names[0]` is the tree's root, which is put first below.
         descendants.extend(names[1..].iter().map(|name| name.as_bytes().into_owned()));
-        let names = [tree.name.as_bytes().into_owned()]
-            .into_iter()
-            .chain(descendants);
+        let names = [tree.name.as_bytes().into_owned()].into_iter().chain(descendants);
         // Entries of an inaccessible directory get no stamp. They cannot change unnoticed, because
         // the directory's permissions would have to change first.
         let entries = names.filter_map(|name| {
@@ -182,19 +174,10 @@ impl SlotTree {
             // The move has changed the root's ctime, so renew its stamp before checking all
             // entries.
             *stamp = read_stamp(dirs.work, name)?;
-            if self
-                .entries
-                .iter()
-                .all(|entry| is_unchanged(dirs.work, entry))
-            {
+            if self.entries.iter().all(|entry| is_unchanged(dirs.work, entry)) {
                 return Ok(Some(self));
             }
-            rename(
-                dirs.work,
-                &self.entries[0].name,
-                idle_dir.as_fd(),
-                idle_name.as_bytes(),
-            )?;
+            rename(dirs.work, &self.entries[0].name, idle_dir.as_fd(), idle_name.as_bytes())?;
         }
         remove_tree::remove_at(idle_dir.as_fd(), &CString::new(idle_name)?)?;
         Ok(None)
@@ -203,10 +186,7 @@ impl SlotTree {
     /// Moves a tree out of the sandbox, unless an entry was added or removed.
     fn move_out(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
         // Adding or removing an entry changes its directory's stamp. `move_in` checks the files.
-        let mut directories = self
-            .entries
-            .iter()
-            .filter(|entry| entry.stamp.is_directory());
+        let mut directories = self.entries.iter().filter(|entry| entry.stamp.is_directory());
         if self.entries.is_empty() || !directories.all(|entry| is_unchanged(dirs.work, entry)) {
             return Ok(None);
         }

@@ -90,11 +90,7 @@ impl SoftwareDir {
     /// Creates the handle for the slot in `slot_dir`.
     pub fn new(slot_dir: &Path, slot: u32) -> SoftwareDir {
         let state_dir = slot_dir.parent().and_then(Path::parent);
-        SoftwareDir {
-            path: state_dir.unwrap_or(slot_dir).join("software"),
-            slot,
-            current: None,
-        }
+        SoftwareDir { path: state_dir.unwrap_or(slot_dir).join("software"), slot, current: None }
     }
 
     /// Unpacks the software in `input`, unless it is already unpacked. Call this repeatedly until
@@ -115,22 +111,13 @@ impl SoftwareDir {
             name: input.name.clone(),
             reason: error.to_string(),
         };
-        let object = store
-            .open_object(digest)
-            .map_err(|error| to_exit_reason(&error))?;
+        let object = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
         if !is_image(object).map_err(|error| to_exit_reason(&error))? {
             return self.prepare_environment(store, input);
         }
-        let software = Software::Image(
-            store
-                .separate_path(digest)
-                .map_err(|error| to_exit_reason(&error))?,
-        );
-        self.current = Some(SoftwareInUse {
-            digest,
-            software: software.clone(),
-            _use_lock: None,
-        });
+        let software =
+            Software::Image(store.separate_path(digest).map_err(|error| to_exit_reason(&error))?);
+        self.current = Some(SoftwareInUse { digest, software: software.clone(), _use_lock: None });
         Ok(Preparation::Ready(software))
     }
 
@@ -169,10 +156,8 @@ impl SoftwareDir {
         remove_tree(&environment_dir)
             .and_then(|()| fs::create_dir(&environment_dir))
             .map_err(to_exit_reason)?;
-        let environment = UnpackedEnvironment {
-            dir: environment_dir,
-            _locks: [unpack_lock, use_lock],
-        };
+        let environment =
+            UnpackedEnvironment { dir: environment_dir, _locks: [unpack_lock, use_lock] };
         unpack_into(&environment.dir, store, input)?;
         Ok(Preparation::Unpacked(environment))
     }
@@ -183,14 +168,10 @@ impl SoftwareDir {
         let complete_files = entries.map(|entry| entry.path());
         let complete_files =
             complete_files.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
-        let modified_time = |path: &PathBuf| {
-            fs::metadata(path)
-                .and_then(|metadata| metadata.modified())
-                .ok()
-        };
-        let mut complete_files: Vec<(Option<SystemTime>, PathBuf)> = complete_files
-            .map(|path| (modified_time(&path), path))
-            .collect();
+        let modified_time =
+            |path: &PathBuf| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        let mut complete_files: Vec<(Option<SystemTime>, PathBuf)> =
+            complete_files.map(|path| (modified_time(&path), path)).collect();
         complete_files.sort();
         let surplus = complete_files.len().saturating_sub(KEPT_MAX - 1);
         for (_, complete_file) in complete_files.into_iter().take(surplus) {
@@ -286,12 +267,7 @@ impl Software {
             Software::Environment(path) => (SHELL, ACTIVATE_SCRIPT, path),
             Software::Image(path) => (SHELL, RUN_IN_IMAGE_SCRIPT, path),
         };
-        let wrapper = [
-            shell.as_bytes(),
-            b"-c",
-            script.as_bytes(),
-            path.as_os_str().as_bytes(),
-        ];
+        let wrapper = [shell.as_bytes(), b"-c", script.as_bytes(), path.as_os_str().as_bytes()];
         wrapper.into_iter().map(Cow::Borrowed).chain(args).collect()
     }
 }
@@ -307,14 +283,9 @@ fn unpack_into(
         reason: error.to_string(),
     };
     let directory = File::open(environment_dir).map_err(|error| to_exit_reason(&error))?;
-    let contents = store
-        .open_object(digest)
-        .map_err(|error| to_exit_reason(&error))?;
+    let contents = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
     let current_dir = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
-    let unlimited_spec = RunSpec {
-        files_max: u64::MAX,
-        ..RunSpec::new(0, Argv::default())
-    };
+    let unlimited_spec = RunSpec { files_max: u64::MAX, ..RunSpec::new(0, Argv::default()) };
     let unpacker = Unpacker::new(directory.as_fd(), &current_dir, &unlimited_spec);
     let unpacked = unpacker.unpack(contents, digest);
     let unpacked = unpacked.map_err(|error| unpacking_failure(store, input, error))?;
@@ -332,20 +303,14 @@ fn is_complete(environment_dir: &Path) -> bool {
 /// Opens a lock file for reading and writing, which NFS needs for shared and exclusive locks.
 fn open_lock(environment_dir: &Path, extension: &str) -> io::Result<File> {
     let path = environment_dir.with_extension(extension);
-    File::options()
-        .read(true)
-        .append(true)
-        .create(true)
-        .open(path)
+    File::options().read(true).append(true).create(true).open(path)
 }
 
 /// Returns whether a file is an Apptainer or Singularity image rather than an archive.
 fn is_image(file: File) -> io::Result<bool> {
     let mut header = Vec::new();
     file.take(64).read_to_end(&mut header)?;
-    let has_magic = header
-        .windows(SIF_MAGIC.len())
-        .any(|part| part == SIF_MAGIC);
+    let has_magic = header.windows(SIF_MAGIC.len()).any(|part| part == SIF_MAGIC);
     Ok(has_magic || header.starts_with(SQUASHFS_MAGIC))
 }
 

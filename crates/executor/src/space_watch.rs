@@ -26,10 +26,7 @@ pub(super) struct SpaceWatch {
 impl SpaceWatch {
     /// Discards the measurements of the previous run, whose sandbox has been emptied.
     pub fn begin_run(&mut self) {
-        *self = SpaceWatch {
-            next_check: self.next_check,
-            ..SpaceWatch::default()
-        };
+        *self = SpaceWatch { next_check: self.next_check, ..SpaceWatch::default() };
     }
 
     /// Returns whether free space is low, and two more decreases like the last one would use it up.
@@ -48,20 +45,13 @@ impl SpaceWatch {
     /// Estimates how many bytes the run wrote, assuming that it filled the disk: all the space that
     /// was free before. Returns 0 unless `has_shrunk` is set.
     pub fn filled_bytes(&self) -> u64 {
-        if self.has_shrunk {
-            self.free_bytes_max
-        } else {
-            0
-        }
+        if self.has_shrunk { self.free_bytes_max } else { 0 }
     }
 
     /// Records a measurement. Returns true if space was running out and has now increased, which
     /// suggests that the disk filled up in between.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
-        let (free_before, free) = (
-            self.last_sample.unwrap_or(space).free_bytes,
-            space.free_bytes,
-        );
+        let (free_before, free) = (self.last_sample.unwrap_or(space).free_bytes, space.free_bytes);
         let has_recovered = self.is_running_out() && free > free_before;
         (self.last_sample, self.last_decrease_bytes) =
             (Some(space), free_before.saturating_sub(free));

@@ -70,10 +70,7 @@ impl FileStamp {
 
     /// Returns a stamp that includes the ctime even if the file is hard-linked.
     pub fn with_ctime(stat: &Stat) -> Self {
-        Self {
-            ctime: Some((stat.st_ctime, stat.st_ctime_nsec as i64)),
-            ..Self::of(stat)
-        }
+        Self { ctime: Some((stat.st_ctime, stat.st_ctime_nsec as i64)), ..Self::of(stat) }
     }
 
     pub fn is_directory(&self) -> bool {
@@ -109,9 +106,7 @@ impl StagedFiles {
     /// Returns the size of each recorded entry, keyed by inode.
     pub fn sizes_by_inode(&self) -> HashMap<u64, u64> {
         let stamps = self.inputs.values();
-        stamps
-            .map(|stamp| (stamp.device_and_inode.1, stamp.bytes as u64))
-            .collect()
+        stamps.map(|stamp| (stamp.device_and_inode.1, stamp.bytes as u64)).collect()
     }
 
     /// Returns the number of recorded entries.
@@ -166,10 +161,8 @@ impl StagedFiles {
     pub fn has_changed_above(&self, dir: BorrowedFd<'_>) -> bool {
         let is_file =
             |stamp: &FileStamp| FileType::from_raw_mode(stamp.mode) != FileType::Directory;
-        let mut inputs_above = self
-            .inputs
-            .iter()
-            .filter(|(name, stamp)| name.starts_with(b"../") && is_file(stamp));
+        let mut inputs_above =
+            self.inputs.iter().filter(|(name, stamp)| name.starts_with(b"../") && is_file(stamp));
         inputs_above.any(|(name, stamp)| {
             let stat = rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW);
             !stat.is_ok_and(|stat| FileStamp::of(&stat) == *stamp)
@@ -193,11 +186,7 @@ impl StagedFiles {
         let device_and_inode = current_stamp.device_and_inode;
         (self.find_in_trees(name)).is_some_and(|lower| {
             let lower = FileStamp::of(&lower);
-            current_stamp
-                == FileStamp {
-                    device_and_inode,
-                    ..lower
-                }
+            current_stamp == FileStamp { device_and_inode, ..lower }
         })
     }
 }

@@ -112,9 +112,7 @@ impl ProgramStarter {
         }
         // Skip the separate signal ruleset if the file restriction already covers signals, because
         // a second Landlock ruleset would forbid moving files between directories.
-        let restricts_signals = restriction
-            .as_ref()
-            .is_some_and(Restriction::scopes_signals);
+        let restricts_signals = restriction.as_ref().is_some_and(Restriction::scopes_signals);
         let rlimits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
             // Only an unrestricted run in the user's directory has to change directory here. A
@@ -123,9 +121,7 @@ impl ProgramStarter {
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
             umask: context.umask,
-            streams: streams
-                .each_ref()
-                .map(|stream| stream.as_ref().map(AsFd::as_fd)),
+            streams: streams.each_ref().map(|stream| stream.as_ref().map(AsFd::as_fd)),
             limits: rlimits.unwrap_or_default(),
             signal_scope: self
                 .signal_scope
@@ -168,26 +164,15 @@ impl ProgramStarter {
     /// may itself run `muster`, but cannot see the user's real directories. The variables therefore
     /// point into the slot's temporary directory.
     fn private_directory_variables(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
-        let names = [
-            ("MUSTER_KEYS", "muster-keys"),
-            ("MUSTER_STATE", "muster-state"),
-        ];
+        let names = [("MUSTER_KEYS", "muster-keys"), ("MUSTER_STATE", "muster-state")];
         let is_set_by_user = |name: &str| {
             run.in_place.is_none() && run.user_variables().any(|(user_name, _)| user_name == name)
         };
         let needed = names
             .into_iter()
             .filter(|(name, _)| run.shared.file_access.is_some() && !is_set_by_user(name));
-        let dir = |dir_name| {
-            self.slot_dir
-                .join("tmp")
-                .join(dir_name)
-                .display()
-                .to_string()
-        };
-        needed
-            .map(|(name, dir_name)| (name, dir(dir_name)))
-            .collect()
+        let dir = |dir_name| self.slot_dir.join("tmp").join(dir_name).display().to_string();
+        needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
     }
 
     /// Builds the program's file access restriction, if it has one.
@@ -213,9 +198,8 @@ impl ProgramStarter {
             Some((sandbox, _)) => sandbox.into(),
             None => path_of(context.dir).map_err(|error| start_failure(&error))?,
         };
-        let always_allowed = software
-            .into_iter()
-            .chain([(self.slot_dir.clone(), file_access::Access::Write)]);
+        let always_allowed =
+            software.into_iter().chain([(self.slot_dir.clone(), file_access::Access::Write)]);
         let restriction = Restriction::new(rules, always_allowed.collect(), directory);
         if restriction.allows_directory() {
             Ok(Some(restriction))
@@ -250,12 +234,7 @@ impl ProgramStarter {
 /// redirection.
 fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd>; 3], ExitReason> {
     let mut streams = [None, None, None];
-    for (fd_number, path) in paths
-        .iter()
-        .enumerate()
-        .take(3)
-        .filter(|(_, path)| !path.is_empty())
-    {
+    for (fd_number, path) in paths.iter().enumerate().take(3).filter(|(_, path)| !path.is_empty()) {
         let access = match fd_number {
             0 => OFlags::RDONLY,
             _ => OFlags::WRONLY | OFlags::APPEND,
@@ -296,19 +275,13 @@ fn merge_environment<'a>(
     muster_dirs: &'a [(&'static str, String)],
 ) -> Vec<(&'a str, &'a str)> {
     let sandbox_variables = sandbox.map(|(sandbox, temp)| {
-        [
-            ("MUSTER_SANDBOX", sandbox),
-            ("WORK_QUEUE_SANDBOX", sandbox),
-            ("TMPDIR", temp),
-        ]
+        [("MUSTER_SANDBOX", sandbox), ("WORK_QUEUE_SANDBOX", sandbox), ("TMPDIR", temp)]
     });
     let sandbox_variables = sandbox_variables.iter().flatten().copied();
     let pair = |(name, value): &'a (String, String)| (name.as_str(), value.as_str());
     let mut merged: Vec<(&str, &str)> = run.variables().map(pair).collect();
     let muster_dirs = muster_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
-    for (name, value) in sandbox_variables
-        .chain(run.user_variables().map(pair))
-        .chain(muster_dirs)
+    for (name, value) in sandbox_variables.chain(run.user_variables().map(pair)).chain(muster_dirs)
     {
         match merged.iter_mut().find(|(existing, _)| *existing == name) {
             Some((_, old_value)) => *old_value = value,
@@ -348,10 +321,7 @@ impl CStrings {
 
     /// Returns a null-terminated array of pointers to the strings.
     fn pointers(&self) -> Vec<*const libc::c_char> {
-        let strings = self
-            .starts
-            .iter()
-            .map(|&start| self.bytes[start..].as_ptr().cast());
+        let strings = self.starts.iter().map(|&start| self.bytes[start..].as_ptr().cast());
         strings.chain([std::ptr::null()]).collect()
     }
 }
@@ -381,11 +351,7 @@ fn find_program(
     let path = os_text::decode(path.map_or(PATH_DEFAULT, |(_, path)| path));
     let mut reason = ExitReason::NotFound;
     for directory in path.split(|byte| *byte == b':') {
-        let directory = if directory.is_empty() {
-            b"."
-        } else {
-            directory
-        };
+        let directory = if directory.is_empty() { b"." } else { directory };
         let file = [directory, b"/", name].concat();
         match rustix::fs::accessat(dir, &*file, Access::EXEC_OK, AtFlags::empty()) {
             Ok(()) if is_directory(dir, &file) => {}

@@ -41,12 +41,7 @@ impl Streams {
         let err = StreamFile::create(slot.as_fd(), STDERR_FILE)?;
         sys::redirect(StandardStream::Out, out.file.as_fd())?;
         sys::redirect(StandardStream::Err, err.file.as_fd())?;
-        Ok(Self {
-            slot,
-            out,
-            err,
-            replaced: false,
-        })
+        Ok(Self { slot, out, err, replaced: false })
     }
 
     /// Writes the output of earlier attempts to the streams. On failure, also returns the name of
@@ -56,10 +51,7 @@ impl Streams {
         store: &ContentStore,
         checkpoint: &'a Checkpoint,
     ) -> Result<(), (&'a RelPath, io::Error)> {
-        for (stream, saved) in [
-            (&self.out, &checkpoint.stdout),
-            (&self.err, &checkpoint.stderr),
-        ] {
+        for (stream, saved) in [(&self.out, &checkpoint.stdout), (&self.err, &checkpoint.stderr)] {
             let Some(InputFile { name, file, .. }) = saved else {
                 continue;
             };
@@ -88,10 +80,8 @@ impl Streams {
     /// Returns whether the end of standard error contains the system's "disk full" message.
     pub fn mentions_full_disk(&self) -> io::Result<bool> {
         let mut end = [0; ERROR_BYTES as usize];
-        let length = self
-            .err
-            .file
-            .read_at(&mut end, self.err.bytes()?.saturating_sub(ERROR_BYTES))?;
+        let length =
+            self.err.file.read_at(&mut end, self.err.bytes()?.saturating_sub(ERROR_BYTES))?;
         Ok(String::from_utf8_lossy(&end[..length]).contains("No space left on device"))
     }
 

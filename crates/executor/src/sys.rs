@@ -84,12 +84,7 @@ pub(super) fn create_signal_scope() -> Option<OwnedFd> {
     let length = size_of_val(&attributes);
     // SAFETY: the pointer is valid for reads of `length` bytes.
     let fd = unsafe {
-        libc::syscall(
-            libc::SYS_landlock_create_ruleset,
-            attributes.as_ptr(),
-            length,
-            0_u32,
-        )
+        libc::syscall(libc::SYS_landlock_create_ruleset, attributes.as_ptr(), length, 0_u32)
     };
     // SAFETY: the descriptor is new, is closed on exec, and has no other owner.
     (fd >= 0).then(|| unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
@@ -141,15 +136,11 @@ pub(super) unsafe fn spawn_program(
         environment: environment.as_ptr(),
         dir: settings.dir.map_or(-1, |dir| dir.as_raw_fd()),
         umask: settings.umask.as_raw_mode(),
-        streams: settings
-            .streams
-            .map(|fd| fd.map_or(-1, |fd| fd.as_raw_fd())),
+        streams: settings.streams.map(|fd| fd.map_or(-1, |fd| fd.as_raw_fd())),
         limits: settings.limits.as_ptr(),
         limits_count: settings.limits.len(),
         signal_scope: settings.signal_scope.map_or(-1, |fd| fd.as_raw_fd()),
-        restriction: settings
-            .restriction
-            .map_or(std::ptr::null(), std::ptr::from_ref),
+        restriction: settings.restriction.map_or(std::ptr::null(), std::ptr::from_ref),
         error: 0,
     };
     let stack_top = stack.as_mut_ptr_range().end;
@@ -206,11 +197,7 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
         if (*args).signal_scope != -1 {
             // Ignore errors: this fails beyond 16 nested rulesets, and the outer rulesets still
             // apply.
-            libc::syscall(
-                libc::SYS_landlock_restrict_self,
-                (*args).signal_scope,
-                0_u32,
-            );
+            libc::syscall(libc::SYS_landlock_restrict_self, (*args).signal_scope, 0_u32);
         }
         for index in 0..(*args).limits_count {
             let (resource, soft, hard) = *(*args).limits.add(index);
@@ -236,25 +223,16 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
 ///
 /// Only makes system calls, so it can run in `exec_child`.
 unsafe fn set_limit(resource: u8, soft: u64, hard: u64) {
-    let mut current_limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
+    let mut current_limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointers are valid, and the kernel rejects an invalid resource number.
     unsafe {
         let resource = resource.into();
-        let requested_limit = libc::rlimit {
-            rlim_cur: soft,
-            rlim_max: hard,
-        };
+        let requested_limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
         if libc::setrlimit(resource, &requested_limit) != 0
             && libc::getrlimit(resource, &mut current_limit) == 0
         {
-            current_limit.rlim_cur = if soft < current_limit.rlim_max {
-                soft
-            } else {
-                current_limit.rlim_max
-            };
+            current_limit.rlim_cur =
+                if soft < current_limit.rlim_max { soft } else { current_limit.rlim_max };
             libc::setrlimit(resource, &current_limit);
         }
     }
@@ -408,20 +386,12 @@ pub(super) fn drain_signals(signals: BorrowedFd<'_>) {
 /// # Safety
 /// The owners of the closed descriptors must never be used or dropped again.
 pub(super) unsafe fn close_all_except(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut kept: Vec<RawFd> = kept
-        .iter()
-        .map(AsRawFd::as_raw_fd)
-        .filter(|&fd| fd > 2)
-        .collect();
+    let mut kept: Vec<RawFd> = kept.iter().map(AsRawFd::as_raw_fd).filter(|&fd| fd > 2).collect();
     kept.sort_unstable();
     let mut first = 3;
     for fd in kept.into_iter().chain([RawFd::MAX]) {
         if first < fd {
-            let last = if fd == RawFd::MAX {
-                u32::MAX
-            } else {
-                fd as u32 - 1
-            };
+            let last = if fd == RawFd::MAX { u32::MAX } else { fd as u32 - 1 };
             // SAFETY: the caller has no use for these descriptors.
             if unsafe { libc::syscall(libc::SYS_close_range, first as u32, last, 0_u32) } == -1 {
                 // SAFETY: as above.
@@ -485,10 +455,7 @@ pub(super) fn take_pending_sigterm() -> bool {
 /// Takes a pending SIGTERM, and returns the process ID of its sender.
 pub(super) fn take_sigterm_sender() -> Option<i32> {
     let set = signal_set(&[libc::SIGTERM]);
-    let timeout = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let timeout = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: zeroes are a valid `siginfo_t`, and the kernel fills in the sender of a SIGTERM.
     unsafe {
         let mut details: libc::siginfo_t = std::mem::zeroed();
@@ -505,9 +472,7 @@ pub(super) fn set_cpu_affinity(processors: &[u32]) -> io::Result<()> {
     } else {
         CpuSet::new()
     };
-    processors
-        .iter()
-        .for_each(|processor| cpu_set.set(*processor as usize));
+    processors.iter().for_each(|processor| cpu_set.set(*processor as usize));
     Ok(sched_setaffinity(None, &cpu_set)?)
 }
 

@@ -54,9 +54,8 @@ fn worker_process() {
     };
     // From `index` on, the arguments are `WORKER --skip DIR --skip MARKER --skip N`, where `N` is
     // an index into `CONFINEMENTS`. The `--skip` options make the test harness accept the values.
-    let confinement = CONFINEMENTS[argv[index + 6]
-        .parse::<usize>()
-        .expect("the confinement index is a number")];
+    let confinement =
+        CONFINEMENTS[argv[index + 6].parse::<usize>().expect("the confinement index is a number")];
     let world = World::at(PathBuf::from(&argv[index + 2]), confinement);
     let mut supervisor = world.supervisor(0);
     supervisor.start(&task_with_daemons(&argv[index + 4]));
@@ -132,11 +131,7 @@ impl World {
         };
         let store = ContentStore::open(&config.store_dir).expect("the content store opens");
         let fork_server = ForkServer::start(fork_server, config).expect("the fork server starts");
-        Self {
-            fork_server,
-            store,
-            root,
-        }
+        Self { fork_server, store, root }
     }
 
     fn supervisor(&self, slot: u32) -> Supervisor {
@@ -160,16 +155,11 @@ impl World {
         let path = self.root.join("incoming");
         fs::write(&path, contents).expect("the file is written");
         let digest = Digest(*blake3::hash(contents.as_bytes()).as_bytes());
-        self.store
-            .adopt(&path)
-            .expect("the file moves into the store");
+        self.store.adopt(&path).expect("the file moves into the store");
         let _ = fs::remove_file(&path);
         InputFile {
             name: rel_path(name),
-            file: FileRef {
-                digest,
-                bytes: contents.len() as u64,
-            },
+            file: FileRef { digest, bytes: contents.len() as u64 },
             kind: InputKind::Data,
         }
     }
@@ -198,10 +188,7 @@ impl World {
     fn close(self) {
         let fork_server = self.fork_server.pid();
         drop(self.fork_server);
-        assert!(
-            !Path::new(&format!("/proc/{fork_server}")).exists(),
-            "the fork server is gone"
-        );
+        assert!(!Path::new(&format!("/proc/{fork_server}")).exists(), "the fork server is gone");
         super::remove_tree::remove_tree(&self.root).expect("removed");
     }
 }
@@ -214,19 +201,13 @@ struct Supervisor {
 
 impl Supervisor {
     fn new(link: SupervisorLink) -> Self {
-        Self {
-            link,
-            decoder: Decoder::default(),
-        }
+        Self { link, decoder: Decoder::default() }
     }
 
     fn send(&mut self, message: &ToSupervisor) {
         let mut frame = Vec::new();
         encode(message, &mut frame);
-        self.link
-            .stream
-            .write_all(&frame)
-            .expect("the supervisor listens");
+        self.link.stream.write_all(&frame).expect("the supervisor listens");
     }
 
     fn start(&mut self, run: &RunSpec) {
@@ -252,9 +233,7 @@ impl Supervisor {
     fn receive_result(&mut self) -> FinishedRun {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {
-                finished
-                    .dropped_files
-                    .retain(|file| file.reason != DropReason::Unnamed);
+                finished.dropped_files.retain(|file| file.reason != DropReason::Unnamed);
                 *finished
             }
             Some(FromSupervisor::CopiesKept(_)) => self.receive_result(),
@@ -285,8 +264,7 @@ fn rel_path(name: &str) -> RelPath {
 
 fn exec(argv: &[&str]) -> RunSpec {
     let mut run = RunSpec::new(1, Argv::new(argv).expect("the arguments are valid"));
-    run.environment
-        .push(("PATH".into(), "/usr/bin:/bin".into()));
+    run.environment.push(("PATH".into(), "/usr/bin:/bin".into()));
     run
 }
 
@@ -301,10 +279,7 @@ fn with_outputs(run: RunSpec, names: &[&str]) -> RunSpec {
         when: ReturnWhen::Always,
         location: OutputLocation::Master,
     };
-    RunSpec {
-        outputs: names.iter().map(output).collect(),
-        ..run
-    }
+    RunSpec { outputs: names.iter().map(output).collect(), ..run }
 }
 
 fn text(stream: &CapturedStream) -> &str {
@@ -326,14 +301,9 @@ fn task_with_daemons(marker: &str) -> RunSpec {
 /// Waits until all processes of `task_with_daemons` have started.
 fn wait_for_daemons(sandbox: &Path, marker: &str) {
     wait_until("the daemons live", || {
-        ["a", "b", "c", "d"]
-            .iter()
-            .all(|name| sandbox.join(name).exists())
+        ["a", "b", "c", "d"].iter().all(|name| sandbox.join(name).exists())
     });
-    assert!(
-        find_marked_processes(marker).len() >= 4,
-        "all four processes have the marker"
-    );
+    assert!(find_marked_processes(marker).len() >= 4, "all four processes have the marker");
 }
 
 /// Waits until a task has created `path`.
@@ -358,26 +328,18 @@ fn find_marked_processes(marker: &str) -> Vec<i32> {
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid: &i32| {
             let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            variables
-                .windows(marker.len())
-                .any(|window| window == marker.as_bytes())
+            variables.windows(marker.len()).any(|window| window == marker.as_bytes())
         })
         .collect()
 }
 
 /// Returns the children of a process, started by any of its threads.
 fn children(pid: u32) -> Vec<Pid> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists: String = threads
         .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
         .collect();
-    lists
-        .split_ascii_whitespace()
-        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
-        .collect()
+    lists.split_ascii_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
 /// Polls `condition` every few milliseconds, for at most ten seconds.
@@ -394,13 +356,6 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 fn pause(self_pidfd: &OwnedFd) {
-    let timeout = Timespec {
-        tv_sec: 0,
-        tv_nsec: 5_000_000,
-    };
-    poll(
-        &mut [PollFd::new(self_pidfd, PollFlags::IN)],
-        Some(&timeout),
-    )
-    .expect("poll");
+    let timeout = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
+    poll(&mut [PollFd::new(self_pidfd, PollFlags::IN)], Some(&timeout)).expect("poll");
 }

@@ -114,10 +114,7 @@ impl<'a> Unpacker<'a> {
 
     /// Unpacks the archive in `contents`, which must have this digest.
     pub fn unpack(mut self, contents: impl Read, digest: Digest) -> Result<Unpacked, UnpackError> {
-        let hashing_reader = HashingReader {
-            contents,
-            hasher: blake3::Hasher::new(),
-        };
+        let hashing_reader = HashingReader { contents, hasher: blake3::Hasher::new() };
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, hashing_reader);
         let first_bytes = reader.fill_buf().map_err(UnpackError::Disk)?;
         let result = match first_bytes {
@@ -149,11 +146,8 @@ impl<'a> Unpacker<'a> {
             } else if kind.is_pax_local_extensions() {
                 extensions.read(&mut entry)?;
             } else if !kind.is_pax_global_extensions() {
-                let EntryExtensions {
-                    name,
-                    link_target,
-                    modified_ns,
-                } = std::mem::take(&mut extensions);
+                let EntryExtensions { name, link_target, modified_ns } =
+                    std::mem::take(&mut extensions);
                 let header = entry.header();
                 let seconds = header.mtime().map_err(malformed)?;
                 let seconds = i64::try_from(seconds).unwrap_or(0);
@@ -165,11 +159,8 @@ impl<'a> Unpacker<'a> {
                     modified_ns: modified_ns.unwrap_or(seconds.saturating_mul(1_000_000_000)),
                 };
                 let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
-                let header_link = || {
-                    header
-                        .link_name_bytes()
-                        .map(|link_target| link_target.into_owned())
-                };
+                let header_link =
+                    || header.link_name_bytes().map(|link_target| link_target.into_owned());
                 let link_target = link_target.or_else(header_link).unwrap_or_default();
                 self.unpack_entry(&mut entry, &name, &link_target, attributes)?;
             }
@@ -206,9 +197,7 @@ impl<'a> Unpacker<'a> {
         } else if kind.is_symlink() {
             self.create_symlink(&name, link_target, attributes)?;
         } else if kind.is_hard_link() {
-            let target = self
-                .sandbox_path(link_target)?
-                .ok_or(ArchiveFault::LeadsOut)?;
+            let target = self.sandbox_path(link_target)?.ok_or(ArchiveFault::LeadsOut)?;
             let target = (self.select)(target).ok_or(ArchiveFault::Irregular)?;
             self.create_hard_link(&name, &target)?;
         } else {
@@ -273,10 +262,7 @@ impl<'a> Unpacker<'a> {
         &mut self,
         name: &'n RelPath,
     ) -> Result<(BorrowedFd<'_>, Cow<'n, [u8]>), UnpackError> {
-        let (parent, file_name) = name
-            .as_str()
-            .rsplit_once('/')
-            .unwrap_or(("", name.as_str()));
+        let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
         let file_name = os_text::decode(file_name);
         let dir = match self.cached_parent.take() {
             // The cached directory is still inside the sandbox, because the task, which could move
@@ -314,8 +300,7 @@ impl<'a> Unpacker<'a> {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(malformed(error)),
             };
-            file.write_all(&buffer[..count])
-                .map_err(UnpackError::Disk)?;
+            file.write_all(&buffer[..count]).map_err(UnpackError::Disk)?;
             bytes_left -= count as u64;
         }
         let file = file.finish().map_err(UnpackError::Disk)?;
@@ -345,10 +330,8 @@ impl<'a> Unpacker<'a> {
 
     /// Creates a hard link to an unpacked file.
     fn create_hard_link(&mut self, name: &RelPath, target: &RelPath) -> Result<(), UnpackError> {
-        let (target_dir, target_name) = target
-            .as_str()
-            .rsplit_once('/')
-            .unwrap_or(("", target.as_str()));
+        let (target_dir, target_name) =
+            target.as_str().rsplit_once('/').unwrap_or(("", target.as_str()));
         let target_dir = self.open_or_create_dir(target_dir)?;
         let (parent, file_name) = self.prepare_entry(name)?;
         let target_name = os_text::decode(target_name);
@@ -359,10 +342,7 @@ impl<'a> Unpacker<'a> {
             &file_name,
         ) {
             Err(error)
-                if matches!(
-                    Errno::from_io_error(&error),
-                    Some(Errno::NOENT | Errno::PERM)
-                ) =>
+                if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::PERM)) =>
             {
                 Err(ArchiveFault::Malformed.into())
             }
@@ -403,10 +383,7 @@ impl EntryExtensions {
 /// Reads an extension entry's data, without a trailing NUL.
 fn read_extension(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut text = Vec::new();
-    entry
-        .take(EXTENSION_BYTES_MAX + 1)
-        .read_to_end(&mut text)
-        .map_err(malformed)?;
+    entry.take(EXTENSION_BYTES_MAX + 1).read_to_end(&mut text).map_err(malformed)?;
     if text.len() as u64 > EXTENSION_BYTES_MAX {
         return Err(ArchiveFault::Malformed.into());
     }

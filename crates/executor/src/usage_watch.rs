@@ -98,11 +98,7 @@ impl UsageWatch {
     pub fn exceeded_memory(&self, cgroup: &ControlGroup) -> Option<ExitReason> {
         let limit = self.memory_bytes_max.filter(|_| self.has_cgroup_limit)?;
         let measured = cgroup.exceeded_memory()?;
-        Some(ExitReason::Exhausted {
-            resource: Resource::Memory,
-            measured,
-            limit,
-        })
+        Some(ExitReason::Exhausted { resource: Resource::Memory, measured, limit })
     }
 }
 
@@ -111,10 +107,7 @@ fn resident_bytes(process: Pid) -> u64 {
     // Use `statm`, which the kernel generates much faster than `status`. Its second field is the
     // number of resident pages.
     let text = process_tree::read_proc_file(format!("/proc/{}/statm", process.as_raw_pid()));
-    let pages = text
-        .split(' ')
-        .nth(1)
-        .and_then(|field| field.parse::<u64>().ok());
+    let pages = text.split(' ').nth(1).and_then(|field| field.parse::<u64>().ok());
     pages.unwrap_or(0) * page_bytes()
 }
 

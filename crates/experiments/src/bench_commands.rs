@@ -27,11 +27,7 @@ impl BenchCommands {
         let [home, work] = ["home", "work"].map(|name| dir.join(name));
         [&home, &work].into_iter().try_for_each(fs::create_dir)?;
         let program = std::env::current_exe()?;
-        Ok(BenchCommands {
-            program,
-            home,
-            work,
-        })
+        Ok(BenchCommands { program, home, work })
     }
 
     /// Returns the working directory of the commands.
@@ -42,9 +38,7 @@ impl BenchCommands {
     /// Builds a `muster` command by splitting `arguments` at whitespace.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command
-            .args(arguments.split_whitespace())
-            .current_dir(&self.work);
+        command.args(arguments.split_whitespace()).current_dir(&self.work);
         command.env_clear().env("HOME", &self.home);
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.stdin(Stdio::null());
@@ -82,9 +76,7 @@ impl BenchCommands {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        Err(io::Error::other(
-            "a daemon of the benchmark has not started",
-        ))
+        Err(io::Error::other("a daemon of the benchmark has not started"))
     }
 }
 

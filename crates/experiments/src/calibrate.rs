@@ -56,11 +56,7 @@ pub async fn measure(dir: &Path, measures_restart: bool) -> Result<HostParameter
         )
         .await?,
         // The time until a killed worker runs tasks again.
-        back_us: if measures_restart {
-            worker_restart_us(&federation).await?
-        } else {
-            0
-        },
+        back_us: if measures_restart { worker_restart_us(&federation).await? } else { 0 },
     };
     federation.stop().await;
     Ok(parameters)
@@ -100,10 +96,7 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
     let mut transfer_times_us = Vec::new();
     for round in 0..TRANSFERS {
         let mut workload = Workload::new(WorkloadKind::Files, Some(1), round);
-        workload.files = Some(WorkloadFiles {
-            shared_bytes: TRANSFER_BYTES + round,
-            own_bytes: 1,
-        });
+        workload.files = Some(WorkloadFiles { shared_bytes: TRANSFER_BYTES + round, own_bytes: 1 });
         let mut staged = workload_files::stage(&workload, &dir.join(format!("transfer-{round}")))?;
         client.put_files(&staged.files).await?;
         staged.tasks.template.outputs.clear();
@@ -144,10 +137,7 @@ async fn worker_restart_us(federation: &EmbeddedFederation) -> Result<u64, Comma
     federation.kill_worker(0);
     let (time_after_kill, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     let restart_delay_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
-    Ok(time_after_kill
-        .0
-        .saturating_sub(normal_time.0)
-        .max(restart_delay_us))
+    Ok(time_after_kill.0.saturating_sub(normal_time.0).max(restart_delay_us))
 }
 
 fn median(mut values: Vec<u64>) -> u64 {

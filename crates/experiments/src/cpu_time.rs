@@ -27,31 +27,21 @@ pub fn seconds_of(pid: u32) -> f64 {
     let ticks: f64 = ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
     // `schedstat` is more precise than ticks, but omits threads that have exited, so use the larger
     // of the two values.
-    let thread_cpu_ns = |thread| {
-        read(&format!("task/{thread}/schedstat"))
-            .split(' ')
-            .next()?
-            .parse::<f64>()
-            .ok()
-    };
+    let thread_cpu_ns =
+        |thread| read(&format!("task/{thread}/schedstat")).split(' ').next()?.parse::<f64>().ok();
     (ticks / TICKS_PER_S).max(threads_of(pid).filter_map(thread_cpu_ns).sum::<f64>() / 1e9)
 }
 
 /// The resident memory of a process.
 pub fn resident_bytes_of(pid: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib = status
-        .split_whitespace()
-        .skip_while(|word| *word != "VmRSS:")
-        .nth(1);
+    let kib = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1);
     kib.and_then(|number| number.parse().ok()).unwrap_or(0.0) * 1_024.0
 }
 
 /// The IDs of a process's threads.
 pub fn threads_of(pid: u32) -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
+    let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 

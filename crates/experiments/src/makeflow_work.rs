@@ -21,9 +21,7 @@ use super::scenario_source::warn_once;
 pub fn is_makeflow(path: &Path, contents: &[u8]) -> bool {
     let name = path.to_string_lossy().to_lowercase();
     let has_rules = |keys: BTreeMap<String, IgnoredAny>| keys.contains_key("rules");
-    ["makeflow", "makefile", ".mf", ".jx"]
-        .iter()
-        .any(|suffix| name.ends_with(suffix))
+    ["makeflow", "makefile", ".mf", ".jx"].iter().any(|suffix| name.ends_with(suffix))
         || serde_json::from_slice(contents).is_ok_and(has_rules)
 }
 
@@ -40,9 +38,7 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     warn_once(makeflow.rules.iter().any(is_local_or_nested).then(|| {
         "LOCAL rules and nested workflows are simulated as single tasks at workers".to_owned()
     }));
-    Ok(write_table(&jobs_of(path, &makeflow, &graph, |rule| {
-        logged_run_times.get(&rule).copied()
-    })))
+    Ok(write_table(&jobs_of(path, &makeflow, &graph, |rule| logged_run_times.get(&rule).copied())))
 }
 
 /// Converts each rule into a `ParsedJob`, the simulator's description of one task. `run_us` returns
@@ -62,11 +58,8 @@ pub fn jobs_of(
             .filter_map(|entry| entry.path().metadata().ok())
             .filter(|metadata| metadata.is_file())
             .map(|metadata| metadata.len());
-        let bytes = makeflow
-            .sizes
-            .get(&number)
-            .copied()
-            .or_else(|| sizes.reduce(u64::saturating_add));
+        let bytes =
+            makeflow.sizes.get(&number).copied().or_else(|| sizes.reduce(u64::saturating_add));
         NamedFile {
             // `category_name` simplifies the name, and the file's index keeps it unique.
             name: format!("{}.{number}", category_name(name)),
@@ -74,10 +67,7 @@ pub fn jobs_of(
         }
     }));
     let to_named_files = |rule_files: &[RuleFile]| {
-        rule_files
-            .iter()
-            .map(|rule_file| files[rule_file.file as usize].clone())
-            .collect()
+        rule_files.iter().map(|rule_file| files[rule_file.file as usize].clone()).collect()
     };
     let job = |(number, rule): (u32, &Rule)| {
         let (resources, run_time_us) = (makeflow.resources(rule), run_us(number));
@@ -95,10 +85,7 @@ pub fn jobs_of(
             },
             names: Some(Box::new(TaskNames {
                 id: number.to_string(),
-                after: graph.predecessors[number as usize]
-                    .iter()
-                    .map(u32::to_string)
-                    .collect(),
+                after: graph.predecessors[number as usize].iter().map(u32::to_string).collect(),
                 inputs: to_named_files(&rule.inputs),
                 outputs: to_named_files(&rule.outputs),
                 site_outputs: Vec::new(),

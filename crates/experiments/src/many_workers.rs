@@ -59,22 +59,14 @@ impl ManyWorkers {
         let commands = BenchCommands::new(dir.path()).map_err(SystemError)?;
         let start = |arguments: &str| {
             let command_line = format!("{arguments} --keys {KEYS} --share none");
-            let (daemon, address) = commands
-                .listen(&command_line, (SIMULATED_HOST, 0).into())
-                .map_err(SystemError)?;
-            Ok::<_, SystemError>(ParentProcess {
-                daemon,
-                command_line,
-                address,
-                workers: 0,
-            })
+            let (daemon, address) =
+                commands.listen(&command_line, (SIMULATED_HOST, 0).into()).map_err(SystemError)?;
+            Ok::<_, SystemError>(ParentProcess { daemon, command_line, address, workers: 0 })
         };
         let mut parents = vec![start("master --project bench")?];
         let master = parents[0].address;
         for number in 1..=foremen {
-            parents.push(start(&format!(
-                "foreman --site site{number} --parent {master}"
-            ))?);
+            parents.push(start(&format!("foreman --site site{number} --parent {master}"))?);
         }
         let client = connect(&commands, master, Role::Master).await?;
         Ok(ManyWorkers {
@@ -128,10 +120,8 @@ impl ManyWorkers {
         let parent = &mut self.parents[parent_index];
         parent.daemon.kill();
         let clock = Clock::start();
-        (parent.daemon, _) = self
-            .commands
-            .listen(&parent.command_line, parent.address)
-            .map_err(SystemError)?;
+        (parent.daemon, _) =
+            self.commands.listen(&parent.command_line, parent.address).map_err(SystemError)?;
         self.await_workers(parent_index, clock).await
     }
 
@@ -140,27 +130,18 @@ impl ManyWorkers {
         parent_index: usize,
         clock: Clock,
     ) -> Result<f64, CommandError> {
-        let ParentProcess {
-            address, workers, ..
-        } = self.parents[parent_index];
+        let ParentProcess { address, workers, .. } = self.parents[parent_index];
         let client = connect(
             &self.commands,
             address,
-            if parent_index == 0 {
-                Role::Master
-            } else {
-                Role::Foreman
-            },
+            if parent_index == 0 { Role::Master } else { Role::Foreman },
         )
         .await?;
         loop {
             let activity = client.status().await?.activity.unwrap_or_default();
             // Each worker has one core, so counting cores counts workers.
-            let connected_workers = activity
-                .sites
-                .iter()
-                .map(|site| site.cores_milli / 1_000)
-                .sum::<u64>();
+            let connected_workers =
+                activity.sites.iter().map(|site| site.cores_milli / 1_000).sum::<u64>();
             let waited = Span(clock.now().0);
             if connected_workers >= workers.into() {
                 client.close().await;
@@ -180,14 +161,12 @@ impl ManyWorkers {
 
     /// Returns the CPU seconds used so far.
     pub fn cpu_seconds(&self) -> ByRole {
-        self.process_ids()
-            .map(|pids| pids.into_iter().map(seconds_of).sum())
+        self.process_ids().map(|pids| pids.into_iter().map(seconds_of).sum())
     }
 
     /// Returns the resident memory.
     pub fn resident_bytes(&self) -> ByRole {
-        self.process_ids()
-            .map(|pids| pids.into_iter().map(resident_bytes_of).sum())
+        self.process_ids().map(|pids| pids.into_iter().map(resident_bytes_of).sum())
     }
 
     fn process_ids(&self) -> [Vec<u32>; 3] {
@@ -205,9 +184,7 @@ impl ManyWorkers {
     /// get the other cores.
     pub fn slow_master_down(&self) -> io::Result<()> {
         let (mut other_cores, mut master_core) = (sched_getaffinity(None)?, CpuSet::new());
-        let core = (0..CpuSet::MAX_CPU)
-            .find(|cpu| other_cores.is_set(*cpu))
-            .unwrap_or(0);
+        let core = (0..CpuSet::MAX_CPU).find(|cpu| other_cores.is_set(*cpu)).unwrap_or(0);
         master_core.set(core);
         if other_cores.count() > 1 {
             other_cores.unset(core);
@@ -216,15 +193,7 @@ impl ManyWorkers {
         for (role, pids) in self.process_ids().into_iter().enumerate() {
             for thread in pids.into_iter().flat_map(threads_of).map(Pid::from_raw) {
                 // Ignore errors, because the thread may have exited.
-                sched_setaffinity(
-                    thread,
-                    if role == 0 {
-                        &master_core
-                    } else {
-                        &other_cores
-                    },
-                )
-                .ok();
+                sched_setaffinity(thread, if role == 0 { &master_core } else { &other_cores }).ok();
                 if role == 0 {
                     setpriority_process(
                         thread,
@@ -248,10 +217,7 @@ impl ManyWorkers {
 impl Drop for ManyWorkers {
     fn drop(&mut self) {
         let parents = self.parents.iter_mut().map(|parent| &mut parent.daemon);
-        self.worker_processes
-            .iter_mut()
-            .chain(parents)
-            .for_each(BenchDaemon::kill);
+        self.worker_processes.iter_mut().chain(parents).for_each(BenchDaemon::kill);
     }
 }
 
@@ -260,11 +226,7 @@ async fn connect(
     address: SocketAddr,
     role: Role,
 ) -> Result<Client, CommandError> {
-    let user = Peer {
-        role: Role::User,
-        site: "home".to_owned(),
-        name: "bench".to_owned(),
-    };
+    let user = Peer { role: Role::User, site: "home".to_owned(), name: "bench".to_owned() };
     let options = ClientOptions {
         durability: Durability::Unsynced,
         role,
@@ -308,11 +270,8 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
     runtime()?.block_on(async {
         let mut workers = Tasks::new();
         for number in (args.first..).take(args.count as usize) {
-            let peer = Peer {
-                role: Role::Worker,
-                site: args.site.clone(),
-                name: format!("w{number}"),
-            };
+            let peer =
+                Peer { role: Role::Worker, site: args.site.clone(), name: format!("w{number}") };
             waiting_workers::start(
                 &mut workers,
                 authority.issue(&peer)?,

@@ -60,12 +60,7 @@ pub async fn run(
     };
     let status = client.status().await?;
     federation.stop().await;
-    Ok(summarize_run(
-        &status,
-        &traffic_before,
-        makespan,
-        success_count,
-    ))
+    Ok(summarize_run(&status, &traffic_before, makespan, success_count))
 }
 
 /// Path of the event log that [`run_at_site`] writes, relative to its `dir` argument.
@@ -131,20 +126,11 @@ pub async fn run_layers(
     let traffic_before = traffic(&client.status().await?);
     let (clock, mut submitted) = (Clock::start(), Vec::new());
     for bodies in layers {
-        submitted.extend(
-            client
-                .submit(&template(category.to_owned()), bodies.clone())
-                .await?,
-        );
+        submitted.extend(client.submit(&template(category.to_owned()), bodies.clone()).await?);
     }
     let success_count = await_successes(client, submitted).await?.len() as u64;
     let makespan = Span(clock.now().0);
-    Ok(summarize_run(
-        &client.status().await?,
-        &traffic_before,
-        makespan,
-        success_count,
-    ))
+    Ok(summarize_run(&client.status().await?, &traffic_before, makespan, success_count))
 }
 
 /// Waits for the tasks to succeed and returns their outcomes.
@@ -164,9 +150,7 @@ pub async fn await_successes(
             );
             return Err(SystemError(std::io::Error::other(text)).into());
         }
-        client
-            .mark_delivered(&Vec::from_iter(outcomes.iter().map(|outcome| outcome.task)))
-            .await?;
+        client.mark_delivered(&Vec::from_iter(outcomes.iter().map(|outcome| outcome.task))).await?;
         all_outcomes.extend(outcomes);
     }
     Ok(all_outcomes)

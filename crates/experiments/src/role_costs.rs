@@ -87,27 +87,18 @@ impl CostMeter {
         sleep(Duration::from_millis(1_000 + u64::from(workers))).await;
         let idle_phase = meter.begin_phase();
         sleep(IDLE_TIME).await;
-        meter.end_phase(
-            &idle_phase,
-            f64::from(workers) * IDLE_TIME.as_secs_f64(),
-            |role, us| role.connection_us = us,
-        );
-        meter.end_phase(&connect_phase, workers.into(), |role, us| {
-            role.handshake_us = us
+        meter.end_phase(&idle_phase, f64::from(workers) * IDLE_TIME.as_secs_f64(), |role, us| {
+            role.connection_us = us
         });
+        meter.end_phase(&connect_phase, workers.into(), |role, us| role.handshake_us = us);
         meter.record_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
         Ok(meter)
     }
 
     async fn measure_batches(&mut self) -> Result<(), CommandError> {
         self.baseline_bytes = self.federation.resident_bytes();
-        let (phase, count) = (
-            self.begin_phase(),
-            (200 * self.workers).min(BATCH_TASKS_MAX),
-        );
-        let submitted = self
-            .submit(vec![TaskBody::default(); count as usize])
-            .await?;
+        let (phase, count) = (self.begin_phase(), (200 * self.workers).min(BATCH_TASKS_MAX));
+        let submitted = self.submit(vec![TaskBody::default(); count as usize]).await?;
         self.record_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
         self.federation.start_workers(1).await?;
         await_successes(&self.federation.client, submitted).await?;
@@ -116,11 +107,9 @@ impl CostMeter {
         let bodies = self.tasks_with_inputs(files, LARGE_FILE_BYTES).await?;
         let phase = self.begin_phase();
         self.run(bodies).await?;
-        self.end_phase(
-            &phase,
-            f64::from(files) * LARGE_FILE_BYTES as f64,
-            |role, us| role.byte_ns = 1e3 * us,
-        );
+        self.end_phase(&phase, f64::from(files) * LARGE_FILE_BYTES as f64, |role, us| {
+            role.byte_ns = 1e3 * us
+        });
         Ok(())
     }
 
@@ -130,20 +119,12 @@ impl CostMeter {
     /// Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, run_time: Span) -> Result<f64, CommandError> {
         let (phase, start_ms, workers) = (self.begin_phase(), wall_ms(), u64::from(self.workers));
-        let rounds = (TASK_PHASE_MIN.0 / run_time.0)
-            .min(TASKS_MAX / workers)
-            .max(2);
+        let rounds = (TASK_PHASE_MIN.0 / run_time.0).min(TASKS_MAX / workers).max(2);
         let mut submitted = self
-            .submit(
-                (1..=workers)
-                    .map(|n| sleep_task(Span(run_time.0 * n / workers)))
-                    .collect(),
-            )
+            .submit((1..=workers).map(|n| sleep_task(Span(run_time.0 * n / workers))).collect())
             .await?;
-        submitted.extend(
-            self.submit(vec![sleep_task(run_time); (rounds * workers) as usize])
-                .await?,
-        );
+        submitted
+            .extend(self.submit(vec![sleep_task(run_time); (rounds * workers) as usize]).await?);
         // Each task's `start..end`, in milliseconds since 1970.
         let mut task_intervals = Vec::new();
         let mut peak_bytes = [0.0_f64; 3];
@@ -161,46 +142,30 @@ impl CostMeter {
         for outcome in outcomes {
             if let OutcomeKind::Ran { ran, .. } = outcome.kind {
                 task_intervals.push(
-                    ran.measured
-                        .ended_ms
-                        .saturating_sub(ran.measured.wall.0 / 1_000)
+                    ran.measured.ended_ms.saturating_sub(ran.measured.wall.0 / 1_000)
                         ..ran.measured.ended_ms,
                 );
             }
         }
-        self.end_phase(&phase, task_intervals.len() as f64, |role, us| {
-            role.task_us = us
-        });
+        self.end_phase(&phase, task_intervals.len() as f64, |role, us| role.task_us = us);
         for (role, seconds) in self.federation.cpu_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
                 (peak_bytes[role] - self.baseline_bytes[role]) / workers as f64;
         }
-        let last_start = task_intervals
-            .iter()
-            .map(|run| run.start)
-            .max()
-            .unwrap_or(0);
-        let busy_ms: u64 = task_intervals
-            .iter()
-            .map(|run| run.end.min(last_start) - run.start)
-            .sum();
+        let last_start = task_intervals.iter().map(|run| run.start).max().unwrap_or(0);
+        let busy_ms: u64 =
+            task_intervals.iter().map(|run| run.end.min(last_start) - run.start).sum();
         Ok(busy_ms as f64 / (workers * last_start.saturating_sub(start_ms).max(1)) as f64)
     }
 
     /// Measures the cost per task in bursts. Each burst has one zero-length task per worker.
     pub async fn measure_bursts(&mut self) -> Result<(), CommandError> {
-        let (phase, rounds) = (
-            self.begin_phase(),
-            BURST_TASKS_MIN.div_ceil(self.workers).min(10),
-        );
+        let (phase, rounds) = (self.begin_phase(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
         for _ in 0..rounds {
-            self.run(vec![sleep_task(Span::ZERO); self.workers as usize])
-                .await?;
+            self.run(vec![sleep_task(Span::ZERO); self.workers as usize]).await?;
         }
-        self.end_phase(&phase, (rounds * self.workers).into(), |role, us| {
-            role.burst_task_us = us
-        });
+        self.end_phase(&phase, (rounds * self.workers).into(), |role, us| role.burst_task_us = us);
         Ok(())
     }
 
@@ -217,8 +182,7 @@ impl CostMeter {
 
     /// Gives each worker a task that outlasts the benchmark.
     pub async fn occupy_workers(&mut self) -> Result<(), CommandError> {
-        self.submit(vec![sleep_task(Span::secs(3_600)); self.workers as usize])
-            .await?;
+        self.submit(vec![sleep_task(Span::secs(3_600)); self.workers as usize]).await?;
         sleep(Duration::from_millis(500 + u64::from(self.workers))).await;
         Ok(())
     }
@@ -269,9 +233,7 @@ impl CostMeter {
 
     async fn run(&mut self, bodies: Vec<TaskBody>) -> Result<(), CommandError> {
         let submitted = self.submit(bodies).await?;
-        await_successes(&self.federation.client, submitted)
-            .await
-            .map(drop)
+        await_successes(&self.federation.client, submitted).await.map(drop)
     }
 
     /// Uploads `count` distinct files to the master and returns one task per file.
@@ -295,10 +257,7 @@ impl CostMeter {
                 file: FileRef { digest, bytes },
                 kind: InputKind::Data,
             };
-            bodies.push(TaskBody {
-                inputs: vec![input].into(),
-                ..sleep_task(Span::ZERO)
-            });
+            bodies.push(TaskBody { inputs: vec![input].into(), ..sleep_task(Span::ZERO) });
         }
         self.federation.client.put_files(&files).await?;
         Ok(bodies)
@@ -312,11 +271,8 @@ impl CostMeter {
     fn end_phase(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
         let Phase(clock, cpu_s_at_start) = phase;
         let connection_s = Span(clock.now().0).as_secs_f64() * f64::from(self.workers);
-        for ((role, cpu_s), cpu_s_before) in self
-            .roles
-            .iter_mut()
-            .zip(self.federation.cpu_seconds())
-            .zip(*cpu_s_at_start)
+        for ((role, cpu_s), cpu_s_before) in
+            self.roles.iter_mut().zip(self.federation.cpu_seconds()).zip(*cpu_s_at_start)
         {
             record(
                 role,
@@ -326,11 +282,8 @@ impl CostMeter {
     }
 
     fn record_memory(&mut self, items: u32, record: fn(&mut RoleCosts, f64)) {
-        for ((role, bytes), bytes_before) in self
-            .roles
-            .iter_mut()
-            .zip(self.federation.resident_bytes())
-            .zip(self.baseline_bytes)
+        for ((role, bytes), bytes_before) in
+            self.roles.iter_mut().zip(self.federation.resident_bytes()).zip(self.baseline_bytes)
         {
             record(role, (bytes - bytes_before).max(0.0) / f64::from(items));
         }
@@ -369,10 +322,8 @@ fn sleep_task(run_time: Span) -> TaskBody {
 }
 
 fn disk_bytes_per_s(dir: &Path) -> io::Result<u64> {
-    let (contents, mut file) = (
-        vec![7; 8 * LARGE_FILE_BYTES as usize],
-        File::create(dir.join("disk"))?,
-    );
+    let (contents, mut file) =
+        (vec![7; 8 * LARGE_FILE_BYTES as usize], File::create(dir.join("disk"))?);
     let clock = Clock::start();
     file.write_all(&contents)?;
     file.sync_data()?;

@@ -52,10 +52,8 @@ impl ScenarioSource {
         if !is_path {
             return Err(unknown_scenario_error(name_or_path));
         }
-        let text = fs::read_to_string(path).map_err(|source| SimError::File {
-            path: path.to_owned(),
-            source,
-        })?;
+        let text = fs::read_to_string(path)
+            .map_err(|source| SimError::File { path: path.to_owned(), source })?;
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         Ok(ScenarioSource {
             name: name.into_owned(),
@@ -86,10 +84,7 @@ impl ScenarioSource {
                 }
                 warn_once(scenario.notes.clone());
             })
-            .map_err(|bad| SimError::Scenario {
-                path: self.display_path.clone(),
-                bad,
-            })
+            .map_err(|bad| SimError::Scenario { path: self.display_path.clone(), bad })
     }
 
     /// Returns the scenario's variants, each with its overrides.
@@ -97,10 +92,8 @@ impl ScenarioSource {
     /// # Errors
     /// Fails if a variant is invalid.
     pub fn variants(&self) -> Result<Vec<(String, Vec<Override>)>, SimError> {
-        Scenario::variants(&self.text).map_err(|bad| SimError::Scenario {
-            path: self.display_path.clone(),
-            bad,
-        })
+        Scenario::variants(&self.text)
+            .map_err(|bad| SimError::Scenario { path: self.display_path.clone(), bad })
     }
 }
 
@@ -149,11 +142,7 @@ fn unknown_scenario_error(name: &str) -> SimError {
     candidates.sort_by(|a, b| b.0.total_cmp(&a.0));
     SimError::Unknown {
         name: name.to_owned(),
-        near: candidates
-            .into_iter()
-            .take(3)
-            .map(|(_, known)| known.to_owned())
-            .collect(),
+        near: candidates.into_iter().take(3).map(|(_, known)| known.to_owned()).collect(),
     }
 }
 
@@ -188,10 +177,7 @@ mod tests {
     fn spreadsheet_exports_are_normalised_to_csv() {
         let csv = "run,seconds\n1,2.5\n2,3.5\n";
         let utf_16 = "run\tseconds\r\n1\t2.5\r\n2\t3.5\r\n".encode_utf16();
-        let utf_16 = [0xfeff]
-            .into_iter()
-            .chain(utf_16)
-            .flat_map(u16::to_le_bytes);
+        let utf_16 = [0xfeff].into_iter().chain(utf_16).flat_map(u16::to_le_bytes);
         for bytes in [
             csv.as_bytes().to_vec(),
             b"run;seconds\r\n1;2,5\r\n2;3,5\r\n".to_vec(),
@@ -217,11 +203,7 @@ mod tests {
         assert!(message.contains("folding-at-work"), "{message}");
         assert_eq!(error.code(), "MU0601");
         let error = ScenarioSource::find("nowhere/x.toml").expect_err("no such file");
-        assert!(
-            error
-                .to_string()
-                .starts_with("cannot read nowhere/x.toml: ")
-        );
+        assert!(error.to_string().starts_with("cannot read nowhere/x.toml: "));
         assert_eq!(error.code(), "MU0602");
     }
 

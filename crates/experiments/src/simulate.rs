@@ -31,11 +31,7 @@ pub struct Repeats {
 impl Repeats {
     /// Creates settings for reports without per-task rows.
     pub fn new(first_seed: u64, seeds: u64) -> Repeats {
-        Repeats {
-            first_seed,
-            seeds,
-            lists_tasks: false,
-        }
+        Repeats { first_seed, seeds, lists_tasks: false }
     }
 }
 
@@ -125,23 +121,14 @@ pub fn simulate_scenario(
     let options = RunOptions {
         name: name.to_owned(),
         seed,
-        overrides: overrides
-            .iter()
-            .map(|(key, value)| format!("{key}={value}"))
-            .collect(),
+        overrides: overrides.iter().map(|(key, value)| format!("{key}={value}")).collect(),
         stopwatch: Some(stopwatch_ns),
         lists_tasks,
         placement: None,
     };
-    let overrides_text: String = options
-        .overrides
-        .iter()
-        .map(|overrides| format!(" {overrides}"))
-        .collect();
-    eprintln!(
-        "muster: simulating {}, seed {}{overrides_text}",
-        options.name, options.seed
-    );
+    let overrides_text: String =
+        options.overrides.iter().map(|overrides| format!(" {overrides}")).collect();
+    eprintln!("muster: simulating {}, seed {}{overrides_text}", options.name, options.seed);
     let clock = Clock::start();
     let started = clock.now();
     let mut report = run(scenario, &options);

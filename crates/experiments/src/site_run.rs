@@ -28,49 +28,22 @@ use super::bench_commands::{BenchCommands, BenchDaemon};
 pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
     fs::create_dir(dir)?;
     let commands = BenchCommands::new(dir)?;
-    let (master, address) = commands.listen(
-        "master --project validation --state-dir master --share none",
-        LOOPBACK,
-    )?;
-    let mut sites = Sites {
-        commands: &commands,
-        daemons: Vec::new(),
-        queue_script: None,
-    };
+    let (master, address) =
+        commands.listen("master --project validation --state-dir master --share none", LOOPBACK)?;
+    let mut sites = Sites { commands: &commands, daemons: Vec::new(), queue_script: None };
     sites.start(scenario, address)?;
-    let people = BTreeSet::from_iter(
-        scenario
-            .work
-            .iter()
-            .filter_map(|work| work.submitter.as_ref()),
-    );
+    let people =
+        BTreeSet::from_iter(scenario.work.iter().filter_map(|work| work.submitter.as_ref()));
     for person in people {
         let arguments = format!("key invite --role submitter --name {person} --address {address}");
-        fs::write(
-            commands.work().join("token"),
-            output_of(&mut commands.command(&arguments))?,
-        )?;
-        output_of(&mut command_as(
-            &commands,
-            Some(person),
-            "join --token-file token",
-        )?)?;
+        fs::write(commands.work().join("token"), output_of(&mut commands.command(&arguments))?)?;
+        output_of(&mut command_as(&commands, Some(person), "join --token-file token")?)?;
     }
-    let submits = scenario
-        .work
-        .iter()
-        .map(|work| submit_command(&commands, work, address));
+    let submits = scenario.work.iter().map(|work| submit_command(&commands, work, address));
     let submits = submits.collect::<io::Result<Vec<_>>>()?;
     let log = commands.work().join("master/events.jsonl");
-    await_slots(
-        &log,
-        scenario
-            .pools
-            .iter()
-            .map(|pool| pool.initial_workers * pool.cores)
-            .sum(),
-    )
-    .await?;
+    await_slots(&log, scenario.pools.iter().map(|pool| pool.initial_workers * pool.cores).sum())
+        .await?;
     let clock = Clock::start();
     for (work, mut submit) in scenario.work.iter().zip(submits) {
         let delay = work.at.0 - scenario.work[0].at.0;
@@ -79,11 +52,7 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
     }
     for work in &scenario.work {
         let arguments = format!("wait all --master {address}");
-        output_of(&mut command_as(
-            &commands,
-            work.submitter.as_ref(),
-            &arguments,
-        )?)?;
+        output_of(&mut command_as(&commands, work.submitter.as_ref(), &arguments)?)?;
     }
     // Stop the daemons before reading the log, which is complete only after the master has exited.
     drop((sites, master));
@@ -112,11 +81,7 @@ impl Sites<'_> {
             parents.push((Some(name), address));
         }
         for (site, parent) in parents {
-            for pool in scenario
-                .pools
-                .iter()
-                .filter(|pool| pool.site.as_ref() == site)
-            {
+            for pool in scenario.pools.iter().filter(|pool| pool.site.as_ref() == site) {
                 self.start_pool(pool, parent)?;
             }
         }
@@ -135,18 +100,10 @@ impl Sites<'_> {
         let Some(managed_pool) = &pool.on_demand else {
             return Ok(());
         };
-        let script = self
-            .queue_script
-            .insert(self.commands.work().join("queue.sh"));
+        let script = self.queue_script.insert(self.commands.work().join("queue.sh"));
         fs::write(&script, include_str!("batch_queue.sh"))?;
-        let queue = format!(
-            "sh {}",
-            muster_proto::text::shell::quote(&script.to_string_lossy())
-        );
-        let wait_s = pool
-            .queue_wait
-            .as_ref()
-            .map_or(0.0, |wait| wait.mean().as_secs_f64());
+        let queue = format!("sh {}", muster_proto::text::shell::quote(&script.to_string_lossy()));
+        let wait_s = pool.queue_wait.as_ref().map_or(0.0, |wait| wait.mean().as_secs_f64());
         let mut add = self.commands.command(&format!(
             "pool add command --site {site} --address {parent} --max-workers {} {}",
             managed_pool.max_workers,
@@ -202,11 +159,7 @@ fn submit_command(
         "submit --master {master} --from-csv {name}.csv --category {name} --priority {} \
          --cores {{cores}} --memory {{memory}} {} -- sleep {{seconds}}",
         work.priority,
-        if input_bytes > 0 {
-            "--input {file}"
-        } else {
-            ""
-        }
+        if input_bytes > 0 { "--input {file}" } else { "" }
     );
     command_as(commands, work.submitter.as_ref(), &arguments)
 }
@@ -234,9 +187,7 @@ fn output_of(command: &mut Command) -> io::Result<Vec<u8>> {
     if output.status.success() {
         Ok(output.stdout)
     } else {
-        Err(io::Error::other(
-            String::from_utf8_lossy(&output.stderr).trim(),
-        ))
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
@@ -255,17 +206,12 @@ async fn await_slots(log: &Path, min_slots: u32) -> io::Result<()> {
         }
         sleep(Duration::from_millis(100)).await;
     }
-    Err(io::Error::other(
-        "the workers have not connected within a minute",
-    ))
+    Err(io::Error::other("the workers have not connected within a minute"))
 }
 
 fn read_events(log: &Path) -> io::Result<Vec<Event>> {
     let text = fs::read_to_string(log)?;
-    Ok(text
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect())
+    Ok(text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
 fn summarise(events: &[Event]) -> RunSummary {

@@ -48,16 +48,11 @@ mod tests {
         // The second staged file is the task's own input.
         fs::copy(&staged.files[1].1, dir.path().join("own")).expect("copied");
         let argv: Vec<&str> = staged.tasks.bodies[0].argv.iter().collect();
-        let status = process::Command::new(argv[0])
-            .args(&argv[1..])
-            .current_dir(dir.path())
-            .status();
+        let status =
+            process::Command::new(argv[0]).args(&argv[1..]).current_dir(dir.path()).status();
         assert!(status.expect("the task's command starts").success());
         let input_bytes = workload.files.expect("files").own_bytes;
         let output = fs::metadata(dir.path().join(OUTPUT)).expect("an output");
-        assert_eq!(
-            output.len(),
-            output_bytes(input_bytes, workload.sleep_times[0])
-        );
+        assert_eq!(output.len(), output_bytes(input_bytes, workload.sleep_times[0]));
     }
 }

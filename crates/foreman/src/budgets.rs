@@ -20,10 +20,7 @@ pub(crate) struct BudgetTimer {
 
 impl BudgetTimer {
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
-            at,
-            why: "a budget may be spent",
-        })
+        self.due.map(|at| Deadline { at, why: "a budget may be spent" })
     }
 }
 
@@ -51,11 +48,7 @@ impl Foreman {
         }
         let (mut spent_budgets, mut times_until_spent) = (Vec::new(), Vec::new());
         for budget in &self.policy.rules.budgets {
-            let Some(Spending {
-                used,
-                running_cores_milli,
-            }) = self.spending(now, budget)
-            else {
+            let Some(Spending { used, running_cores_milli }) = self.spending(now, budget) else {
                 continue;
             };
             if used >= budget.core_time {
@@ -103,27 +96,20 @@ impl Foreman {
         now: Time,
         link: LinkId,
     ) -> impl Iterator<Item = NoteKind> {
-        let SiteRules {
-            budgets, contact, ..
-        } = &self.policy.rules;
+        let SiteRules { budgets, contact, .. } = &self.policy.rules;
         budgets.iter().filter_map(move |budget| {
             let used = self.spending(now, budget)?.used;
-            let mut routes = self
-                .links
-                .parents
-                .routes()
-                .filter(|(_, route)| *route == link);
+            let mut routes = self.links.parents.routes().filter(|(_, route)| *route == link);
             // A parent sees a project's budget only if it is that project's master or relays its
             // tasks.
-            let is_visible = budget
-                .project
-                .as_ref()
-                .zip(self.links.parents.peer_at(link))
-                .is_none_or(|(project, parent)| {
-                    parent.name == *project
-                        || routes
-                            .any(|(master, _)| charged_project(self.spool(), master) == project)
-                });
+            let is_visible =
+                budget.project.as_ref().zip(self.links.parents.peer_at(link)).is_none_or(
+                    |(project, parent)| {
+                        parent.name == *project
+                            || routes
+                                .any(|(master, _)| charged_project(self.spool(), master) == project)
+                    },
+                );
             (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| NoteKind::BudgetLow {
                 budget: budget.clone(),
                 used,
@@ -140,11 +126,8 @@ impl Foreman {
             return None;
         }
         let mut spending = Spending::default();
-        for (account, usage) in self
-            .spool()
-            .usage
-            .since(hour_of(budget.since_ms))
-            .chain(ledger.pending())
+        for (account, usage) in
+            self.spool().usage.since(hour_of(budget.since_ms)).chain(ledger.pending())
         {
             // Count only the ledger rows of tasks, not the rows of worker pools.
             if account.pool.is_none() && budget.covers(&account.project, &account.person) {

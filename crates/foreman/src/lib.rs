@@ -159,10 +159,7 @@ impl Foreman {
             lsn.0 += 1;
         }
         let mut cache = Cache::new(config.cache_bytes_max, files);
-        let results = spool
-            .results
-            .values()
-            .flat_map(|run_result| run_result.files());
+        let results = spool.results.values().flat_map(|run_result| run_result.files());
         results.for_each(|file| cache.insert_pinned(file));
         for ((_, digest), bytes) in &spool.retained {
             let (digest, bytes) = (*digest, *bytes);
@@ -253,11 +250,7 @@ impl Foreman {
         let leased = self.leases.by_task.keys().copied();
         let arriving = self.leases.arrivals.iter().map(|(attempt, _)| attempt);
         leased
-            .chain(
-                arriving
-                    .chain(self.journal.spool().results.keys())
-                    .map(|attempt| attempt.key),
-            )
+            .chain(arriving.chain(self.journal.spool().results.keys()).map(|attempt| attempt.key))
             .collect()
     }
 
@@ -282,10 +275,9 @@ impl Machine for Foreman {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let tick = self.needs_tick.then_some(Deadline {
-            at: Time(0),
-            why: "a turn has something to hand out",
-        });
+        let tick = self
+            .needs_tick
+            .then_some(Deadline { at: Time(0), why: "a turn has something to hand out" });
         // Ignore these deadlines while the site places no tasks, because no tick would clear them.
         let placement = [self.recalls.deadline(), self.leases.sched.deadline()];
         let placement = placement
@@ -306,9 +298,7 @@ impl Machine for Foreman {
             self.queries.deadline(),
             self.ledger.as_ref().and_then(|ledger| ledger.deadline()),
             self.budget_timer.deadline(),
-            self.activity
-                .as_ref()
-                .and_then(|activity| activity.deadline()),
+            self.activity.as_ref().and_then(|activity| activity.deadline()),
             self.links.children.deadline(),
         ]
         .into_iter()

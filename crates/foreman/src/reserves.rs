@@ -65,9 +65,7 @@ struct LiveReserve {
 impl SiteReserves {
     /// Restores the recorded reserves at startup, and pins the files that they need.
     pub fn restore(stored: &StoredReserves, cache: &mut Cache) -> SiteReserves {
-        stored
-            .saved_files()
-            .for_each(|file| cache.insert_pinned(file));
+        stored.saved_files().for_each(|file| cache.insert_pinned(file));
         let mut reserves = SiteReserves::default();
         for (master, reserve) in &stored.by_master {
             let inputs = &mut reserves.by_master.entry(*master).or_default().inputs;
@@ -84,10 +82,8 @@ impl SiteReserves {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        self.next_check.map(|at| Deadline {
-            at,
-            why: "a reserve may start, expire or fetch inputs",
-        })
+        self.next_check
+            .map(|at| Deadline { at, why: "a reserve may start, expire or fetch inputs" })
     }
 
     /// Schedules a check no later than `at`, unless that time has passed.
@@ -123,14 +119,7 @@ impl Foreman {
         frame: Reserve,
         out: &mut Vec<Effect>,
     ) {
-        let Reserve {
-            master,
-            epoch,
-            is_enabled,
-            withdrawn,
-            mut added,
-            failures,
-        } = frame;
+        let Reserve { master, epoch, is_enabled, withdrawn, mut added, failures } = frame;
         if !self.accept_master(link, master, epoch, out) {
             return;
         }
@@ -151,10 +140,7 @@ impl Foreman {
             // `RESERVED_TASKS_MAX`, because it sends withdrawals before additions. The limit here
             // is twice that, because the site adds its own entries for the tasks that it restarts.
             Some(reserve) if reserve.entries.len() > 2 * RESERVED_TASKS_MAX => {
-                return out.push(Output::Close {
-                    link,
-                    code: CloseCode::Protocol,
-                });
+                return out.push(Output::Close { link, code: CloseCode::Protocol });
             }
             Some(_) => {}
         }
@@ -173,11 +159,7 @@ impl Foreman {
         if self.links.parents.is_route_to(link, drains.master)
             && reserve.is_some_and(|reserve| reserve.drains != drains.windows)
         {
-            self.record_reserve(
-                drains.master,
-                ReserveEvent::Drained(drains.windows.clone()),
-                out,
-            );
+            self.record_reserve(drains.master, ReserveEvent::Drained(drains.windows.clone()), out);
         }
     }
 
@@ -185,9 +167,7 @@ impl Foreman {
     /// that the rules allow.
     pub(crate) fn apply_reserve_rule(&mut self) {
         self.reserves.are_forbidden = !self.allows_reserves();
-        self.masters_with_reserve()
-            .into_iter()
-            .for_each(|master| self.deactivate(master));
+        self.masters_with_reserve().into_iter().for_each(|master| self.deactivate(master));
     }
 
     /// Drops a master's whole reserve. Tasks that have started continue.
@@ -204,38 +184,20 @@ impl Foreman {
         &self,
         is_visible: impl Fn(MasterId) -> bool,
     ) -> Vec<ReserveStatus> {
-        let visible = self
-            .reserves
-            .by_master
-            .iter()
-            .filter(|(master, _)| is_visible(**master));
+        let visible = self.reserves.by_master.iter().filter(|(master, _)| is_visible(**master));
         let describe = |(master, reserve): (&MasterId, &LiveReserve)| {
-            let entries = || {
-                self.stored_reserves()
-                    .entries(*master)
-                    .map(|(_, entry)| entry)
-            };
-            let state = if reserve.was_connected {
-                ReserveState::Held
-            } else {
-                ReserveState::Disconnected
-            };
+            let entries = || self.stored_reserves().entries(*master).map(|(_, entry)| entry);
+            let state =
+                if reserve.was_connected { ReserveState::Held } else { ReserveState::Disconnected };
             ReserveStatus {
-                site: self
-                    .links
-                    .site
-                    .clone()
-                    .unwrap_or_else(|| self.config.name.clone()),
+                site: self.links.site.clone().unwrap_or_else(|| self.config.name.clone()),
                 state,
                 tasks: entries().count() as u64,
                 ready_tasks: inputs::entries_with_inputs(&self.cache, entries()).count() as u64,
                 span: None,
             }
         };
-        visible
-            .map(describe)
-            .filter(|status| status.tasks > 0)
-            .collect()
+        visible.map(describe).filter(|status| status.tasks > 0).collect()
     }
 
     fn allows_reserves(&self) -> bool {
@@ -246,11 +208,8 @@ impl Foreman {
     }
 
     fn add_entries(&mut self, master: MasterId, mut batch: ReserveBatch, out: &mut Vec<Effect>) {
-        let Some(reserve) = self
-            .reserves
-            .by_master
-            .get_mut(&master)
-            .filter(|_| !batch.tasks.is_empty())
+        let Some(reserve) =
+            self.reserves.by_master.get_mut(&master).filter(|_| !batch.tasks.is_empty())
         else {
             return;
         };
@@ -260,10 +219,9 @@ impl Foreman {
             if let Some(template) = batch.templates.get(&task.template) {
                 reserve.inputs.add(&mut self.cache, task, template);
             }
-            if let Some(replaced) = self.journal.spool().reserves.entry(TaskKey {
-                master,
-                task: task.task,
-            }) {
+            if let Some(replaced) =
+                self.journal.spool().reserves.entry(TaskKey { master, task: task.task })
+            {
                 reserve.inputs.remove(&mut self.cache, replaced);
             }
         }
@@ -277,12 +235,7 @@ impl Foreman {
         };
         let mut removed = Vec::new();
         for task in BTreeSet::from_iter(tasks) {
-            if let Some(entry) = self
-                .journal
-                .spool()
-                .reserves
-                .entry(TaskKey { master, task })
-            {
+            if let Some(entry) = self.journal.spool().reserves.entry(TaskKey { master, task }) {
                 reserve.inputs.remove(&mut self.cache, entry);
                 removed.push(task);
             }
@@ -293,11 +246,7 @@ impl Foreman {
     }
 
     fn record_contact(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) {
-        self.record_reserve(
-            master,
-            ReserveEvent::Contact(self.config.wall.ms_at(now)),
-            out,
-        );
+        self.record_reserve(master, ReserveEvent::Contact(self.config.wall.ms_at(now)), out);
     }
 
     fn record_reserve(&mut self, master: MasterId, event: ReserveEvent, out: &mut Vec<Effect>) {

@@ -32,16 +32,10 @@ impl Foreman {
             out.push(Output::Local(LocalRequest::WakePools));
         }
         match input {
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            } => match relation {
+            Input::LinkUp { link, peer, relation } => match relation {
                 Relation::Parent => self.connect_parent(now, link, peer, out),
                 Relation::Child => self.connect_child(link, peer, out),
-                Relation::User => self
-                    .pools
-                    .connect_user(link, &peer, self.links.site.as_deref()),
+                Relation::User => self.pools.connect_user(link, &peer, self.links.site.as_deref()),
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
             Input::Frame { link, frame } => {
@@ -78,10 +72,7 @@ impl Foreman {
                 self.budget_timer = BudgetTimer::default();
                 self.apply_reserve_rule();
             }
-            Input::Local(ForemanInput::OwnPools {
-                pools,
-                room: capacity,
-            }) => {
+            Input::Local(ForemanInput::OwnPools { pools, room: capacity }) => {
                 self.meter_jobs(now, &pools, out);
                 self.answer_own_pools(pools, capacity, out)
             }
@@ -101,26 +92,17 @@ impl Foreman {
 
     #[allow(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            cache,
-            links,
-            journal,
-            policy,
-            ..
-        } = self;
+        let Self { leases, cache, links, journal, policy, .. } = self;
         match frame {
-            Frame::MasterProcess(process) => self
-                .master_copies
-                .note_process(now, journal, link, process, out),
+            Frame::MasterProcess(process) => {
+                self.master_copies.note_process(now, journal, link, process, out)
+            }
             Frame::ProjectInfo(project) => self.note_project(link, project, out),
             Frame::FoundData(found) => {
-                self.data_requests
-                    .fetch_found(&mut leases.arrivals, journal, link, found, out)
+                self.data_requests.fetch_found(&mut leases.arrivals, journal, link, found, out)
             }
             Frame::CopyStarted(copy) => {
-                self.master_copies
-                    .note_copy(now, journal.spool(), link, copy, out)
+                self.master_copies.note_copy(now, journal.spool(), link, copy, out)
             }
             Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
             Frame::Ack(ack) => releases::release_acknowledged(
@@ -193,23 +175,21 @@ impl Foreman {
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &links.children),
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
             Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &links.children),
-            Frame::FindData(find) => self
-                .data_requests
-                .find_data(links, journal, policy, link, find, out),
+            Frame::FindData(find) => {
+                self.data_requests.find_data(links, journal, policy, link, find, out)
+            }
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => {
                 // This frame normally answers `ReadOutput`. But a foreman of an older release,
                 // which cannot write files, also sends it in reply to a write request. So fail any
                 // pending write that has this request number (`ask`).
                 let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
-                self.writes
-                    .answer(cache, Some(link), DataWritten { ask, result }, out);
+                self.writes.answer(cache, Some(link), DataWritten { ask, result }, out);
                 self.queries.forward_output(link, reply, out)
             }
             Frame::WriteData(frame) => {
                 if let Some(number) =
-                    self.writes
-                        .accept(links, journal.spool(), policy, link, frame, out)
+                    self.writes.accept(links, journal.spool(), policy, link, frame, out)
                 {
                     self.writes.begin(cache, number, out);
                 }
@@ -258,10 +238,7 @@ impl Foreman {
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
-            | Frame::Cancelled(_) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
+            | Frame::Cancelled(_) => out.push(Output::Close { link, code: CloseCode::Protocol }),
         }
     }
 
@@ -278,10 +255,9 @@ impl Foreman {
                     out,
                 );
             }
-            ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
+            ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => {
+                out.push(Output::Close { link, code: CloseCode::Protocol })
+            }
         }
     }
 
@@ -336,18 +312,13 @@ impl Foreman {
         self.pools.add_operator(OWN_POOLS);
         self.accept_pools(OWN_POOLS, pools);
         let demand = self.demand_for(OWN_POOLS, capacity, out);
-        let children = Vec::from_iter(
-            self.links
-                .children
-                .link_statuses(&self.leases.sched, |_| true),
-        );
-        out.push(Output::Local(LocalRequest::AnswerPools(Box::new(
-            SiteAnswer {
-                demand,
-                children,
-                is_spent: self.policy.is_site_budget_spent(),
-            },
-        ))));
+        let children =
+            Vec::from_iter(self.links.children.link_statuses(&self.leases.sched, |_| true));
+        out.push(Output::Local(LocalRequest::AnswerPools(Box::new(SiteAnswer {
+            demand,
+            children,
+            is_spent: self.policy.is_site_budget_spent(),
+        }))));
     }
 
     /// Handles a lost link to a parent, a child or a user.
@@ -379,20 +350,12 @@ impl Foreman {
 
     /// Applies new site rules.
     fn set_rules(&mut self, rules: SiteRules) {
-        let Self {
-            leases,
-            links,
-            journal,
-            policy,
-            ..
-        } = self;
+        let Self { leases, links, journal, policy, .. } = self;
         let has_access_changed =
             rules.people != policy.rules.people || rules.projects != policy.rules.projects;
         let has_new_limit = rules.cores_milli_max != policy.rules.cores_milli_max;
         if rules.drains != policy.rules.drains {
-            leases
-                .sched
-                .set_site_drains(&rules.drains, self.config.wall);
+            leases.sched.set_site_drains(&rules.drains, self.config.wall);
             masters::note_changed_drains(leases, &mut links.parents);
         }
         policy.rules = rules;
@@ -423,10 +386,7 @@ fn may_concern_pools(input: &Input<ForemanInput>) -> bool {
         Input::LinkUp { .. }
             | Input::LinkDown { .. }
             | Input::Local(ForemanInput::Rules(_))
-            | Input::Frame {
-                frame: Frame::Assign(_) | Frame::Drains(_),
-                ..
-            }
+            | Input::Frame { frame: Frame::Assign(_) | Frame::Drains(_), .. }
     ) || matches!(input, Input::Frame { frame: Frame::Demand(demand), .. } if !demand.tasks.is_empty())
 }
 

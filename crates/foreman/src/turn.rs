@@ -67,8 +67,7 @@ impl Foreman {
         {
             activity.report_if_due(now, &self.leases, &self.links, out);
         }
-        self.backlog
-            .report_if_due(now, &mut self.leases, &self.links.parents, out);
+        self.backlog.report_if_due(now, &mut self.leases, &self.links.parents, out);
         // After a restart, send the parents the list of attempts that the site holds. This comes
         // after step 5, so that the list can omit the attempts that were reported there.
         self.finish_restart(now, out);
@@ -91,38 +90,19 @@ impl Foreman {
     fn update_children(&mut self, now: Time) {
         self.advance_time(now);
         let Self { leases, links, .. } = self;
-        leases
-            .sched
-            .set_has_own_pool(self.pools.total_spare_capacity() > 0);
+        leases.sched.set_has_own_pool(self.pools.total_spare_capacity() > 0);
         self.offers.end_quarantines(now, &mut leases.sched);
-        losses::return_stranded(
-            leases,
-            &mut self.cache,
-            links,
-            &self.offers,
-            self.journal.spool(),
-        );
+        losses::return_stranded(leases, &mut self.cache, links, &self.offers, self.journal.spool());
     }
 
     fn use_free_space(&mut self, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            cache,
-            links,
-            ..
-        } = self;
+        let Self { leases, cache, links, .. } = self;
         self.disk.update(leases, cache, &links.children, out);
         staging::admit_parked(leases, cache, &links.parents, &self.disk, out);
     }
 
     fn fill_slots(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            cache,
-            links,
-            journal,
-            ..
-        } = self;
+        let Self { leases, cache, links, journal, .. } = self;
         let awaited = self.awaited_inventories.as_ref();
         if !self.reserves.is_empty() {
             // Send cancellations first, because a restarted attempt may be assigned to the child at
@@ -133,8 +113,7 @@ impl Foreman {
         placement::place_tasks(now, leases, links, journal, out);
         // Slots that are still free can run second copies of slow attempts.
         stragglers::handle_stragglers(now, leases, cache, links, journal, &self.policy, out);
-        self.recalls
-            .recall_tasks(now, leases, &links.children, journal, out);
+        self.recalls.recall_tasks(now, leases, &links.children, journal, out);
     }
 
     fn end_leases(&mut self, now: Time, out: &mut Vec<Effect>) {

@@ -34,19 +34,14 @@ impl Foreman {
             // because they have neither the `master` nor the `paid` field.
             for mut entry in log.filter(|entry| entry.master.is_none() && entry.paid.is_none()) {
                 entry.site = self.site_name().to_owned();
-                let sum = sums
-                    .entry((ledger.account_of(&entry), hour_of(entry.ended_ms)))
-                    .or_default();
+                let sum =
+                    sums.entry((ledger.account_of(&entry), hour_of(entry.ended_ms))).or_default();
                 *sum = sum.plus(entry.usage());
             }
         }
         self.imported_usage = sums
             .into_iter()
-            .map(|((account, hour), usage)| UsageRow {
-                account,
-                hour,
-                usage,
-            })
+            .map(|((account, hour), usage)| UsageRow { account, hour, usage })
             .collect();
         self.ledger = Some(Box::new(ledger));
         self
@@ -75,11 +70,8 @@ impl Foreman {
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
                 let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-                let lease_cost = if leases.is_leased(attempt, child) {
-                    cost_of(attempt.key)
-                } else {
-                    None
-                };
+                let lease_cost =
+                    if leases.is_leased(attempt, child) { cost_of(attempt.key) } else { None };
                 // Skip a repeated report, whose lease has ended and whose result is already stored.
                 if lease_cost.is_some() || !self.journal.spool().results.contains_key(&attempt) {
                     log_entries.extend(ledger.meter.note_end(
@@ -130,16 +122,9 @@ impl Foreman {
     /// Journals the site's pending charges if they are due or the foreman is shutting down.
     pub(crate) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
-            let due_by = if self.policy.is_draining {
-                Time(u64::MAX)
-            } else {
-                now
-            };
-            let mut rows = ledger.take_rows(
-                due_by,
-                self.config.wall.ms_at(now),
-                &self.journal.spool().usage,
-            );
+            let due_by = if self.policy.is_draining { Time(u64::MAX) } else { now };
+            let mut rows =
+                ledger.take_rows(due_by, self.config.wall.ms_at(now), &self.journal.spool().usage);
             rows.append(&mut self.imported_usage);
             self.record_usage(rows, out);
         }
@@ -212,21 +197,14 @@ impl Foreman {
     /// enabled.
     fn charge(&mut self, now: Time, log_entries: Vec<SiteTask>, out: &mut Vec<Effect>) {
         for mut entry in log_entries {
-            let key = TaskKey {
-                master: entry.master.unwrap_or_default(),
-                task: entry.task,
-            };
+            let key = TaskKey { master: entry.master.unwrap_or_default(), task: entry.task };
             entry.site = self.site_name().to_owned();
             entry.project = charged_project(self.spool(), key.master).to_owned();
             if let Some(ledger) = &mut self.ledger {
                 ledger.add_attempt(now, &entry);
             }
             if self.config.has_task_log {
-                if let Some(task) = self
-                    .leases
-                    .by_task
-                    .get(&key)
-                    .and_then(|lease| lease.assigned())
+                if let Some(task) = self.leases.by_task.get(&key).and_then(|lease| lease.assigned())
                 {
                     entry.command =
                         truncated_command(key.task, &task.template.command.listed(&task.body.argv));

@@ -24,10 +24,7 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
             extend_budget();
             // `in_parallel` borrows helper threads that the whole process shares. Call it once per
             // chunk, because threads that are busy now may be free for the next chunk.
-            for chunk in items[results.len()..]
-                .chunks(4 * THREADS)
-                .take(CHUNKS_BETWEEN_TIMINGS)
-            {
+            for chunk in items[results.len()..].chunks(4 * THREADS).take(CHUNKS_BETWEEN_TIMINGS) {
                 results.extend(in_parallel(chunk, THREADS, &work));
             }
             waits_before = count_waits();
@@ -48,10 +45,7 @@ pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sy
 /// Like [`map`], but passes the items to `work` by value.
 pub(crate) fn map_owned<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let cells = Vec::from_iter(items.into_iter().map(|item| Mutex::new(Some(item))));
-    map(&cells, |cell| cell.lock().ok()?.take().map(&work))
-        .into_iter()
-        .flatten()
-        .collect()
+    map(&cells, |cell| cell.lock().ok()?.take().map(&work)).into_iter().flatten().collect()
 }
 
 /// Returns how often this thread has had to wait (its voluntary context switches).

@@ -119,9 +119,7 @@ impl QueueConnection {
             };
             thread_state.fail(reason);
         })?;
-        connected_receiver
-            .recv()
-            .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))??;
+        connected_receiver.recv().map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))??;
         let thread = Some(thread);
         Ok(QueueConnection { state, thread })
     }
@@ -165,9 +163,7 @@ fn run(
             }
             progress.next_task = numbering.next_task();
             let keyed_entries = log_entries.iter().filter(|(_, entry)| entry.has_key);
-            progress
-                .keys
-                .add_earlier(keyed_entries.map(|(task, _)| *task));
+            progress.keys.add_earlier(keyed_entries.map(|(task, _)| *task));
             state.resume(numbering.last_used, log_entries);
         }
         let session = QueueSession::new(client, state, options);

@@ -208,9 +208,7 @@ impl<'a> Run<'a> {
         if policy.is_windowed {
             let window = self.window.insert(Window::new(&plan.ensemble));
             if policy.master_use == MasterUse::Shared {
-                window
-                    .fit_master(client, plan.ensemble.unsubmitted_count())
-                    .await?;
+                window.fit_master(client, plan.ensemble.unsubmitted_count()).await?;
             }
             window_end = window.subscribe();
         }
@@ -218,16 +216,12 @@ impl<'a> Run<'a> {
         let recovered = std::mem::take(&mut adopted.recovered);
         if recovered.is_empty() {
             self.watch.add(
-                adopted
-                    .tasks
-                    .iter()
-                    .map(|adopted_task| (adopted_task.task, adopted_task.task)),
+                adopted.tasks.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)),
             );
         }
         self.delivery.lock_records(&adopted.tasks).await;
         let submitter =
-            self.submitter
-                .insert(Submitter::begin(client, plan, policy, &adopted.tasks)?);
+            self.submitter.insert(Submitter::begin(client, plan, policy, &adopted.tasks)?);
         let (sender, batches) = mpsc::channel(SUBMITTED_PARTS_MAX);
         self.sending.future = Some(Box::pin(submitter.send(
             client,
@@ -237,9 +231,7 @@ impl<'a> Run<'a> {
         )));
         self.accepted_batches = Some(batches);
         if !recovered.is_empty() {
-            self.delivery
-                .deliver(&recovered, Some(submitter), observer)
-                .await?;
+            self.delivery.deliver(&recovered, Some(submitter), observer).await?;
             adopted.remove_saved_copies();
         }
         Ok(())
@@ -287,9 +279,7 @@ impl<'a> Run<'a> {
             Arrival::Submitted(batch) => self.add_batch(batch, observer)?,
             Arrival::Ended(ended) => self.deliver(ended, observer).await?,
         }
-        self.window
-            .iter()
-            .for_each(|window| window.advance(self.ended_count));
+        self.window.iter().for_each(|window| window.advance(self.ended_count));
         Ok(())
     }
 
@@ -349,9 +339,7 @@ impl<'a> Run<'a> {
     /// Returns whether tasks are held back by the window, which [`Run::update_slots`] may widen.
     pub fn is_held_back(&self) -> bool {
         let total = self.ensemble().map_or(0, |ensemble| ensemble.task_count());
-        self.window
-            .as_ref()
-            .is_some_and(|window| window.holds_back(total))
+        self.window.as_ref().is_some_and(|window| window.holds_back(total))
     }
 
     /// Widens the window enough to fill all slots of the federation.
@@ -373,9 +361,7 @@ impl<'a> Run<'a> {
     /// Fails if the record cannot be written.
     pub async fn finish(self, exit: Option<ExitCode>) -> Result<(), CommandError> {
         self.delivery.finish().await;
-        self.submitter
-            .zip(exit)
-            .map_or(Ok(()), |(submitter, exit)| submitter.end(exit))
+        self.submitter.zip(exit).map_or(Ok(()), |(submitter, exit)| submitter.end(exit))
     }
 
     /// Returns whether the result of a task has arrived.
@@ -416,10 +402,7 @@ impl<'a> Run<'a> {
         ended: WatchedOutcomes,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
-        let WatchedOutcomes {
-            mut outcomes,
-            taken,
-        } = ended;
+        let WatchedOutcomes { mut outcomes, taken } = ended;
         for task in taken.ranges().flat_map(tasks_of) {
             self.collected_elsewhere.insert(task);
             self.ended_count += 1;
@@ -431,12 +414,8 @@ impl<'a> Run<'a> {
         self.ended_count += count as u64;
         if self.submitter.is_none() && !self.delivery.policy.collects_all_users {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
-            self.other_users_tasks.extend(
-                self.client
-                    .find_unfiltered_tasks_of_others(&tasks)
-                    .await?
-                    .ranges(),
-            );
+            self.other_users_tasks
+                .extend(self.client.find_unfiltered_tasks_of_others(&tasks).await?.ranges());
             outcomes.retain(|outcome| !self.other_users_tasks.contains(outcome.task));
         }
         let acknowledged = tokio::select! {
@@ -452,8 +431,6 @@ impl<'a> Run<'a> {
 
 impl std::fmt::Debug for Run<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Run")
-            .field("ended", &self.ended_count)
-            .finish_non_exhaustive()
+        f.debug_struct("Run").field("ended", &self.ended_count).finish_non_exhaustive()
     }
 }

@@ -107,9 +107,7 @@ impl Files {
         }
         let mut has_freed = false;
         for site in self.intermediate_outputs.full_sites() {
-            has_freed |= self
-                .full_sites
-                .free_space_at(state, sites, site, self.disk.space(), out);
+            has_freed |= self.full_sites.free_space_at(state, sites, site, self.disk.space(), out);
         }
         has_freed
     }

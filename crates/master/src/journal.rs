@@ -52,10 +52,7 @@ impl MasterJournal {
         // lines, so if the log's last line belongs to record 11, `logged` is only 10. The log has
         // already counted its lines for record 11, so start at record 12.
         let last_counted_lsn = config.logged.map_or(0, |logged| logged.0 + 1);
-        for entry in unlogged
-            .iter()
-            .filter(|entry| entry.lsn.0 > last_counted_lsn)
-        {
+        for entry in unlogged.iter().filter(|entry| entry.lsn.0 > last_counted_lsn) {
             entry.add_core_time(&mut core_times);
         }
         MasterJournal {
@@ -120,12 +117,11 @@ impl MasterJournal {
     /// Writes the entries that were missing from the event log at startup.
     pub fn write_unlogged(&mut self, out: &mut Vec<Effect>) {
         let unlogged = std::mem::take(&mut self.unlogged).into_iter();
-        out.extend(unlogged.map(|entry| {
-            Output::Local(LogRequest::Add(LogEntry {
-                is_replayed: true,
-                ..entry
-            }))
-        }));
+        out.extend(
+            unlogged.map(|entry| {
+                Output::Local(LogRequest::Add(LogEntry { is_replayed: true, ..entry }))
+            }),
+        );
     }
 
     /// Takes the files that have lost their last reference.

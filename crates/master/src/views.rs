@@ -58,10 +58,7 @@ impl Views {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let sample = self
-            .activity
-            .as_ref()
-            .and_then(|activity| activity.deadline());
+        let sample = self.activity.as_ref().and_then(|activity| activity.deadline());
         self.queries.deadline().into_iter().chain(sample).min()
     }
 }

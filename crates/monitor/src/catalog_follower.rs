@@ -42,11 +42,7 @@ impl CatalogFollower {
     /// Polls the catalog whenever `refresh` asks for fresh data.
     pub(crate) async fn run(&self) -> Infallible {
         let lists = self.lists_poll.serve(async || {
-            let error_message = self
-                .fetch_lists()
-                .await
-                .err()
-                .map(|error| error.to_string());
+            let error_message = self.fetch_lists().await.err().map(|error| error.to_string());
             self.view.borrow_mut().last_error = error_message;
         });
         tokio::select! {
@@ -65,8 +61,7 @@ impl CatalogFollower {
     pub(crate) async fn refresh(&self) {
         tokio::join!(
             self.lists_poll.refresh(LISTS_AGE_MAX, REFRESH_WAIT_MAX),
-            self.replicas_poll
-                .refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
+            self.replicas_poll.refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
         );
     }
 
@@ -91,8 +86,7 @@ impl CatalogFollower {
         let previous_sites = std::mem::replace(&mut view.sites, sites).into_keys();
         view.gone_sites
             .extend(previous_sites.take(GONE_SITES_MAX.saturating_sub(view.gone_sites.len())));
-        view.gone_sites
-            .retain(|site| !view.sites.contains_key(site));
+        view.gone_sites.retain(|site| !view.sites.contains_key(site));
         Ok(())
     }
 
@@ -100,11 +94,7 @@ impl CatalogFollower {
         // On an error, keep the last known replicas but mark their roles as unknown. `fetch_lists`
         // reports the error.
         let Ok(members) = self.list(KeyKind::Member).await else {
-            self.view
-                .borrow_mut()
-                .replicas
-                .iter_mut()
-                .for_each(|(_, role)| *role = None);
+            self.view.borrow_mut().replicas.iter_mut().for_each(|(_, role)| *role = None);
             return;
         };
         let roles = members.iter().filter_map(|entry| {
@@ -124,25 +114,13 @@ impl CatalogFollower {
         let status = replica_client.status(ANSWER_TIMEOUT).await;
         replica_client.close().await;
         // Check the node ID, because another replica may have taken over the address.
-        Some(
-            status
-                .ok()
-                .filter(|status| status.node == member.node)?
-                .raft_role(),
-        )
+        Some(status.ok().filter(|status| status.node == member.node)?.raft_role())
     }
 
     /// Lists items. Any replica may answer, so that the page also shows a catalog without a quorum.
     async fn list(&self, kind: KeyKind) -> Result<Vec<NamedItem>, CatalogError> {
-        let filter = Filter {
-            kind,
-            names: Pattern::All,
-        };
-        Ok(self
-            .client
-            .list(&filter, Freshness::Stale, ANSWER_TIMEOUT)
-            .await?
-            .0)
+        let filter = Filter { kind, names: Pattern::All };
+        Ok(self.client.list(&filter, Freshness::Stale, ANSWER_TIMEOUT).await?.0)
     }
 }
 

@@ -94,11 +94,7 @@ impl ProjectFollower {
     /// refreshed less often, in the background.
     pub(crate) async fn refresh(&self) {
         let is_unresponsive = self.project().last_error.is_some();
-        let wait_max = if is_unresponsive {
-            UNRESPONSIVE_TIMEOUT
-        } else {
-            ANSWER_TIMEOUT
-        };
+        let wait_max = if is_unresponsive { UNRESPONSIVE_TIMEOUT } else { ANSWER_TIMEOUT };
         if !self.overview_poll.refresh(OVERVIEW_AGE_MAX, wait_max).await {
             let last_error = &mut self.project.borrow_mut().last_error;
             last_error.get_or_insert_with(|| "no answer within 2 s".to_owned());
@@ -106,15 +102,9 @@ impl ProjectFollower {
             let interval = self.project().status_interval();
             // Wait briefly for the status if there is no recent one, as at startup or after a time
             // without viewers.
-            let is_recent = self
-                .status_poll
-                .age()
-                .is_some_and(|age| age < interval + ANSWER_TIMEOUT);
-            let wait_max = if is_recent {
-                Duration::ZERO
-            } else {
-                FIRST_STATUS_TIMEOUT
-            };
+            let is_recent =
+                self.status_poll.age().is_some_and(|age| age < interval + ANSWER_TIMEOUT);
+            let wait_max = if is_recent { Duration::ZERO } else { FIRST_STATUS_TIMEOUT };
             self.status_poll.refresh(interval, wait_max).await;
         }
     }
@@ -131,11 +121,7 @@ impl ProjectFollower {
     /// Returns the polling interval for the worker list. It grows with the number of workers.
     pub(crate) fn workers_interval(&self) -> Duration {
         let project = self.project();
-        let workers = project
-            .sites()
-            .iter()
-            .map(|site| site.workers)
-            .fold(0, u64::saturating_add);
+        let workers = project.sites().iter().map(|site| site.workers).fold(0, u64::saturating_add);
         Duration::from_millis(workers.saturating_mul(2).clamp(1_000, 10_000))
     }
 
@@ -144,9 +130,7 @@ impl ProjectFollower {
         &self,
         request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
     ) -> Option<T> {
-        let client = self
-            .client()
-            .filter(|_| self.project().last_error.is_none())?;
+        let client = self.client().filter(|_| self.project().last_error.is_none())?;
         timeout(DETAILS_TIMEOUT, request(&client)).await.ok()?.ok()
     }
 
@@ -163,9 +147,7 @@ impl ProjectFollower {
         // If the master provides no overview, derive the overview from the full status.
         let Some(overview) = client.overview().await? else {
             let status = client.status().await?;
-            self.project
-                .borrow_mut()
-                .set_overview_and_status(wall_ms(), status);
+            self.project.borrow_mut().set_overview_and_status(wall_ms(), status);
             return Ok(());
         };
         if !self.continues_history(&overview) {
@@ -196,16 +178,12 @@ impl ProjectFollower {
     }
 
     async fn fetch_failures(&self, client: &Client) -> Result<(), ClientError> {
-        let (failed, at_ms) = (
-            self.project().phases().failed,
-            self.project().overview.at_ms,
-        );
+        let (failed, at_ms) = (self.project().phases().failed, self.project().overview.at_ms);
         let previous = self.last_failures_fetch.get();
         if failed != previous.failed && at_ms.abs_diff(previous.at_ms) >= FAILURES_INTERVAL_MS {
             let failures = client.failures().await?.unwrap_or_default();
             self.project.borrow_mut().failures = failures;
-            self.last_failures_fetch
-                .set(FailuresFetch { failed, at_ms });
+            self.last_failures_fetch.set(FailuresFetch { failed, at_ms });
         }
         Ok(())
     }
@@ -215,23 +193,12 @@ impl ProjectFollower {
         let new_tasks: Vec<TaskId> = {
             let project = &mut *self.project.borrow_mut();
             let submits = project.overview.submits.iter();
-            let first_tasks: Vec<TaskId> = submits
-                .filter_map(|submit| Some(submit.ranges.first()?.0))
-                .collect();
-            project
-                .commands
-                .retain(|first, _| first_tasks.contains(first));
-            first_tasks
-                .into_iter()
-                .filter(|first| !project.commands.contains_key(first))
-                .collect()
+            let first_tasks: Vec<TaskId> =
+                submits.filter_map(|submit| Some(submit.ranges.first()?.0)).collect();
+            project.commands.retain(|first, _| first_tasks.contains(first));
+            first_tasks.into_iter().filter(|first| !project.commands.contains_key(first)).collect()
         };
-        let lists = join_all(
-            new_tasks
-                .iter()
-                .map(|first| client.list_tasks(*first, *first)),
-        )
-        .await;
+        let lists = join_all(new_tasks.iter().map(|first| client.list_tasks(*first, *first))).await;
         for (first, list) in new_tasks.iter().zip(lists) {
             let command = list?.into_iter().flatten().next().map(|record| {
                 // Show the category only if it differs from the default, the program's name.
@@ -240,10 +207,7 @@ impl ProjectFollower {
                 let category = has_custom_category.then(|| format!("@{}:", record.category));
                 Vec::from_iter(category.into_iter().chain(record.command)).join(" ")
             });
-            self.project
-                .borrow_mut()
-                .commands
-                .insert(*first, command.unwrap_or_default());
+            self.project.borrow_mut().commands.insert(*first, command.unwrap_or_default());
         }
         Ok(())
     }

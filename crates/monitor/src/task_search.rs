@@ -42,11 +42,8 @@ pub(crate) async fn find_tasks(
         PhaseFilter::In(Phase::Done | Phase::Failed | Phase::Cancelled)
     );
     // Ask where the unfinished tasks currently are, unless the filter excludes them anyway.
-    let places = if includes_unfinished {
-        TaskPlaces::query(client).await?
-    } else {
-        TaskPlaces::default()
-    };
+    let places =
+        if includes_unfinished { TaskPlaces::query(client).await? } else { TaskPlaces::default() };
     // `failed_like` names an example task. Only tasks that failed in the same way match.
     let wanted_failure = match filter.failed_like {
         Some(task) => Some(
@@ -61,15 +58,11 @@ pub(crate) async fn find_tasks(
         notes: places.notes().iter().map(ToString::to_string).collect(),
         ..FoundTasks::default()
     };
-    let last = within
-        .ranges()
-        .next_back()
-        .map_or(TaskId(0), |(_, last)| last);
+    let last = within.ranges().next_back().map_or(TaskId(0), |(_, last)| last);
     let mut from = TaskId(filter.from);
     for _ in 0..LIST_REQUESTS_MAX {
-        let Some((first, _)) = (from <= last)
-            .then(|| within.present_in((from, last)).next())
-            .flatten()
+        let Some((first, _)) =
+            (from <= last).then(|| within.present_in((from, last)).next()).flatten()
         else {
             return Ok(found);
         };
@@ -120,19 +113,11 @@ pub(crate) async fn describe_task(
     client: &Client,
     task: TaskId,
 ) -> Result<TaskDetails, ClientError> {
-    let (record, history) = tokio::try_join!(
-        fetch_record(client, task),
-        client.explain(ExplainSubject::Task(task))
-    )?;
-    let mut details = TaskDetails {
-        record,
-        history,
-        ..TaskDetails::default()
-    };
-    if let Some(record) = details
-        .record
-        .as_mut()
-        .filter(|record| record.state == TaskState::Running)
+    let (record, history) =
+        tokio::try_join!(fetch_record(client, task), client.explain(ExplainSubject::Task(task)))?;
+    let mut details = TaskDetails { record, history, ..TaskDetails::default() };
+    if let Some(record) =
+        details.record.as_mut().filter(|record| record.state == TaskState::Running)
     {
         let stdout = tail(client, task, OutputSource::Stdout);
         let stderr = tail(client, task, OutputSource::Stderr);
@@ -144,12 +129,7 @@ pub(crate) async fn describe_task(
 }
 
 async fn fetch_record(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, ClientError> {
-    Ok(client
-        .list_tasks(task, task)
-        .await?
-        .into_iter()
-        .flatten()
-        .next())
+    Ok(client.list_tasks(task, task).await?.into_iter().flatten().next())
 }
 
 /// Returns the tail of a running task's stream, or an empty string on timeout.
@@ -159,16 +139,12 @@ async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<Str
         let Ok(end) = client.read_output(task, source.clone(), u64::MAX).await? else {
             return Ok(String::new());
         };
-        let chunk = client
-            .read_output(task, source, end.at.saturating_sub(TAIL_BYTES))
-            .await?;
+        let chunk = client.read_output(task, source, end.at.saturating_sub(TAIL_BYTES)).await?;
         Ok(chunk
             .map(|chunk| String::from_utf8_lossy(&chunk.bytes).into_owned())
             .unwrap_or_default())
     };
-    timeout(TAIL_TIMEOUT, read)
-        .await
-        .unwrap_or_else(|_| Ok(String::new()))
+    timeout(TAIL_TIMEOUT, read).await.unwrap_or_else(|_| Ok(String::new()))
 }
 
 /// Maximum number of tasks on a page.

@@ -63,10 +63,7 @@ async fn show(
 ) -> io::Result<()> {
     let mut keys = read_keys();
     let view = RefCell::new(View::new(LiveProject::default()));
-    view.borrow_mut()
-        .project
-        .name
-        .clone_from(&follower.project().name);
+    view.borrow_mut().project.name.clone_from(&follower.project().name);
     let mut pause = Duration::ZERO;
     loop {
         // Run the update as a separate future, so that keys are handled while it waits for the
@@ -106,9 +103,8 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
     view.borrow_mut().project.clone_from(&follower.project());
     match page {
         Page::Workers | Page::Worker => {
-            if let Some(workers) = follower
-                .request_details(async |client| client.workers().await)
-                .await
+            if let Some(workers) =
+                follower.request_details(async |client| client.workers().await).await
             {
                 view.borrow_mut().workers = workers;
             }
@@ -119,9 +115,8 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
             }
         }
         Page::Task(task) => {
-            if let Some(details) = follower
-                .request_details(async |client| describe_task(client, task).await)
-                .await
+            if let Some(details) =
+                follower.request_details(async |client| describe_task(client, task).await).await
             {
                 view.borrow_mut().task = details;
             }
@@ -143,18 +138,14 @@ async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
             break;
         };
         let range_start = TaskId(range_end.0.saturating_sub(TASKS_PER_LIST).max(1));
-        let records = client
-            .list_phase((range_start, range_end), Phase::Failed)
-            .await?;
+        let records = client.list_phase((range_start, range_end), Phase::Failed).await?;
         let records = records.into_iter().flatten().rev();
         failed.extend(records.filter(|record| record.state == TaskState::Failed));
         next_range_end = numbering.last_up_to(TaskId(range_start.0 - 1));
     }
     if failed.is_empty() {
         // No recent task has failed, so search from the first task instead.
-        let records = client
-            .list_phase((TaskId(1), TaskId(u64::MAX)), Phase::Failed)
-            .await?;
+        let records = client.list_phase((TaskId(1), TaskId(u64::MAX)), Phase::Failed).await?;
         let records = records.into_iter().flatten().rev();
         failed.extend(records.filter(|record| record.state == TaskState::Failed));
     }

@@ -124,16 +124,10 @@ fn read_hosts(text: &str) -> Vec<HostSlots> {
     for line in text.lines() {
         let mut fields = line.split_whitespace();
         let Some(name) = fields.next() else { continue };
-        let slots = fields
-            .next()
-            .and_then(|count| count.parse().ok())
-            .unwrap_or(1);
+        let slots = fields.next().and_then(|count| count.parse().ok()).unwrap_or(1);
         match hosts.iter_mut().rfind(|host| host.name == name) {
             Some(host) => host.slots = host.slots.saturating_add(slots),
-            None => hosts.push(HostSlots {
-                name: name.to_owned(),
-                slots,
-            }),
+            None => hosts.push(HostSlots { name: name.to_owned(), slots }),
         }
     }
     hosts

@@ -465,9 +465,7 @@ mod tests {
 
     /// Returns the paths of all visible, runnable subcommands, such as `sim run`.
     fn commands(prefix: &str, command: &Command) -> Vec<String> {
-        let subcommands = command
-            .get_subcommands()
-            .filter(|command| !command.is_hide_set());
+        let subcommands = command.get_subcommands().filter(|command| !command.is_hide_set());
         let subcommands = subcommands.flat_map(|command| {
             let path = format!("{prefix}{}", command.get_name());
             let mut all = commands(&format!("{path} "), command);
@@ -489,16 +487,9 @@ mod tests {
     fn documents(directory: &Path) -> Vec<PathBuf> {
         let entries = fs::read_dir(directory).expect("the documentation directory is readable");
         let paths = entries.map(|entry| entry.expect("the directory entry is readable").path());
-        let found = paths.flat_map(|path| {
-            if path.is_dir() {
-                documents(&path)
-            } else {
-                vec![path]
-            }
-        });
-        found
-            .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-            .collect()
+        let found =
+            paths.flat_map(|path| if path.is_dir() { documents(&path) } else { vec![path] });
+        found.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
     }
 
     #[test]
@@ -510,15 +501,11 @@ mod tests {
         for page in pages {
             let text = fs::read_to_string(&page).expect("the Markdown file is readable");
             // The text between each pair of backticks.
-            let spans = text
-                .lines()
-                .flat_map(|line| line.split('`').skip(1).step_by(2));
+            let spans = text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
             // Skip placeholders such as `muster COMMAND`. Only unknown commands and options are
             // errors, because prose may omit required arguments.
             let is_command = |span: &&str| {
-                let word = span
-                    .strip_prefix("muster ")
-                    .and_then(|rest| rest.chars().next());
+                let word = span.strip_prefix("muster ").and_then(|rest| rest.chars().next());
                 word.is_some_and(|first| first.is_ascii_lowercase())
             };
             for span in spans.filter(is_command) {
@@ -549,13 +536,9 @@ mod tests {
                     panic!("{example:?} does not run muster")
                 };
                 let parsed = parse(&example[start..]);
-                let shows_version = parsed
-                    .as_ref()
-                    .is_err_and(|error| error.kind() == ErrorKind::DisplayVersion);
-                assert!(
-                    parsed.is_ok() || shows_version,
-                    "{path}: {example}: {parsed:?}"
-                );
+                let shows_version =
+                    parsed.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayVersion);
+                assert!(parsed.is_ok() || shows_version, "{path}: {example}: {parsed:?}");
             }
         }
     }

@@ -28,15 +28,11 @@ pub fn group_commands(command: Command) -> Command {
 /// Reduces the help for `run` and `submit` to one screen if `arguments` contain `-h`. All options
 /// are still accepted.
 pub fn shorten(command: Command, arguments: &[OsString]) -> Command {
-    let flag = arguments
-        .iter()
-        .find(|argument| *argument == "-h" || *argument == "--help");
+    let flag = arguments.iter().find(|argument| *argument == "-h" || *argument == "--help");
     if flag.is_none_or(|flag| flag != "-h") {
         return command;
     }
-    command
-        .mut_subcommand("run", keep_common_options)
-        .mut_subcommand("submit", keep_common_options)
+    command.mut_subcommand("run", keep_common_options).mut_subcommand("submit", keep_common_options)
 }
 
 fn keep_common_options(command: Command) -> Command {
@@ -92,14 +88,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Run programs",
         &[
-            (
-                "run",
-                "Run a program for many inputs, and wait for the results",
-            ),
-            (
-                "runs",
-                "List earlier runs, with their command lines and tasks",
-            ),
+            ("run", "Run a program for many inputs, and wait for the results"),
+            ("runs", "List earlier runs, with their command lines and tasks"),
             ("exec", "Run one command on a worker as if it ran locally"),
             ("demo", "Run an example project on this computer"),
         ],
@@ -111,10 +101,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("wait", "Wait for tasks, and download their outputs"),
             ("status", "Show tasks, workers and sites"),
             ("logs", "Print a task's output"),
-            (
-                "explain",
-                "Show why a task is waiting, or what an error code means",
-            ),
+            ("explain", "Show why a task is waiting, or what an error code means"),
             ("update", "Change, hold or release unfinished tasks"),
             ("cancel", "Cancel tasks"),
             ("retry", "Submit failed tasks again"),
@@ -137,21 +124,12 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Operate a cluster",
         &[
-            (
-                "up",
-                "Start a project on this cluster: master, foreman and pool",
-            ),
+            ("up", "Start a project on this cluster: master, foreman and pool"),
             ("down", "Stop a project and its jobs; the queue is kept"),
-            (
-                "master",
-                "Run, back up or restore a project's master, or run a standby",
-            ),
+            ("master", "Run, back up or restore a project's master, or run a standby"),
             ("foreman", "Run the foreman of a site"),
             ("worker", "Run a worker on this host"),
-            (
-                "pool",
-                "Start workers on Slurm, PBS, HTCondor and others on demand",
-            ),
+            ("pool", "Start workers on Slurm, PBS, HTCondor and others on demand"),
             ("service", "Keep a daemon running after logout and reboot"),
             ("drain", "Stop starting tasks on a host or site"),
             ("undrain", "Let a drained host or site run tasks again"),
@@ -166,10 +144,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("site", "Add a site, stop it, or show its rules"),
             ("data", "Transfer files to sites before tasks need them"),
             ("net", "Find out why a host cannot be reached"),
-            (
-                "catalog",
-                "Run and administer the catalog of projects and sites",
-            ),
+            ("catalog", "Run and administer the catalog of projects and sites"),
             ("projects", "List the projects in the catalog"),
             ("sites", "List the sites in the catalog"),
         ],
@@ -178,19 +153,10 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Run workflows",
         &[
             ("makeflow", "Run a Makeflow workflow"),
-            (
-                "allpairs",
-                "Compare every file in one set with every file in another",
-            ),
-            (
-                "wavefront",
-                "Compute a table in which cells depend on their neighbours",
-            ),
+            ("allpairs", "Compare every file in one set with every file in another"),
+            ("wavefront", "Compute a table in which cells depend on their neighbours"),
             ("sand", "Find overlaps of a genome's reads"),
-            (
-                "links",
-                "Create commands such as sbatch and makeflow that run on Muster",
-            ),
+            ("links", "Create commands such as sbatch and makeflow that run on Muster"),
         ],
     ),
     (
@@ -215,9 +181,7 @@ mod tests {
     fn each_command_is_in_one_group() {
         let mut command = command_line();
         command.build();
-        let visible = command
-            .get_subcommands()
-            .filter(|subcommand| !subcommand.is_hide_set());
+        let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
         let grouped = GROUPS.iter().flat_map(|(_, commands)| *commands);
         let mut grouped: Vec<&str> = grouped.map(|(name, _)| *name).collect();
@@ -234,10 +198,7 @@ mod tests {
             let (short, long) = (help_of(&[name, "-h"]), help_of(&[name, "--help"]));
 
             assert!(short.lines().count() < 24, "{short}");
-            assert!(
-                short.contains("--output <") && short.contains("--help"),
-                "{short}"
-            );
+            assert!(short.contains("--output <") && short.contains("--help"), "{short}");
             assert!(!short.contains("--checkpoint") && long.contains("--checkpoint"));
         }
     }
@@ -257,7 +218,6 @@ mod tests {
         let args: Vec<OsString> = ["muster"].iter().chain(args).map(Into::into).collect();
         let command = shorten(command_line().term_width(80), &args);
         let help = command.try_get_matches_from(args);
-        help.expect_err("clap returns the help text as an error")
-            .to_string()
+        help.expect_err("clap returns the help text as an error").to_string()
     }
 }

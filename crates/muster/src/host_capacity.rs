@@ -42,11 +42,10 @@ impl HostCapacity {
         let mut largest = *ensemble.resources();
         for (row, request) in (0..).map_while(|row| Some((row, ensemble.request_of(row)?))) {
             let resources = request.resources;
-            self.plan(&resources, 1, None)
-                .map_err(|error| HostTooSmall {
-                    task: format!("row {}", ensemble.number_of(row)),
-                    ..error
-                })?;
+            self.plan(&resources, 1, None).map_err(|error| HostTooSmall {
+                task: format!("row {}", ensemble.number_of(row)),
+                ..error
+            })?;
             largest.cores_milli = largest.cores_milli.max(resources.cores_milli);
             largest.memory_bytes = largest.memory_bytes.max(resources.memory_bytes);
             largest.gpus = largest.gpus.max(resources.gpus);
@@ -70,10 +69,7 @@ impl HostCapacity {
 
     /// Caps the number of cores at `cores`, if given.
     pub fn with_cores_max(self, cores: Option<u32>) -> HostCapacity {
-        HostCapacity {
-            cores: self.cores.min(cores.unwrap_or(u32::MAX)),
-            ..self
-        }
+        HostCapacity { cores: self.cores.min(cores.unwrap_or(u32::MAX)), ..self }
     }
 
     /// Plans workers that are each large enough for `task`. Their number is `workers`, or by
@@ -89,17 +85,10 @@ impl HostCapacity {
     ) -> Result<FederationPlan, HostTooSmall> {
         let cores = task.cores_milli.div_ceil(1_000).max(1);
         let too_small = |needs: String, has: String| {
-            Err(HostTooSmall {
-                task: "a task".to_owned(),
-                needs,
-                has,
-            })
+            Err(HostTooSmall { task: "a task".to_owned(), needs, has })
         };
         if cores > self.cores {
-            return too_small(
-                format!("{cores} cores"),
-                counted(self.cores, "core", "cores"),
-            );
+            return too_small(format!("{cores} cores"), counted(self.cores, "core", "cores"));
         }
         if task.memory_bytes > self.memory_bytes {
             let mib = |bytes: u64| format!("{} MiB of memory", bytes >> 20);
@@ -108,20 +97,13 @@ impl HostCapacity {
         if task.gpus > self.gpus {
             return too_small(counted(task.gpus, "GPU", "GPUs"), self.gpus.to_string());
         }
-        let limit_by_memory = self
-            .memory_bytes
-            .checked_div(task.memory_bytes)
-            .unwrap_or(u64::MAX);
+        let limit_by_memory = self.memory_bytes.checked_div(task.memory_bytes).unwrap_or(u64::MAX);
         let workers_that_fit =
             (self.cores / cores).min(u32::try_from(limit_by_memory).unwrap_or(u32::MAX));
         // For GPU tasks, plan a single large worker, because only the first worker gets the host's
         // GPUs. For example, eight workers with one core become one worker with eight cores.
         let (sites, workers, cores) = if task.gpus > 0 {
-            (
-                sites.min(1),
-                1,
-                cores * workers.unwrap_or(workers_that_fit).max(1),
-            )
+            (sites.min(1), 1, cores * workers.unwrap_or(workers_that_fit).max(1))
         } else {
             (sites, workers.unwrap_or(workers_that_fit.max(sites)), cores)
         };
@@ -166,11 +148,7 @@ mod tests {
 
     #[test]
     fn worker_count_follows_host_capacity() {
-        let capacity = HostCapacity {
-            cores: 8,
-            gpus: 2,
-            memory_bytes: 16 << 30,
-        };
+        let capacity = HostCapacity { cores: 8, gpus: 2, memory_bytes: 16 << 30 };
         let task = |cores_milli, memory_bytes| Resources {
             cores_milli,
             memory_bytes,
@@ -178,9 +156,7 @@ mod tests {
         };
         // Returns (number of workers, cores per worker) for a task and a number of sites.
         let workers = |task: &Resources, sites| {
-            let plan = capacity
-                .plan(task, sites, None)
-                .expect("the task fits on the host");
+            let plan = capacity.plan(task, sites, None).expect("the task fits on the host");
             assert!(task.memory_bytes <= plan.memory_per_worker.unwrap_or(0));
             (plan.workers, plan.cores_per_worker)
         };
@@ -188,32 +164,13 @@ mod tests {
         assert_eq!(workers(&task(500, 0), 1), (8, 1));
         assert_eq!(workers(&task(3_000, 0), 1), (2, 3));
         assert_eq!(workers(&task(1_000, 5 << 30), 1), (3, 1));
-        assert_eq!(
-            workers(&task(8_000, 0), 3),
-            (3, 8),
-            "no site is without a worker"
-        );
-        assert_eq!(
-            workers(
-                &Resources {
-                    gpus: 1,
-                    ..task(1_000, 0)
-                },
-                1
-            ),
-            (1, 8)
-        );
-        for oversized in [
-            task(9_000, 0),
-            task(1_000, 17 << 30),
-            Resources {
-                gpus: 3,
-                ..task(1_000, 0)
-            },
-        ] {
-            let error = capacity
-                .plan(&oversized, 1, None)
-                .expect_err("the oversized task is rejected");
+        assert_eq!(workers(&task(8_000, 0), 3), (3, 8), "no site is without a worker");
+        assert_eq!(workers(&Resources { gpus: 1, ..task(1_000, 0) }, 1), (1, 8));
+        for oversized in
+            [task(9_000, 0), task(1_000, 17 << 30), Resources { gpus: 3, ..task(1_000, 0) }]
+        {
+            let error =
+                capacity.plan(&oversized, 1, None).expect_err("the oversized task is rejected");
             assert_eq!(error.exit_code(), ExitCode::Unsatisfiable);
         }
     }

@@ -24,19 +24,12 @@ pub fn select(matches: &ArgMatches) {
 fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     let (command, command_args) = matches.subcommand()?;
     let (subcommand, args) = command_args.subcommand().unwrap_or(("", command_args));
-    let option_value = |id| {
-        args.try_get_raw(id)
-            .ok()??
-            .next()?
-            .to_str()
-            .filter(|text| !text.is_empty())
-    };
+    let option_value =
+        |id| args.try_get_raw(id).ok()??.next()?.to_str().filter(|text| !text.is_empty());
     // The given or default key directory may already belong to a site.
     let given_keys = option_value("keys").map(PathBuf::from);
-    if let Some(site) = given_keys
-        .clone()
-        .or_else(|| dirs::keys().ok())
-        .and_then(|keys| SiteKeys::owning(&keys))
+    if let Some(site) =
+        given_keys.clone().or_else(|| dirs::keys().ok()).and_then(|keys| SiteKeys::owning(&keys))
     {
         return Some(site);
     }
@@ -77,9 +70,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         // Any other command uses the keys of the project that it contacts. A local run contacts no
         // project.
         _ => site_keys::for_project(
-            option_value("project")
-                .or(option_value("on"))
-                .or(option_value("master")),
+            option_value("project").or(option_value("on")).or(option_value("master")),
         )
         .filter(|_| !runs_locally(command) || option_value("on").is_some()),
     }
@@ -87,10 +78,8 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
 
 /// Returns whether `command` starts its own master when `--on` is not given.
 fn runs_locally(command: &str) -> bool {
-    matches!(
-        command,
-        "run" | "makeflow" | "allpairs" | "wavefront" | "sand" | "demo"
-    ) || command.starts_with("work_queue_")
+    matches!(command, "run" | "makeflow" | "allpairs" | "wavefront" | "sand" | "demo")
+        || command.starts_with("work_queue_")
         || command.starts_with("__")
 }
 

@@ -22,13 +22,8 @@ pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, Comm
         let credentials = Arc::new(user_credentials(args.keys.clone())?);
         let answer = runtime()?.block_on(async {
             let client = CatalogClient::new(replicas, credentials);
-            let filter = Filter {
-                kind: KeyKind::Project,
-                names: Pattern::All,
-            };
-            let answer = client
-                .list(&filter, Freshness::Stale, CATALOG_TIMEOUT)
-                .await;
+            let filter = Filter { kind: KeyKind::Project, names: Pattern::All };
+            let answer = client.list(&filter, Freshness::Stale, CATALOG_TIMEOUT).await;
             client.close().await;
             answer
         });
@@ -59,24 +54,16 @@ pub fn master_addresses(
     let mut projects = registered;
     for name in find_master::projects_here()? {
         if let Ok(Some(address)) = find_master::find_on_this_host(&name) {
-            projects
-                .entry(name)
-                .or_insert_with(|| vec![address.to_string()]);
+            projects.entry(name).or_insert_with(|| vec![address.to_string()]);
         }
     }
     if let Some(host) = joined::host(args.keys.as_deref()).filter(|_| projects.is_empty()) {
         for (address, peer) in host.peers_at(host.parents()) {
-            let name = peer
-                .filter(|peer| peer.role == Role::Master)
-                .map(|peer| peer.name);
+            let name = peer.filter(|peer| peer.role == Role::Master).map(|peer| peer.name);
             projects.extend(name.map(|name| (name, vec![address])));
         }
     }
-    projects.retain(|name, _| {
-        args.project
-            .as_ref()
-            .is_none_or(|requested| requested == name)
-    });
+    projects.retain(|name, _| args.project.as_ref().is_none_or(|requested| requested == name));
     Ok(projects)
 }
 

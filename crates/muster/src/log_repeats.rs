@@ -34,10 +34,7 @@ struct RecentLine {
 
 impl RepeatFilter {
     pub fn new() -> RepeatFilter {
-        RepeatFilter {
-            clock: Clock::start(),
-            lines: Mutex::default(),
-        }
+        RepeatFilter { clock: Clock::start(), lines: Mutex::default() }
     }
 
     fn lines(&self) -> MutexGuard<'_, RecentLines> {
@@ -81,18 +78,11 @@ impl RecentLines {
             suppressed = recent.skipped;
         }
         if self.0.len() >= LINES_MAX {
-            self.0
-                .retain(|_, recent| now.since(recent.written) < INTERVAL);
+            self.0.retain(|_, recent| now.since(recent.written) < INTERVAL);
         }
         if self.0.len() < LINES_MAX {
             let written_at = now;
-            self.0.insert(
-                message.to_owned(),
-                RecentLine {
-                    written: written_at,
-                    skipped: 0,
-                },
-            );
+            self.0.insert(message.to_owned(), RecentLine { written: written_at, skipped: 0 });
         }
         Some(with_count(line, suppressed))
     }
@@ -100,11 +90,7 @@ impl RecentLines {
 
 /// Strips the leading timestamp from a text or JSON log line.
 fn without_time(line: &str) -> &str {
-    let end = if line.starts_with('{') {
-        line.find(",\"level\"")
-    } else {
-        line.find(' ')
-    };
+    let end = if line.starts_with('{') { line.find(",\"level\"") } else { line.find(' ') };
     &line[end.unwrap_or(0)..]
 }
 
@@ -133,21 +119,12 @@ mod tests {
     fn repeated_lines_are_suppressed_and_counted() {
         let mut lines = RecentLines::default();
         let mut filter = |seconds: u64, line: &str| lines.filter(Time(seconds * 1_000_000), line);
-        assert_eq!(
-            filter(1, "1  WARN full\n").as_deref(),
-            Some("1  WARN full\n")
-        );
+        assert_eq!(filter(1, "1  WARN full\n").as_deref(), Some("1  WARN full\n"));
         assert_eq!(filter(2, "2  WARN full\n"), None);
-        assert_eq!(
-            filter(3, "3  INFO other\n").as_deref(),
-            Some("3  INFO other\n")
-        );
+        assert_eq!(filter(3, "3  INFO other\n").as_deref(), Some("3  INFO other\n"));
         assert_eq!(filter(4, "4  WARN full\n"), None);
         let later = filter(70, "70  WARN full\n");
-        assert_eq!(
-            later.as_deref(),
-            Some("70  WARN full (and 2 times before)\n")
-        );
+        assert_eq!(later.as_deref(), Some("70  WARN full (and 2 times before)\n"));
         let json = |time| format!("{{\"timestamp\":\"{time}\",\"level\":\"WARN\"}}\n");
         assert_eq!(filter(71, &json(71)), Some(json(71)));
         assert_eq!(filter(72, &json(72)), None);

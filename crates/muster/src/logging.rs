@@ -36,17 +36,13 @@ pub fn init(format: LogFormat) {
         .log_internal_errors(false);
     // Fails only if logging is already set up.
     let _initialized = match format {
-        LogFormat::Command => builder
-            .with_writer(|| LogWriter)
-            .without_time()
-            .with_target(false)
-            .try_init(),
+        LogFormat::Command => {
+            builder.with_writer(|| LogWriter).without_time().with_target(false).try_init()
+        }
         LogFormat::Daemon => builder.with_writer(RepeatFilter::new()).try_init(),
-        LogFormat::DaemonJson => builder
-            .with_writer(RepeatFilter::new())
-            .json()
-            .flatten_event(true)
-            .try_init(),
+        LogFormat::DaemonJson => {
+            builder.with_writer(RepeatFilter::new()).json().flatten_event(true).try_init()
+        }
     };
 }
 
@@ -70,45 +66,16 @@ fn expand_legacy_targets(directives: &str) -> String {
 /// Maps module paths from earlier releases to the current log targets.
 const FORMER_MODULES: [(&str, &[&str]); 16] = [
     ("muster_client", &["muster_frontend"]),
-    (
-        "muster_node",
-        &[
-            "muster_transport",
-            "muster_transfer",
-            "muster_executor",
-            "muster_frontend",
-        ],
-    ),
+    ("muster_node", &["muster_transport", "muster_transfer", "muster_executor", "muster_frontend"]),
     ("muster_node::bulk", &["muster_transfer"]),
     ("muster_node::client", &["muster_frontend"]),
-    (
-        "muster_node::driver::chain",
-        &["muster_node::driver::link_task"],
-    ),
-    (
-        "muster_node::driver::gates",
-        &["muster_node::driver::pending_effects"],
-    ),
-    (
-        "muster_node::driver::journal",
-        &["muster_node::driver::journal_writer"],
-    ),
-    (
-        "muster_node::driver::pursuit",
-        &["muster_node::driver::reconnect"],
-    ),
-    (
-        "muster_node::driver::refusals",
-        &["muster_node::driver::submit_guard"],
-    ),
-    (
-        "muster_node::driver::roster",
-        &["muster_node::driver::link_table"],
-    ),
-    (
-        "muster_node::driver::turn",
-        &["muster_node::driver::event_loop"],
-    ),
+    ("muster_node::driver::chain", &["muster_node::driver::link_task"]),
+    ("muster_node::driver::gates", &["muster_node::driver::pending_effects"]),
+    ("muster_node::driver::journal", &["muster_node::driver::journal_writer"]),
+    ("muster_node::driver::pursuit", &["muster_node::driver::reconnect"]),
+    ("muster_node::driver::refusals", &["muster_node::driver::submit_guard"]),
+    ("muster_node::driver::roster", &["muster_node::driver::link_table"]),
+    ("muster_node::driver::turn", &["muster_node::driver::event_loop"]),
     ("muster_node::endpoint", &["muster_transport::endpoint"]),
     ("muster_node::hands", &["muster_node::task_runner"]),
     ("muster_node::identity", &["muster_transport::identity"]),

@@ -282,10 +282,7 @@ fn parse_arguments() -> Result<Muster, clap::Error> {
 
 fn main() -> process::ExitCode {
     // A worker runs this executable as its fork server, which must start before any thread does.
-    if env::args_os()
-        .nth(1)
-        .is_some_and(|argument| argument == worker::FORK_SERVER)
-    {
+    if env::args_os().nth(1).is_some_and(|argument| argument == worker::FORK_SERVER) {
         muster_executor::run_fork_server();
     }
     // Act as a Slurm command, such as `sbatch`, if invoked as one.
@@ -307,9 +304,7 @@ fn main() -> process::ExitCode {
         }
         // Ignore a write error, because there is nowhere else to report it.
         error.print().ok();
-        let is_exec = env::args_os()
-            .nth(1)
-            .is_some_and(|argument| argument == "exec");
+        let is_exec = env::args_os().nth(1).is_some_and(|argument| argument == "exec");
         process::exit(if is_exec && error.use_stderr() {
             exec::OWN_FAILURE.into()
         } else {

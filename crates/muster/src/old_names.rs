@@ -14,11 +14,7 @@ struct EmulatedProgram {
 }
 
 const fn emulate(name: &'static str, args: &'static [&'static str]) -> EmulatedProgram {
-    EmulatedProgram {
-        name,
-        muster_args: args,
-        renamed_options: &[],
-    }
+    EmulatedProgram { name, muster_args: args, renamed_options: &[] }
 }
 
 const PROGRAMS: [EmulatedProgram; 15] = [
@@ -68,16 +64,11 @@ pub fn names() -> Vec<&'static str> {
 /// Translates `argv` into Muster's syntax if it invokes an emulated program.
 pub fn arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let name = args.first().and_then(|path| Path::new(path).file_name());
-    let program = PROGRAMS
-        .iter()
-        .find(|program| name == Some(OsStr::new(program.name)));
+    let program = PROGRAMS.iter().find(|program| name == Some(OsStr::new(program.name)));
     if let Some(program) = program {
         let rest = args.split_off(1);
         args.extend(program.muster_args.iter().map(OsString::from));
-        args.extend(
-            rest.into_iter()
-                .map(|arg| rename_option(arg, program.renamed_options)),
-        );
+        args.extend(rest.into_iter().map(|arg| rename_option(arg, program.renamed_options)));
     }
     if args.get(1).is_some_and(|command| command == "makeflow") {
         let rest = args.split_off(2);

@@ -61,11 +61,7 @@ impl RunObserver for FailureRecorder<'_> {
         self.printer.observe(event)?;
         let exit = self.printer.exit_code();
         if let Some(master) = self.master_if_all.filter(|_| exit != previous_exit) {
-            LastWait {
-                exit,
-                is_complete: false,
-            }
-            .write(master);
+            LastWait { exit, is_complete: false }.write(master);
         }
         Ok(())
     }
@@ -82,9 +78,7 @@ impl<'a> Waiter<'a> {
         args: &'a ReceiveArgs,
         people: Option<People>,
     ) -> Result<Waiter<'a>, CommandError> {
-        let scratch = people
-            .map(|_| command_scratch(Cleanup::Remove))
-            .transpose()?;
+        let scratch = people.map(|_| command_scratch(Cleanup::Remove)).transpose()?;
         let streams_dir = scratch.iter().map(Scratch::path).collect();
         let policy = RunPolicy {
             output_dir: args.output_dir.clone(),
@@ -92,19 +86,10 @@ impl<'a> Waiter<'a> {
             lists_successes: args.json,
             ..RunPolicy::default()
         };
-        let format = if args.json {
-            StreamFormat::Json
-        } else {
-            StreamFormat::Plain
-        };
+        let format = if args.json { StreamFormat::Json } else { StreamFormat::Plain };
         Ok(Waiter {
-            run: Run::begin(
-                client,
-                policy,
-                ResultPlaces::begin(args.output_dir()),
-                streams_dir,
-            )
-            .await?,
+            run: Run::begin(client, policy, ResultPlaces::begin(args.output_dir()), streams_dir)
+                .await?,
             printer: RunPrinter::new(PrintStyle::Wait, format, client.durability()),
             client,
             args,
@@ -124,11 +109,8 @@ impl<'a> Waiter<'a> {
         plan: &RunPlan,
     ) -> Result<(), CommandError> {
         if args.tag {
-            self.printer = RunPrinter::new(
-                PrintStyle::Wait,
-                StreamFormat::Tagged,
-                self.client.durability(),
-            );
+            self.printer =
+                RunPrinter::new(PrintStyle::Wait, StreamFormat::Tagged, self.client.durability());
         }
         if args.keep_order
             && let Some(scratch) = &self.scratch
@@ -154,18 +136,10 @@ impl<'a> Waiter<'a> {
         selection: impl Future<Output = Result<WaitSelection, CommandError>>,
     ) -> Result<ExitCode, CommandError> {
         let (client, mut interrupt) = (self.client, Interrupt::listen()?);
-        let limit = self
-            .args
-            .timeout
-            .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
+        let limit = self.args.timeout.map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let wait_and_report = async {
             let selection = selection.await?;
-            let task_label = |task| {
-                selection
-                    .to_download
-                    .contains(task)
-                    .then(|| task.to_string())
-            };
+            let task_label = |task| selection.to_download.contains(task).then(|| task.to_string());
             let exit = tokio::select! {
                 exit = wait_for_tasks(&selection, &mut self) => exit,
                 never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},
@@ -185,10 +159,7 @@ impl<'a> Waiter<'a> {
             () = interrupt.received() => Ok(ExitCode::Interrupted),
             never = watch_problems(client, &|| true, print_note) => match never {},
         };
-        self.printer
-            .streams
-            .print_remaining()
-            .map_err(crate::output::stdout_error)?;
+        self.printer.streams.print_remaining().map_err(crate::output::stdout_error)?;
         self.printer.summarize(&self.run.report(), self.is_quiet);
         let tally = &self.printer.tally;
         if !self.args.json
@@ -217,10 +188,7 @@ impl<'a> Waiter<'a> {
         self.printer.to_download = selection.to_download.clone();
         let mut observer = FailureRecorder {
             printer: &mut self.printer,
-            master_if_all: selection
-                .master_name_if_all
-                .is_some()
-                .then_some(selection.master),
+            master_if_all: selection.master_name_if_all.is_some().then_some(selection.master),
         };
         let (run, mut last_known) = (&mut self.run, selection.last_known);
         let mut new_tasks_tick =
@@ -243,8 +211,7 @@ impl<'a> Waiter<'a> {
                 }
                 run.handle(arrival, &mut observer).await?;
             }
-            run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?)
-                .await?;
+            run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?).await?;
             if run.is_complete() {
                 selection::note_left_results(self.client, &run.other_users_tasks);
                 return Ok(());
@@ -263,19 +230,11 @@ async fn wait_for_tasks(
         .as_deref()
         .map(|name| (name, LastWait::read(selection.master, name)));
     waiter.download_results(selection).await?;
-    let (client, received, mut exit) = (
-        waiter.client,
-        waiter.run.received(),
-        waiter.printer.exit_code(),
-    );
-    let not_received = selection
-        .must_succeed
-        .ranges()
-        .flat_map(|range| received.absent_in(range));
-    exit = worse(
-        exit,
-        other_tasks::await_ends(client, &not_received.collect(), waiter.args).await?,
-    );
+    let (client, received, mut exit) =
+        (waiter.client, waiter.run.received(), waiter.printer.exit_code());
+    let not_received = selection.must_succeed.ranges().flat_map(|range| received.absent_in(range));
+    exit =
+        worse(exit, other_tasks::await_ends(client, &not_received.collect(), waiter.args).await?);
     exit = worse(exit, selection.report_missing());
     let Some((name, previous_wait)) = last_wait else {
         return Ok(exit);
@@ -305,11 +264,7 @@ async fn wait_for_tasks(
              former project"
         );
     }
-    LastWait {
-        exit,
-        is_complete: true,
-    }
-    .write(selection.master);
+    LastWait { exit, is_complete: true }.write(selection.master);
     Ok(exit)
 }
 

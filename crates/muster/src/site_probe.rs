@@ -18,25 +18,11 @@ pub fn probe_site(
     let to_file_error = |source| FileError::new("muster submit", source);
     let mut submit = Command::new(env::current_exe().map_err(to_file_error)?);
     submit.arg("submit").args(master.location().to_arguments()?);
-    submit.args([
-        "--algorithm",
-        "hosts",
-        "--prefer",
-        site,
-        "--wait",
-        "--timeout",
-        TIMEOUT,
-    ]);
+    submit.args(["--algorithm", "hosts", "--prefer", site, "--wait", "--timeout", TIMEOUT]);
     submit.args(inputs.iter().map(|input| format!("--input={input}")));
-    let output = submit
-        .args(["--json", "--", "true"])
-        .output()
-        .map_err(to_file_error)?;
+    let output = submit.args(["--json", "--", "true"]).output().map_err(to_file_error)?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let outcome = text
-        .lines()
-        .last()
-        .and_then(|line| serde_json::from_str(line).ok());
+    let outcome = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
     let outcome: serde_json::Value = outcome.unwrap_or_default();
     let field = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
     Ok(match (output.status.success(), field("site") == site) {

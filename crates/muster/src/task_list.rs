@@ -83,11 +83,7 @@ impl TaskFilter {
             None => TaskSelector::parse_at(text, master)?,
         };
         let ranges = selector.ranges(name)?;
-        Ok(TaskFilter {
-            ranges,
-            property,
-            last_submit: selector.recorded_submit(name)?,
-        })
+        Ok(TaskFilter { ranges, property, last_submit: selector.recorded_submit(name)? })
     }
 
     /// Returns whether `text` is a syntactically valid filter.
@@ -123,26 +119,17 @@ impl TaskFilter {
 
     /// Returns whether the condition on the state, phase or category holds for a task.
     pub fn holds(&self, record: &TaskRecord) -> bool {
-        self.property
-            .as_ref()
-            .is_none_or(|property| property.matches(record))
+        self.property.as_ref().is_none_or(|property| property.matches(record))
     }
 
     /// Returns the same selection of numbers, with tasks of any state and category.
     pub fn unfiltered(&self) -> TaskFilter {
-        TaskFilter {
-            last_submit: self.last_submit.clone(),
-            ..TaskFilter::of(self.ranges.clone())
-        }
+        TaskFilter { last_submit: self.last_submit.clone(), ..TaskFilter::of(self.ranges.clone()) }
     }
 
     /// Selects the tasks of `ranges`.
     pub fn of(ranges: Vec<TaskRange>) -> TaskFilter {
-        TaskFilter {
-            ranges,
-            property: None,
-            last_submit: None,
-        }
+        TaskFilter { ranges, property: None, last_submit: None }
     }
 
     /// Returns the selected tasks as ranges. Fetches task records only if the filter has a
@@ -222,9 +209,7 @@ impl TaskFilter {
     /// # Errors
     /// Fails if the master has lost the selected submit.
     pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
-        self.last_submit
-            .as_ref()
-            .map_or(Ok(()), |last| check_last_submit(last, numbering))
+        self.last_submit.as_ref().map_or(Ok(()), |last| check_last_submit(last, numbering))
     }
 }
 
@@ -292,9 +277,7 @@ pub fn print_tasks(
                 }
             })
         };
-        filter
-            .for_each_at(client, &fetch_task_locations(client).await?, print)
-            .await
+        filter.for_each_at(client, &fetch_task_locations(client).await?, print).await
     })?;
     match out.flush() {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
@@ -307,17 +290,12 @@ pub fn print_tasks(
 async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue>, CommandError> {
     let queues = client.overview().await?.unwrap_or_default().queues;
     let blocked = queues.into_iter().filter(|queue| queue.is_blocked);
-    Ok(blocked
-        .filter_map(|queue| Some((queue.reason.wait()?.0, queue)))
-        .collect())
+    Ok(blocked.filter_map(|queue| Some((queue.reason.wait()?.0, queue))).collect())
 }
 
 /// Describes why a task failed. Returns an empty string if it did not.
 fn cause(record: &TaskRecord) -> String {
-    record
-        .failure
-        .as_ref()
-        .map_or_else(String::new, describe_failure)
+    record.failure.as_ref().map_or_else(String::new, describe_failure)
 }
 
 fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
@@ -391,9 +369,7 @@ fn csv_cells(record: &TaskRecord) -> Vec<String> {
     vec![
         record.task.0.to_string(),
         record.state.as_str().to_owned(),
-        record
-            .exit_code()
-            .map_or_else(String::new, |code| code.to_string()),
+        record.exit_code().map_or_else(String::new, |code| code.to_string()),
         csv::text_cell(cause(record)),
         csv::text_cell(record.site.clone()),
         csv::text_cell(record.host.clone()),

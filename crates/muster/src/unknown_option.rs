@@ -25,19 +25,10 @@ const ADVICE: [(&[&str], &str); 11] = [
         "start `muster worker` on those hosts and use --on",
     ),
     (&["-I", "-i", "--replace"], "use {} for the argument"),
-    (
-        &["--pipe", "--pipepart", "--block"],
-        "give each task a part of the file with --piece",
-    ),
+    (&["--pipe", "--pipepart", "--block"], "give each task a part of the file with --piece"),
     (&["-X", "-m"], "-N COUNT gives each task several arguments"),
-    (
-        &["-d", "--delimiter"],
-        "-0 ends entries with NUL, -C PATTERN splits them",
-    ),
-    (
-        &["--mem", "--mem-per-cpu", "--memfree"],
-        "--memory sets the memory that a task needs",
-    ),
+    (&["-d", "--delimiter"], "-0 ends entries with NUL, -C PATTERN splits them"),
+    (&["--mem", "--mem-per-cpu", "--memfree"], "--memory sets the memory that a task needs"),
     (
         &["--cpus-per-task", "-c", "--ntasks"],
         "--cores sets the CPU cores of each task, and ::: or --array sets the number of tasks",

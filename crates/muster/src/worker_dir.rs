@@ -35,9 +35,7 @@ impl JobDir {
                 ),
             }
         }
-        if let Some(dir) = host::job_scratch_dirs()
-            .iter()
-            .find_map(|base| JobDir::below(base).ok())
+        if let Some(dir) = host::job_scratch_dirs().iter().find_map(|base| JobDir::below(base).ok())
         {
             return Ok(dir);
         }
@@ -58,17 +56,10 @@ impl JobDir {
             || claim_private(&parent).and_then(|()| Scratch::create(&parent, Cleanup::Remove));
         // Retry once, because an exiting worker may remove the parent between the two steps.
         let created = create().or_else(|error| {
-            if error.kind() == io::ErrorKind::NotFound {
-                create()
-            } else {
-                Err(error)
-            }
+            if error.kind() == io::ErrorKind::NotFound { create() } else { Err(error) }
         });
         let scratch = created.map_err(|source| FileError::new(&parent, source))?;
-        Ok(JobDir {
-            scratch,
-            _parent: SharedParent(parent),
-        })
+        Ok(JobDir { scratch, _parent: SharedParent(parent) })
     }
 
     /// Returns the state directory of the worker.

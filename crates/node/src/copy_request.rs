@@ -64,16 +64,13 @@ pub async fn send_request(
     credentials: &Credentials,
     request: &CopyRequest,
 ) -> Result<AcceptedRequest, CopyRequestError> {
-    let dial_result = Backoff::default()
-        .dial(address, credentials, LinkKind::Copies, &[Role::Master])
-        .await;
+    let dial_result =
+        Backoff::default().dial(address, credentials, LinkKind::Copies, &[Role::Master]).await;
     let link = dial_result.map_err(|error| {
         if matches!(
             error,
             DialError::Handshake {
-                reason: CloseReason::Refused {
-                    alert: NO_APPLICATION_PROTOCOL
-                },
+                reason: CloseReason::Refused { alert: NO_APPLICATION_PROTOCOL },
                 ..
             }
         ) {
@@ -82,21 +79,14 @@ pub async fn send_request(
             CopyRequestError::Unreachable(error)
         }
     })?;
-    let (mut send_stream, mut recv_stream) = link
-        .open()
-        .await
-        .map_err(|_| TransferError::ConnectionLost)?;
+    let (mut send_stream, mut recv_stream) =
+        link.open().await.map_err(|_| TransferError::ConnectionLost)?;
     write_message(&mut send_stream, request).await?;
     let reply = read_message(&mut recv_stream).await?;
     if let Reply::Refused(refusal) = reply {
         return Err(CopyRequestError::Refused(refusal));
     }
-    Ok(AcceptedRequest {
-        reply,
-        link,
-        sending: send_stream,
-        receiving: recv_stream,
-    })
+    Ok(AcceptedRequest { reply, link, sending: send_stream, receiving: recv_stream })
 }
 
 /// Reads one message. Times out if the peer sends nothing for 30 seconds.

@@ -200,11 +200,7 @@ pub enum DaemonError {
 
 impl Diagnostic for DaemonError {
     fn code(&self) -> &'static str {
-        if matches!(self, DaemonError::Replaced(_)) {
-            "MU0209"
-        } else {
-            "MU0202"
-        }
+        if matches!(self, DaemonError::Replaced(_)) { "MU0209" } else { "MU0202" }
     }
 }
 

@@ -206,20 +206,12 @@ pub struct Parent {
 impl Parent {
     /// Returns a parent that is known by its address only.
     pub fn at(address: SocketAddr, roles: &[Role]) -> Parent {
-        Parent {
-            addresses: vec![address],
-            roles: roles.to_vec(),
-            peer: None,
-            name: None,
-        }
+        Parent { addresses: vec![address], roles: roles.to_vec(), peer: None, name: None }
     }
 
     /// Returns a parent whose host name is resolved again if it becomes unreachable.
     pub fn named(given: &GivenAddress, roles: &[Role]) -> Parent {
-        Parent {
-            name: Some(given.text.clone()),
-            ..Parent::at(given.address, roles)
-        }
+        Parent { name: Some(given.text.clone()), ..Parent::at(given.address, roles) }
     }
 
     /// Returns whether `other` is the same parent, perhaps at other addresses.
@@ -258,10 +250,7 @@ impl<M> Observer<M> {
                 has_changed
             });
         };
-        Observer {
-            interval,
-            observe: Box::new(observe),
-        }
+        Observer { interval, observe: Box::new(observe) }
     }
 }
 
@@ -331,8 +320,5 @@ where
     E: Record,
     H: LocalEffects<C>,
 {
-    event_loop::Driver::start(machine, setup)?
-        .with_maintenance()
-        .run()
-        .await
+    event_loop::Driver::start(machine, setup)?.with_maintenance().run().await
 }

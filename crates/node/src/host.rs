@@ -63,11 +63,7 @@ pub fn job_number() -> Option<String> {
     if let Some(path) = variable("_CONDOR_JOB_AD") {
         let ad = std::fs::read_to_string(path).ok()?;
         let field = |name| ad.lines().find_map(|line| line.strip_prefix(name));
-        return Some(format!(
-            "{}.{}",
-            field("ClusterId = ")?,
-            field("ProcId = ")?
-        ));
+        return Some(format!("{}.{}", field("ClusterId = ")?, field("ProcId = ")?));
     }
     let number = JOB_ID_VARIABLES.into_iter().find_map(variable);
     number.filter(|_| is_batch_job(&variable))
@@ -79,13 +75,8 @@ pub fn is_in_batch_job() -> bool {
 }
 
 /// The environment variables in which batch systems pass the job id.
-const JOB_ID_VARIABLES: [&str; 5] = [
-    "SLURM_JOB_ID",
-    "JOB_ID",
-    "PBS_JOBID",
-    "LSB_JOBID",
-    "FLUX_JOB_ID",
-];
+const JOB_ID_VARIABLES: [&str; 5] =
+    ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID", "FLUX_JOB_ID"];
 
 /// Returns whether the environment read through `variable` belongs to a batch job.
 pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
@@ -106,15 +97,11 @@ pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
 /// Returns the temporary directory that the batch system has created for this job, if any.
 fn job_scratch_dir(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let number = JOB_ID_VARIABLES.iter().find_map(|name| variable(name));
-    let number = number
-        .as_deref()
-        .map(|number| number.split('.').next().unwrap_or(number));
+    let number = number.as_deref().map(|number| number.split('.').next().unwrap_or(number));
     // Use `TMPDIR` only if it contains the job id. Otherwise it is shared by all jobs.
     let job_tmpdir =
         variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
-    let dir = variable("_CONDOR_SCRATCH_DIR")
-        .or_else(|| variable("SLURM_TMPDIR"))
-        .or(job_tmpdir);
+    let dir = variable("_CONDOR_SCRATCH_DIR").or_else(|| variable("SLURM_TMPDIR")).or(job_tmpdir);
     dir.map(PathBuf::from).filter(|dir| dir.is_absolute())
 }
 
@@ -140,8 +127,7 @@ fn memory_limit_bytes() -> u64 {
 /// Returns the current time in the zone given by `TZ`, or else in the host's zone.
 pub fn local_now() -> ZonedDateTime {
     let now = Timestamp::from_millisecond(wall_ms().cast_signed());
-    now.unwrap_or(Timestamp::MAX)
-        .to_zoned_datetime(TimeZone::system())
+    now.unwrap_or(Timestamp::MAX).to_zoned_datetime(TimeZone::system())
 }
 
 /// Takes a host-wide lock on `name` until this process exits, by binding an abstract Unix socket.
@@ -178,8 +164,7 @@ fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
         };
         let group = root.join(controllers).join(group);
         let dirs = group.ancestors().take_while(|dir| dir.starts_with(root));
-        dirs.filter_map(|dir| first_number(&fs::read_to_string(dir.join(file)).ok()?))
-            .min()
+        dirs.filter_map(|dir| first_number(&fs::read_to_string(dir.join(file)).ok()?)).min()
     };
     groups.lines().filter_map(limit).min()
 }
@@ -219,21 +204,11 @@ mod tests {
         let scratch_for = |variables: &[(&str, &str)]| job_scratch_dir(&fake_env(variables));
         let some_path = |path| Some(PathBuf::from(path));
         let tmp = ("TMPDIR", "/scratch/7");
-        assert_eq!(
-            scratch_for(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]),
-            None
-        );
-        assert_eq!(
-            scratch_for(&[("PBS_JOBID", "7.head"), tmp]),
-            some_path("/scratch/7")
-        );
+        assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7"), ("TMPDIR", "/tmp")]), None);
+        assert_eq!(scratch_for(&[("PBS_JOBID", "7.head"), tmp]), some_path("/scratch/7"));
         assert_eq!(scratch_for(&[tmp]), None, "there is no job");
         for job in ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"] {
-            assert_eq!(
-                scratch_for(&[(job, "7"), tmp]),
-                some_path("/scratch/7"),
-                "{job}"
-            );
+            assert_eq!(scratch_for(&[(job, "7"), tmp]), some_path("/scratch/7"), "{job}");
         }
         assert_eq!(scratch_for(&[("SLURM_JOB_ID", "7")]), None);
         let condor = ("_CONDOR_SCRATCH_DIR", "/execute/dir_7");

@@ -46,14 +46,8 @@ pub(crate) fn set_quorum_lost(name: &str, is_lost: bool) {
 /// Returns the current notes for `project`'s master.
 pub(crate) fn for_project(project: &str) -> Vec<NoteKind> {
     let notes = lock_notes();
-    let quorum = notes
-        .without_quorum
-        .contains(project)
-        .then_some(NoteKind::QuorumLost);
-    quorum
-        .into_iter()
-        .chain(notes.tunnel_notes.iter().cloned())
-        .collect()
+    let quorum = notes.without_quorum.contains(project).then_some(NoteKind::QuorumLost);
+    quorum.into_iter().chain(notes.tunnel_notes.iter().cloned()).collect()
 }
 
 fn lock_notes() -> MutexGuard<'static, HostNotes> {

@@ -115,11 +115,7 @@ impl Hours {
     fn contains(self, day: u32, minute: u32) -> bool {
         let (first, last) = self.days;
         let is_day = |day: u32| {
-            if first <= last {
-                (first..=last).contains(&day)
-            } else {
-                day >= first || day <= last
-            }
+            if first <= last { (first..=last).contains(&day) } else { day >= first || day <= last }
         };
         if self.begins < self.ends {
             is_day(day) && (self.begins..self.ends).contains(&minute)
@@ -212,10 +208,7 @@ impl RulesFile {
                 path.display()
             ));
         }
-        for pattern in [&rules.projects, &rules.banned_projects]
-            .into_iter()
-            .flatten()
-        {
+        for pattern in [&rules.projects, &rules.banned_projects].into_iter().flatten() {
             let parsed = pattern.parse::<NamePattern>();
             parsed.map_err(|error| format!("{}: {pattern:?}: {error}", path.display()))?;
         }
@@ -253,10 +246,7 @@ impl RulesFile {
                 contact: self.contact.clone(),
                 drains: Vec::new(),
                 is_outdated: false,
-                writers: ServedPeople {
-                    served: self.writers.clone(),
-                    banned: Vec::new(),
-                },
+                writers: ServedPeople { served: self.writers.clone(), banned: Vec::new() },
                 people: ServedPeople {
                     served: self.people.clone(),
                     banned: self.banned_people.clone(),
@@ -292,22 +282,13 @@ mod tests {
         let (monday, friday, saturday) = (0, 4, 5);
         let nights = "Mon-Fri 18:00-08:00";
         assert!(contain(nights, monday, 18) && contain(nights, friday, 23));
-        assert!(
-            contain(nights, saturday, 7),
-            "Friday's window extends into Saturday morning"
-        );
+        assert!(contain(nights, saturday, 7), "Friday's window extends into Saturday morning");
         assert!(!contain(nights, monday, 7) && !contain(nights, saturday, 18));
         assert!(contain("Sat-Sun 00:00-24:00", saturday, 23));
         assert!(contain("20:00-06:00", monday, 5) && !contain("20:00-06:00", monday, 6));
         assert!(contain("Sat-Mon 10:00-11:00", monday, 10));
-        for text in [
-            "",
-            "Mon",
-            "Mon 8-9",
-            "Mon 25:00-26:00",
-            "Someday 08:00-09:00",
-            "08:61-09:00",
-        ] {
+        for text in ["", "Mon", "Mon 8-9", "Mon 25:00-26:00", "Someday 08:00-09:00", "08:61-09:00"]
+        {
             assert_eq!(Hours::parse(text), None, "{text}");
         }
     }
@@ -347,10 +328,7 @@ mod tests {
             (effective.site.cores_milli_max, effective.site.state),
             (Some(40_000), SiteState::Open)
         );
-        let order = StopOrder {
-            state: SiteState::Stopped,
-            reason: "power cut".to_owned(),
-        };
+        let order = StopOrder { state: SiteState::Stopped, reason: "power cut".to_owned() };
         StopOrder::write(Some(&order), dir.path()).expect("the file is written");
         let effective = rules.current_rules(StopOrder::read(dir.path()).as_ref());
         assert_eq!(effective.site.state, SiteState::Stopped);
@@ -358,12 +336,7 @@ mod tests {
             effective.site.note.map(|note| note.to_string()).as_deref(),
             Some("stopped by the site: power cut; ask root")
         );
-        for text in [
-            "core = 40",
-            "cores = 'many'",
-            "projects = '('",
-            "hours = ['late']",
-        ] {
+        for text in ["core = 40", "cores = 'many'", "projects = '('", "hours = ['late']"] {
             assert!(read(text).is_err(), "{text}");
         }
     }

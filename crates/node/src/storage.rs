@@ -156,10 +156,7 @@ struct StampedMark {
 
 impl StampedMark {
     fn encode(stamp: &str, mark: &Mark) -> io::Result<Vec<u8>> {
-        Ok(serde_json::to_vec(&StampedMark {
-            stamp: stamp.to_owned(),
-            mark: mark.clone(),
-        })?)
+        Ok(serde_json::to_vec(&StampedMark { stamp: stamp.to_owned(), mark: mark.clone() })?)
     }
 
     fn decode(bytes: &[u8], stamp: &str) -> Option<Mark> {
@@ -196,10 +193,9 @@ impl SiteStorage {
                 DataLocation::Remote(_) => None,
             };
             let backend: Box<dyn Backend> = match offer.location.clone() {
-                DataLocation::Directory(root) => Box::new(Directory {
-                    root,
-                    writer: writer.to_owned(),
-                }),
+                DataLocation::Directory(root) => {
+                    Box::new(Directory { root, writer: writer.to_owned() })
+                }
                 DataLocation::Remote(remote) => Box::new(remote),
             };
             (
@@ -209,11 +205,7 @@ impl SiteStorage {
                     is_writable: offer.is_writable,
                     threads: ThreadPool::new(
                         "site data",
-                        if disk.is_some() {
-                            DIRECTORY_THREADS
-                        } else {
-                            BUCKET_THREADS
-                        },
+                        if disk.is_some() { DIRECTORY_THREADS } else { BUCKET_THREADS },
                     ),
                     disk,
                 },
@@ -260,14 +252,9 @@ impl SiteStorage {
     ) -> Result<FileRef, DataUnavailable> {
         let (offer, relative_path) = self.locate(path).ok_or(DataUnavailable::NotOffered)?;
         let relative_path = relative_path.ok_or(DataUnavailable::NoFile)?;
-        match relative_path
-            .parent()
-            .filter(|_| relative_path.ends_with(DataPlace::ALL_BELOW))
-        {
+        match relative_path.parent().filter(|_| relative_path.ends_with(DataPlace::ALL_BELOW)) {
             Some(dir) => archive::import(&*offer.backend, dir, &self.store, expected, abort),
-            None => offer
-                .backend
-                .import(&relative_path, &self.store, expected, abort),
+            None => offer.backend.import(&relative_path, &self.store, expected, abort),
         }
     }
 
@@ -284,27 +271,17 @@ impl SiteStorage {
         request: &WriteRequest,
         abort: &AtomicBool,
     ) -> Result<StorageKind, WriteFailure> {
-        let located = self
-            .locate(&request.frame.place.path)
-            .filter(|(offer, _)| offer.is_writable);
+        let located = self.locate(&request.frame.place.path).filter(|(offer, _)| offer.is_writable);
         let (offer, relative_path) = located.ok_or(WriteFailure::NotWritable)?;
         let kind = offer.backend.kind();
         match &request.frame.write {
             None => request.frame.check.map_or(Ok(kind), |check| {
                 let relative_path = relative_path.ok_or(WriteFailure::BadPath)?;
-                self.check(
-                    &*offer.backend,
-                    &relative_path,
-                    &request.frame.place.path,
-                    check,
-                    abort,
-                )
-                .map(|()| kind)
+                self.check(&*offer.backend, &relative_path, &request.frame.place.path, check, abort)
+                    .map(|()| kind)
             }),
             Some(write)
-                if write
-                    .bucket
-                    .is_some_and(|bucket| kind != StorageKind::Bucket(bucket)) =>
+                if write.bucket.is_some_and(|bucket| kind != StorageKind::Bucket(bucket)) =>
             {
                 Err(WriteFailure::NotWritable)
             }
@@ -391,11 +368,7 @@ impl SiteStorage {
                 return Ok(());
             }
         }
-        if !write.sender_has_file
-            || self
-                .store
-                .ensure_verified(file.digest, FileUse::Data)
-                .is_err()
+        if !write.sender_has_file || self.store.ensure_verified(file.digest, FileUse::Data).is_err()
         {
             // Verifying removes a damaged copy, so that it is fetched again.
             self.store.verify(file.digest).ok();
@@ -407,9 +380,7 @@ impl SiteStorage {
             mark: &mark,
             replaces: existing.as_ref(),
         };
-        backend
-            .write(relative_path, &new, abort)
-            .map_err(to_failure)?;
+        backend.write(relative_path, &new, abort).map_err(to_failure)?;
         // Look the file up again. If the backend could not store the mark, add it to the ledger.
         // A different size or mark means that someone else wrote the file at the same time.
         match backend
@@ -417,9 +388,9 @@ impl SiteStorage {
             .map_err(to_failure)?
             .filter(|written| written.bytes == file.bytes)
         {
-            Some(ExistingFile {
-                mark: None, stamp, ..
-            }) => self.ledger.add(path, &stamp, &mark).map_err(to_failure),
+            Some(ExistingFile { mark: None, stamp, .. }) => {
+                self.ledger.add(path, &stamp, &mark).map_err(to_failure)
+            }
             Some(written) if written.mark == Some(mark) => Ok(()),
             Some(_) | None => Err(to_failure(io::ErrorKind::AlreadyExists.into())),
         }
@@ -431,14 +402,9 @@ impl SiteStorage {
         let offer = self.offers.get(path.parts().next()?)?;
         let bytes = path.as_bytes();
         let parts = Vec::from_iter(bytes.split(|byte| *byte == b'/').skip(1));
-        let is_inside = !parts.is_empty()
-            && parts
-                .iter()
-                .all(|part| !matches!(*part, b"" | b"." | b".."));
-        Some((
-            offer,
-            is_inside.then(|| parts.into_iter().map(OsStr::from_bytes).collect()),
-        ))
+        let is_inside =
+            !parts.is_empty() && parts.iter().all(|part| !matches!(*part, b"" | b"." | b".."));
+        Some((offer, is_inside.then(|| parts.into_iter().map(OsStr::from_bytes).collect())))
     }
 }
 
@@ -450,10 +416,8 @@ fn to_write_failure(path: &RelPath, error: &io::Error) -> WriteFailure {
     tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {
         WriteFailure::NoRoom
-    } else if matches!(
-        error.kind(),
-        io::ErrorKind::NotADirectory | io::ErrorKind::InvalidFilename
-    ) {
+    } else if matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::InvalidFilename)
+    {
         WriteFailure::BadPath
     } else {
         WriteFailure::Storage

@@ -148,12 +148,9 @@ impl TaskRunner {
         }
         // `start.after` names a run that this run should follow in the same slot. If there is no
         // such run or it has finished, any idle slot will do.
-        let preceding = start
-            .after
-            .and_then(|preceding| self.slot_by_run.get(&preceding).copied());
-        let slot = preceding
-            .or_else(|| self.take_idle_slot(start))
-            .unwrap_or_else(|| self.add_slot());
+        let preceding = start.after.and_then(|preceding| self.slot_by_run.get(&preceding).copied());
+        let slot =
+            preceding.or_else(|| self.take_idle_slot(start)).unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];
         if handle.unfinished_runs == 0 {
             handle.gpus.clone_from(&start.gpus);
@@ -189,18 +186,11 @@ impl TaskRunner {
                 None => Err(io::ErrorKind::NotFound.into()),
             });
             let output = match read.await {
-                Ok(Ok((at, bytes))) => Ok(OutputChunk {
-                    attempt_no,
-                    at,
-                    bytes,
-                }),
+                Ok(Ok((at, bytes))) => Ok(OutputChunk { attempt_no, at, bytes }),
                 Ok(Err(_)) | Err(_) => Err(OutputUnavailable::NoFile),
             };
             // Ignore the error, which means that the worker has stopped.
-            events
-                .send(RunnerEvent::OutputRead(request, output))
-                .await
-                .ok();
+            events.send(RunnerEvent::OutputRead(request, output)).await.ok();
         });
     }
 
@@ -289,13 +279,9 @@ impl LocalEffects<RunnerCommand> for TaskRunner {
                 self.send_to_run(run, ToSupervisor::Cancel { run_id, grace_max });
             }
             RunnerCommand::Stop(run) => self.send_to_run(run, ToSupervisor::Stop { run_id: run.0 }),
-            RunnerCommand::Extend(run, wall_max) => self.send_to_run(
-                run,
-                ToSupervisor::Extend {
-                    run_id: run.0,
-                    wall_max,
-                },
-            ),
+            RunnerCommand::Extend(run, wall_max) => {
+                self.send_to_run(run, ToSupervisor::Extend { run_id: run.0, wall_max })
+            }
             RunnerCommand::ReadOutput(request) => self.read_live_output(request),
             RunnerCommand::FreeSpace => {
                 for slot in &self.slots {

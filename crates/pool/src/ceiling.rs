@@ -58,10 +58,7 @@ impl Pool {
 
     /// Returns the size that the pool may reach if the site allows it `jobs_left` jobs.
     pub fn limit(&self, definition: &Definition, jobs_left: u32) -> muster_proto::wire::PoolLimit {
-        let ceiling_jobs = self
-            .ceiling
-            .as_ref()
-            .map_or(usize::MAX, |ceiling| ceiling.jobs);
+        let ceiling_jobs = self.ceiling.as_ref().map_or(usize::MAX, |ceiling| ceiling.jobs);
         let jobs = u32::try_from(definition.max_jobs().min(ceiling_jobs))
             .map_or(jobs_left, |jobs| jobs.min(jobs_left));
         muster_proto::wire::PoolLimit {

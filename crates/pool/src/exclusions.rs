@@ -51,9 +51,8 @@ impl Pool {
                 // A trial on a copy: could one worker of this job run any of these tasks?
                 self.subtract_runnable_tasks(now, definition, job, 1, &mut copy) > 0
             };
-            let groups_with_exclusions = waiting
-                .iter()
-                .filter(|tasks| is_idle && !tasks.excluded.is_empty());
+            let groups_with_exclusions =
+                waiting.iter().filter(|tasks| is_idle && !tasks.excluded.is_empty());
             let fitting_groups = Vec::from_iter(groups_with_exclusions.filter(would_fit));
             // Since when the worker has been idle while tasks that would fit it were waiting.
             let since =
@@ -90,10 +89,8 @@ impl Pool {
         let names = || tasks.excluded.join(", ");
         let is_excluded_by_name =
             host.is_some_and(|host| self.any_name_matches_host(&tasks.excluded, host));
-        let matching = || {
-            self.unserved_for(tasks)
-                .filter(|exclusion| exclusion.host.as_deref() == host)
-        };
+        let matching =
+            || self.unserved_for(tasks).filter(|exclusion| exclusion.host.as_deref() == host);
         // If the batch system chooses hosts, one idle job is not enough evidence, because the next
         // job may land on a host that is not excluded.
         let workers_stayed_idle =
@@ -111,9 +108,7 @@ impl Pool {
     /// Returns whether `job` is known to run on a host that `tasks` exclude.
     pub(crate) fn is_excluded(&self, job: &Job, tasks: &WaitingTasks) -> bool {
         let is_this_job = |number: &u64| {
-            self.jobs
-                .get(number)
-                .is_some_and(|candidate| std::ptr::eq(candidate, job))
+            self.jobs.get(number).is_some_and(|candidate| std::ptr::eq(candidate, job))
         };
         // Either the job's host is known to be excluded, or this very job was seen to stay idle.
         job.host.is_some() && self.exclusion_reason(job.host.as_deref(), tasks).is_some()
@@ -124,12 +119,8 @@ impl Pool {
     /// Returns the entries that apply to `tasks`. For example, if the pool cannot serve tasks that
     /// exclude `node7`, it cannot serve tasks that exclude both `node7` and `node8` either.
     fn unserved_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = &UnservedExclusion> {
-        (self.unserved.iter()).filter(|exclusion| {
-            exclusion
-                .names
-                .iter()
-                .all(|name| tasks.excluded.contains(name))
-        })
+        (self.unserved.iter())
+            .filter(|exclusion| exclusion.names.iter().all(|name| tasks.excluded.contains(name)))
     }
 
     /// Finds or creates an entry. Drops the oldest entry if there are too many.

@@ -41,8 +41,7 @@ impl Pool {
         definition: &Definition,
         offers: &[(String, WorkerLimits)],
     ) {
-        self.samples
-            .retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_TTL_MS);
+        self.samples.retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_TTL_MS);
         for (name, limits) in offers {
             let Some(number) = definition.job_number(name) else {
                 continue;
@@ -53,10 +52,8 @@ impl Pool {
             }
             // Sample each job once. Skip a job that ran while the foreman was unreachable, because
             // its worker has less time left than a new worker would.
-            let Some(job) = self
-                .jobs
-                .get_mut(&number)
-                .filter(|job| job.needs_sample && !job.was_unobserved)
+            let Some(job) =
+                self.jobs.get_mut(&number).filter(|job| job.needs_sample && !job.was_unobserved)
             else {
                 continue;
             };
@@ -70,20 +67,15 @@ impl Pool {
             };
             // One sample is enough for a job on a named host. If the batch system chooses the node,
             // keep several samples, because its nodes may differ.
-            let samples_max = if sample.host.is_some() {
-                1
-            } else {
-                SAMPLES_MAX
-            };
+            let samples_max = if sample.host.is_some() { 1 } else { SAMPLES_MAX };
             let same_host = Vec::from_iter(
                 (0..self.samples.len()).filter(|index| self.samples[*index].host == sample.host),
             );
             if definition.system.has_whole_hosts() {
                 // A worker does not offer GPUs that another worker on its host has claimed. The
                 // largest count seen so far is therefore the best estimate for the host.
-                let earlier_gpu_counts = same_host
-                    .iter()
-                    .map(|index| self.samples[*index].limits.shape.gpus);
+                let earlier_gpu_counts =
+                    same_host.iter().map(|index| self.samples[*index].limits.shape.gpus);
                 sample.limits.shape.gpus =
                     earlier_gpu_counts.fold(sample.limits.shape.gpus, u32::max);
             }
@@ -127,13 +119,7 @@ impl Pool {
         // Otherwise the job requests as many cores as the tasks need.
         let has_fixed_cores =
             definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
-        by_gpus
-            .min(
-                by_cores
-                    .filter(|_| has_fixed_cores)
-                    .map_or(u64::MAX, u64::from),
-            )
-            .max(1)
+        by_gpus.min(by_cores.filter(|_| has_fixed_cores).map_or(u64::MAX, u64::from)).max(1)
     }
 
     /// Predicts the limits of a worker on `host`, or on a node that the batch system chooses if
@@ -145,18 +131,8 @@ impl Pool {
         host: Option<&str>,
         tasks: &WaitingTasks,
     ) -> ExpectedWorker {
-        let samples = self
-            .samples
-            .iter()
-            .filter(|sample| sample.host.as_deref() == host)
-            .collect();
-        let mut prediction = Prediction {
-            definition,
-            request,
-            tasks,
-            samples,
-            is_guess: false,
-        };
+        let samples = self.samples.iter().filter(|sample| sample.host.as_deref() == host).collect();
+        let mut prediction = Prediction { definition, request, tasks, samples, is_guess: false };
         let shape = prediction.shape(self.worker_slots);
         let limits = WorkerLimits {
             shape,
@@ -165,10 +141,7 @@ impl Pool {
             time: prediction.time(),
             unseen_places: prediction.inaccessible_directories(),
         };
-        ExpectedWorker {
-            limits,
-            is_guess: prediction.is_guess,
-        }
+        ExpectedWorker { limits, is_guess: prediction.is_guess }
     }
 }
 
@@ -190,11 +163,7 @@ impl Prediction<'_> {
         // A job without a GPU request gets none, unless the user's batch options add GPUs.
         let has_no_gpus = requested.gpus == 0
             && (self.definition.gpus.is_some() || !self.definition.job_shape().fixes_gpus);
-        let gpus = if has_no_gpus {
-            Some(0)
-        } else {
-            self.amount(|shape| shape.gpus.into())
-        };
+        let gpus = if has_no_gpus { Some(0) } else { self.amount(|shape| shape.gpus.into()) };
         // An unknown amount (`None`) is assumed to be enough. The prediction is a guess if it
         // relies on that, for example if the tasks need memory and the worker's memory is unknown.
         self.is_guess |= cores.is_none()
@@ -203,11 +172,8 @@ impl Prediction<'_> {
             || gpus.is_none() && task.gpus > 0;
         let to_u32 = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
-            cores_milli: cores.map_or(
-                task.cores_milli
-                    .max(typical_slots.max(1).saturating_mul(1_000)),
-                to_u32,
-            ),
+            cores_milli: cores
+                .map_or(task.cores_milli.max(typical_slots.max(1).saturating_mul(1_000)), to_u32),
             gpus: gpus.map_or(u32::MAX, to_u32),
             memory_bytes: memory.unwrap_or(u64::MAX),
             disk_bytes: if requested.disk_bytes == 0 {
@@ -224,10 +190,7 @@ impl Prediction<'_> {
     /// If the resource is not requested, the batch system's default applies. That default may
     /// depend on the core count, so only earlier jobs with the same core count are considered.
     fn amount(&self, resource: fn(&Resources) -> u64) -> Option<u64> {
-        let (requested, cores) = (
-            resource(&self.request.shape),
-            self.request.shape.cores_milli,
-        );
+        let (requested, cores) = (resource(&self.request.shape), self.request.shape.cores_milli);
         let is_similar = |sample: &&&Sample| {
             resource(&sample.request.shape) == requested
                 && (requested > 0 || sample.request.shape.cores_milli == cores)
@@ -264,11 +227,7 @@ impl Prediction<'_> {
 
     /// Predicts how long the worker can run tasks. Returns `None` if no limit is known.
     fn time(&mut self) -> Option<Span> {
-        let limit = self
-            .request
-            .time_limit_ms
-            .or(self.definition.time_limit_ms)
-            .map(Span::millis);
+        let limit = self.request.time_limit_ms.or(self.definition.time_limit_ms).map(Span::millis);
         // Subtract the assumed start-up time, which is at most 1/20 of the limit.
         let from_limit =
             limit.map(|limit| usable_time(limit) - STARTUP_TIME.min(Span(limit.0 / 20)));
@@ -279,9 +238,10 @@ impl Prediction<'_> {
         // Subtract a margin of half the assumed start-up time, because the next worker may take a
         // little longer to start.
         let time_with_margin = |sample: &&Sample| {
-            sample.limits.time.map_or(UNLIMITED, |time| {
-                time - Span(STARTUP_TIME.0.min(time.0 / 20) / 2)
-            })
+            sample
+                .limits
+                .time
+                .map_or(UNLIMITED, |time| time - Span(STARTUP_TIME.0.min(time.0 / 20) / 2))
         };
         let observed = same_request.map(time_with_margin).max();
         let has_queue = !self.definition.system.has_whole_hosts();
@@ -289,11 +249,7 @@ impl Prediction<'_> {
             && from_limit.is_none()
             && observed.is_none()
             && self.tasks.time_limit().is_some();
-        from_limit
-            .into_iter()
-            .chain(observed)
-            .min()
-            .filter(|time| *time < UNLIMITED)
+        from_limit.into_iter().chain(observed).min().filter(|time| *time < UNLIMITED)
     }
 
     /// Returns the ID of the tasks' working directory if the worker will not be able to access it.

@@ -22,10 +22,7 @@ pub(crate) struct WorkingJob {
 
 impl WorkingJob {
     pub fn of(job: &Job) -> WorkingJob {
-        WorkingJob {
-            queued_ms: job.time.queued,
-            cores_milli: job.shape.cores_milli,
-        }
+        WorkingJob { queued_ms: job.time.queued, cores_milli: job.shape.cores_milli }
     }
 }
 
@@ -49,11 +46,8 @@ impl Pool {
         // The start-up time of a job, estimated from the last working job's time in the queue.
         let startup_ms = working_job.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
         // A job may not have requested cores. Its size is then known only from its worker's slots.
-        let cores_milli = u64::from(
-            working_job
-                .cores_milli
-                .max(self.worker_slots.saturating_mul(1_000)),
-        );
+        let cores_milli =
+            u64::from(working_job.cores_milli.max(self.worker_slots.saturating_mul(1_000)));
         // Guess a run time for tasks that have no estimate yet. The longer no task finishes, the
         // longer the tasks probably are. With a start-up time of 60 s, the guess is 0.6 s after a
         // wait of 3 s, and 60 s after a wait of 30 s. It rises slowly at first so that the pool
@@ -75,10 +69,8 @@ impl Pool {
             }
         });
         let useful_jobs = useful_jobs.fold(definition.min_workers.into(), u64::saturating_add);
-        self.growing_since_ms = waiting
-            .iter()
-            .any(|tasks| tasks.count > 0)
-            .then_some(waiting_since_ms);
+        self.growing_since_ms =
+            waiting.iter().any(|tasks| tasks.count > 0).then_some(waiting_since_ms);
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
         backlog.max(useful_jobs.min(queued as u64 + SUBMITS_PER_PLAN_MAX) as usize)
     }

@@ -206,10 +206,7 @@ impl Job {
 
     /// Returns the resources and time that the job requested.
     pub fn request(&self) -> JobRequest {
-        JobRequest {
-            shape: self.shape,
-            time_limit_ms: self.time_limit_ms,
-        }
+        JobRequest { shape: self.shape, time_limit_ms: self.time_limit_ms }
     }
 
     /// Returns the number of connected workers. Assumes one for a connected job saved by an older
@@ -268,12 +265,11 @@ impl Job {
             return Usage::default();
         }
         // Charge the largest of the requested cores, the workers' slots and the granted cores.
-        let cores_milli = self.shape.cores_milli.saturating_mul(workers_per_job).max(
-            slots
-                .unwrap_or(1)
-                .max(self.granted_cores)
-                .saturating_mul(1_000),
-        );
+        let cores_milli = self
+            .shape
+            .cores_milli
+            .saturating_mul(workers_per_job)
+            .max(slots.unwrap_or(1).max(self.granted_cores).saturating_mul(1_000));
         let gpus = self.shape.gpus.saturating_mul(workers_per_job);
         let cost = Usage::of(
             Span::millis(now.saturating_sub(since)),
@@ -298,11 +294,7 @@ impl Job {
             // Reset the cost, because a requeued job's run time restarts from zero.
             self.paid = Usage::default();
         }
-        let total = Usage::of(
-            run_time,
-            cores.saturating_mul(1_000),
-            gpus.saturating_mul(1_000),
-        );
+        let total = Usage::of(run_time, cores.saturating_mul(1_000), gpus.saturating_mul(1_000));
         let uncounted = Usage {
             core_time: total.core_time - self.paid.core_time,
             gpu_time: total.gpu_time - self.paid.gpu_time,
@@ -318,15 +310,11 @@ impl Job {
 
     /// Returns how long the job has been queued since its submission or its last run.
     pub fn pending_ms(&self, now: WallMs) -> Option<u64> {
-        Some(
-            self.queued_for_ms(now)?
-                .min(now.saturating_sub(self.live.active_ms)),
-        )
+        Some(self.queued_for_ms(now)?.min(now.saturating_sub(self.live.active_ms)))
     }
 
     /// Returns the time since the job's submission, if the job is queued.
     pub fn queued_for_ms(&self, now: WallMs) -> Option<u64> {
-        self.is_queued()
-            .then(|| now.saturating_sub(self.submitted_ms))
+        self.is_queued().then(|| now.saturating_sub(self.submitted_ms))
     }
 }

@@ -82,12 +82,8 @@ impl Pool {
         };
         inquiry.checks_since_stop += u32::from(has_stopped);
         let is_early = now < inquiry.opened_ms + FREQUENT_CHECK_PERIOD_MS;
-        inquiry.next_check_ms = now
-            + if is_early {
-                CHECK_INTERVAL_MS
-            } else {
-                SLOW_CHECK_INTERVAL_MS
-            };
+        inquiry.next_check_ms =
+            now + if is_early { CHECK_INTERVAL_MS } else { SLOW_CHECK_INTERVAL_MS };
         let job = self.jobs.get(&number).unwrap_or(&inquiry.job);
         if let Some(cause) = cause.or_else(|| definition.system.listed_end_cause(job)) {
             self.ends.inquiries.remove(&number);
@@ -123,11 +119,7 @@ impl Pool {
 
     /// Opens an inquiry about a job that lost its workers, or ended before any worker connected.
     pub(crate) fn open_inquiry(&mut self, definition: &Definition, number: u64, lost: LostJob<'_>) {
-        let LostJob {
-            job,
-            at_ms,
-            life_ms,
-        } = lost;
+        let LostJob { job, at_ms, life_ms } = lost;
         if job.cancelled_ms.is_none() && !definition.system.has_whole_hosts() {
             let inquiry = Inquiry {
                 job: job.clone(),
@@ -179,10 +171,7 @@ impl Pool {
         number: u64,
         lifetime_ms: u64,
     ) {
-        let end = UnexplainedEnd {
-            job: number,
-            lifetime_ms,
-        };
+        let end = UnexplainedEnd { job: number, lifetime_ms };
         let Some(previous) = self.ends.last_unexplained.replace(end) else {
             return;
         };
@@ -205,10 +194,7 @@ impl Pool {
     /// Stores the cause in the job, for `muster pool log`.
     fn store_end_cause(&mut self, number: u64, cause: JobEndCause) {
         let ended = self.ended.iter_mut().filter(|entry| entry.number == number);
-        for job in ended
-            .map(|entry| &mut entry.job)
-            .chain(self.jobs.get_mut(&number))
-        {
+        for job in ended.map(|entry| &mut entry.job).chain(self.jobs.get_mut(&number)) {
             job.end_cause = Some(cause);
         }
     }
@@ -242,8 +228,7 @@ impl JobEnds {
     /// Drops expired inquiries and causes.
     pub fn expire(&mut self, now: WallMs) {
         (self.inquiries).retain(|_, inquiry| now < inquiry.opened_ms + INQUIRY_TTL_MS);
-        self.causes
-            .retain(|_, (_, found_ms)| now < *found_ms + CAUSE_TTL_MS);
+        self.causes.retain(|_, (_, found_ms)| now < *found_ms + CAUSE_TTL_MS);
     }
 }
 

@@ -22,10 +22,7 @@ pub struct JobRequest {
 impl JobRequest {
     /// Returns the request for a job that runs single-core tasks.
     pub fn smallest(definition: &Definition) -> JobRequest {
-        let one_core = WaitingTasks {
-            resources: Resources::cores(1),
-            ..WaitingTasks::default()
-        };
+        let one_core = WaitingTasks { resources: Resources::cores(1), ..WaitingTasks::default() };
         JobRequest::for_tasks(definition, &one_core, 1)
     }
 
@@ -42,37 +39,25 @@ impl JobRequest {
         let (task, user_options) = (&tasks.resources, definition.job_shape());
         // Tasks that share a GPU run in one job, for example four tasks that each need a quarter of
         // a GPU. For all other tasks, this is 1.
-        let tasks_per_gpu = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
-            .min(tasks.count)
-            .max(1);
+        let tasks_per_gpu =
+            u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count).max(1);
         // A GPU job requests cores for all its concurrent tasks. Any other job requests cores for
         // only one task, so it reaches `concurrency` only if it is given extra cores anyway.
-        let tasks_needing_cores = if task.gpus > 0 {
-            tasks_per_gpu.max(concurrency)
-        } else {
-            tasks_per_gpu
-        };
-        let needed_cores_milli = (u64::from(task.cores_milli) * tasks_needing_cores)
-            .div_ceil(1_000)
-            .max(1)
-            * 1_000;
+        let tasks_needing_cores =
+            if task.gpus > 0 { tasks_per_gpu.max(concurrency) } else { tasks_per_gpu };
+        let needed_cores_milli =
+            (u64::from(task.cores_milli) * tasks_needing_cores).div_ceil(1_000).max(1) * 1_000;
         let needed_cores_milli = u32::try_from(needed_cores_milli).unwrap_or(u32::MAX);
-        let cores_milli = definition
-            .cores_milli
-            .unwrap_or(if user_options.fixes_cores {
-                0
-            } else {
-                needed_cores_milli
-            });
+        let cores_milli = definition.cores_milli.unwrap_or(if user_options.fixes_cores {
+            0
+        } else {
+            needed_cores_milli
+        });
         // The number of tasks that need memory and disk at the same time. It can exceed
         // `concurrency`: for example, a job with 8 cores runs four 2-core tasks.
-        let parallel_tasks = u64::from(
-            cores_milli
-                .checked_div(task.cores_milli)
-                .unwrap_or(1)
-                .max(1),
-        )
-        .max(concurrency);
+        let parallel_tasks =
+            u64::from(cores_milli.checked_div(task.cores_milli).unwrap_or(1).max(1))
+                .max(concurrency);
         let memory = if user_options.fixes_memory {
             0
         } else {
@@ -87,9 +72,7 @@ impl JobRequest {
             memory
         };
         let disk = if is_condor {
-            task.disk_bytes
-                .saturating_mul(parallel_tasks)
-                .max(CONDOR_BYTES_PER_CORE)
+            task.disk_bytes.saturating_mul(parallel_tasks).max(CONDOR_BYTES_PER_CORE)
         } else {
             0
         };
@@ -97,31 +80,19 @@ impl JobRequest {
         // because Slurm gives each rank the same number of cores.
         let cores_granularity = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
-            cores_milli: cores_milli
-                .div_ceil(cores_granularity)
-                .saturating_mul(cores_granularity),
-            gpus: definition.gpus.unwrap_or(if user_options.fixes_gpus {
-                0
-            } else {
-                task.gpus
-            }),
+            cores_milli: cores_milli.div_ceil(cores_granularity).saturating_mul(cores_granularity),
+            gpus: definition.gpus.unwrap_or(if user_options.fixes_gpus { 0 } else { task.gpus }),
             memory_bytes: round_up_to_mib(definition.memory_bytes.unwrap_or(memory)),
             disk_bytes: round_up_to_mib(definition.disk_bytes.unwrap_or(disk)),
         };
-        JobRequest {
-            shape,
-            time_limit_ms: None,
-        }
+        JobRequest { shape, time_limit_ms: None }
     }
 
     /// Returns this request with a time limit that covers startup, a task of `task_ms`, and
     /// shutdown.
     pub(crate) fn with_time_for(self, task_ms: u64) -> JobRequest {
         let time_limit_ms = Some((task_ms.div_ceil(60_000) + MARGIN_MINUTES) * 60_000);
-        JobRequest {
-            time_limit_ms,
-            ..self
-        }
+        JobRequest { time_limit_ms, ..self }
     }
 
     /// Returns three variants of this request, with time for 4, 2 and 1 times `needed_ms`. They are
@@ -130,10 +101,7 @@ impl JobRequest {
     pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
         [4, 2, 1].map(|factor: u64| {
             let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);
-            JobRequest {
-                time_limit_ms: Some(minutes * 60_000),
-                ..self
-            }
+            JobRequest { time_limit_ms: Some(minutes * 60_000), ..self }
         })
     }
 }

@@ -59,14 +59,9 @@ impl Pool {
         self.list_error.clear();
         let mut present = BTreeSet::new();
         let mut ended_jobs = Vec::new();
-        self.jobs
-            .values_mut()
-            .for_each(|job| job.live.is_listed = false);
-        let listed_numbers: BTreeSet<u64> = listing
-            .jobs
-            .iter()
-            .filter_map(|listed| definition.job_number(&listed.name))
-            .collect();
+        self.jobs.values_mut().for_each(|job| job.live.is_listed = false);
+        let listed_numbers: BTreeSet<u64> =
+            listing.jobs.iter().filter_map(|listed| definition.job_number(&listed.name)).collect();
         for listed in listing.jobs {
             let renamed = || {
                 self.find_renamed(definition, &listed)
@@ -122,10 +117,7 @@ impl Pool {
                     || job.listed_name.as_ref() == Some(&listed.name)
                     || is_in_options())
         };
-        self.jobs
-            .iter()
-            .find(|(_, job)| is_match(job))
-            .map(|(number, _)| *number)
+        self.jobs.iter().find(|(_, job)| is_match(job)).map(|(number, _)| *number)
     }
 
     fn update_listed_job(&mut self, now: WallMs, number: u64, listed: ListedJob) {
@@ -133,10 +125,8 @@ impl Pool {
             // The job was wrongly considered ended or rejected, so track it again.
             let index = self.ended.iter().position(|ended| ended.number == number);
             let ended = index.and_then(|index| self.ended.remove(index));
-            let job = ended.map_or_else(
-                || Job::new(now, JobRequest::default(), None),
-                |ended| ended.job,
-            );
+            let job =
+                ended.map_or_else(|| Job::new(now, JobRequest::default(), None), |ended| ended.job);
             self.record_event(now, number, JobChange::Found { time: job.time });
             self.jobs.insert(number, job);
         }
@@ -174,10 +164,7 @@ impl Pool {
     ) {
         let mut missing_jobs = Vec::new();
         for (number, job) in &mut self.jobs {
-            let is_silent = job
-                .host
-                .as_ref()
-                .is_some_and(|host| silent_hosts.contains(host));
+            let is_silent = job.host.as_ref().is_some_and(|host| silent_hosts.contains(host));
             // If the foreman is gone, nothing reports that a worker has left. A pool that is being
             // removed therefore ignores the job's stale connected state.
             let is_stale = job.was_unobserved && definition.desired == Desired::Removed;

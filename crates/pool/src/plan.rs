@@ -57,9 +57,7 @@ impl Pool {
         let unneeded = self.subtract_covered_tasks(now, definition, &mut waiting);
         let mut plan = PoolPlan::default();
         for (number, job) in &mut self.jobs {
-            job.unneeded_ms = unneeded
-                .contains(number)
-                .then(|| job.unneeded_ms.unwrap_or(now));
+            job.unneeded_ms = unneeded.contains(number).then(|| job.unneeded_ms.unwrap_or(now));
         }
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
@@ -88,9 +86,8 @@ impl Pool {
     ) -> Vec<u64> {
         let mut unneeded = Vec::new();
         for (number, job) in &self.jobs {
-            let is_pending = job
-                .connected_ms
-                .is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
+            let is_pending =
+                job.connected_ms.is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
             // Count idle workers too. If the tasks fit an idle worker and still do not run there,
             // starting another worker of the same kind would not help.
             let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
@@ -167,8 +164,7 @@ impl Pool {
             job.cancelled_ms = Some(now);
         }
         if let Some(reason) = late_reason.filter(|_| !has_workers) {
-            self.hold
-                .record_refusal(now, &format!("jobs did not start in time: {reason}"));
+            self.hold.record_refusal(now, &format!("jobs did not start in time: {reason}"));
         }
     }
 
@@ -229,10 +225,7 @@ impl Pool {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
         // Stop submitting if no worker can reach the foreman, because new workers would fail too.
-        let failed_to_connect = self
-            .jobs
-            .values()
-            .filter(|job| !job.connect_error.is_empty());
+        let failed_to_connect = self.jobs.values().filter(|job| !job.connect_error.is_empty());
         let is_foreman_unreachable = failed_to_connect.count() >= CONNECT_FAILURES_MAX
             && self.jobs.values().all(|job| job.connected_ms.is_none());
         self.jobs.len() < self.jobs_max(now, definition)
@@ -285,25 +278,16 @@ impl Pool {
         workers: u32,
         waiting: &mut [WaitingTasks],
     ) -> u64 {
-        let age = Span::millis(
-            job.connected_ms
-                .map_or(0, |since| now.saturating_sub(since)),
-        );
+        let age = Span::millis(job.connected_ms.map_or(0, |since| now.saturating_sub(since)));
         let mut fitting = Vec::new();
         for tasks in waiting
             .iter_mut()
             .filter(|tasks| tasks.count > 0 && definition.serves(tasks))
             .filter(|tasks| !self.is_excluded(job, tasks))
         {
-            let worker = self
-                .predict_worker(definition, &job.request(), job.host.as_deref(), tasks)
-                .limits;
-            fitting.extend(
-                tasks
-                    .misfit(&worker, age)
-                    .is_none()
-                    .then_some((tasks, worker)),
-            );
+            let worker =
+                self.predict_worker(definition, &job.request(), job.host.as_deref(), tasks).limits;
+            fitting.extend(tasks.misfit(&worker, age).is_none().then_some((tasks, worker)));
         }
         let per_worker = (0..workers).map(|_| fill_worker(&mut fitting));
         per_worker.take_while(|taken| *taken > 0).sum()
@@ -355,14 +339,12 @@ impl Pool {
         });
         let is_being_removed = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
-        let interval = match (
-            is_uncertain || is_being_removed || self.awaits_end_cause(now),
-            is_waiting,
-        ) {
-            (true, _) => default_interval.min(FAST_LIST_INTERVAL_MS),
-            (false, true) => default_interval,
-            (false, false) => SLOW_LIST_INTERVAL_MS,
-        };
+        let interval =
+            match (is_uncertain || is_being_removed || self.awaits_end_cause(now), is_waiting) {
+                (true, _) => default_interval.min(FAST_LIST_INTERVAL_MS),
+                (false, true) => default_interval,
+                (false, false) => SLOW_LIST_INTERVAL_MS,
+            };
         // `asked_ms` is the time of the last listing, or 0 to force one.
         let needs_listing = !self.jobs.is_empty() || is_being_removed || self.asked_ms == 0;
         // Do not list in a round that submits a job, because the job might not show up yet.
@@ -387,16 +369,12 @@ impl Job {
     /// Returns whether this job has been unneeded for `SURPLUS_AFTER_MS`. Without this delay, the
     /// job would lose its place in the queue in a short gap between two batches of tasks.
     pub(crate) fn is_surplus(&self, now: WallMs) -> bool {
-        self.unneeded_ms
-            .is_some_and(|since| now.saturating_sub(since) >= SURPLUS_AFTER_MS)
+        self.unneeded_ms.is_some_and(|since| now.saturating_sub(since) >= SURPLUS_AFTER_MS)
     }
 
     /// Returns whether this job will run no more tasks but will not exit by itself.
     fn is_useless(&self, now: WallMs, definition: &Definition) -> bool {
-        let idle_ms = self
-            .live
-            .idle_since_ms
-            .map(|since| now.saturating_sub(since));
+        let idle_ms = self.live.idle_since_ms.map(|since| now.saturating_sub(since));
         if self.connected_ms.is_some() {
             // The workers of a multi-node job do not exit when idle, so the pool cancels the job
             // once all its workers are idle.
@@ -424,9 +402,7 @@ fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
         let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
         let mut occupied = scale_resources(&request.resources, count.into());
         // Tasks that each use a fraction of a GPU share whole GPUs.
-        occupied.gpus = occupied
-            .gpus
-            .div_ceil(WHOLE_GPU / request.milli_of_each_gpu());
+        occupied.gpus = occupied.gpus.div_ceil(WHOLE_GPU / request.milli_of_each_gpu());
         used = used.plus(&occupied);
         used_counted.add(&request.counted, count);
         tasks.count -= u64::from(count);

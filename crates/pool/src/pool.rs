@@ -119,10 +119,7 @@ pub struct JobId {
 
 impl From<BatchJobId> for JobId {
     fn from(number: BatchJobId) -> JobId {
-        JobId {
-            number,
-            cluster: None,
-        }
+        JobId { number, cluster: None }
     }
 }
 
@@ -131,9 +128,7 @@ impl Pool {
     /// may exist.
     pub fn restart(&mut self) {
         self.asked_ms = 0;
-        self.jobs
-            .values_mut()
-            .for_each(|job| job.live = LiveJob::default());
+        self.jobs.values_mut().for_each(|job| job.live = LiveJob::default());
     }
 
     /// Forgets refusals and learned limits if the user has resumed the pool since the last call.
@@ -149,11 +144,7 @@ impl Pool {
             self.failed_starts = 0;
             // Mark jobs that cannot connect as failed so that they are replaced. They would keep
             // using an address that the user may have just corrected.
-            for job in self
-                .jobs
-                .values_mut()
-                .filter(|job| !job.connect_error.is_empty())
-            {
+            for job in self.jobs.values_mut().filter(|job| !job.connect_error.is_empty()) {
                 job.failure.clone_from(&job.connect_error);
             }
         }
@@ -189,9 +180,7 @@ impl Pool {
                 load.map(|load| u64::from(load.tasks) * 1_000 / u64::from(load.slots.max(1)));
             job.record_elapsed(now, utilisation);
             let slots = load.map(|load| load.slots);
-            self.paid = self
-                .paid
-                .plus(job.take_new_cost(now, definition.workers_per_job(), slots));
+            self.paid = self.paid.plus(job.take_new_cost(now, definition.workers_per_job(), slots));
             let was_connected = job.connected_ms.is_some();
             let Some(load) = load else {
                 let since = job.connected_ms.take();
@@ -220,8 +209,7 @@ impl Pool {
                 self.working_job = Some(WorkingJob::of(job));
                 self.failed_starts = 0;
                 self.hold.reset();
-                self.request_holds
-                    .retain(|(request, _)| *request != job.request());
+                self.request_holds.retain(|(request, _)| *request != job.request());
                 self.last_failure.clear();
                 job.failure.clear();
             }
@@ -234,11 +222,7 @@ impl Pool {
             }
         }
         for (number, job, life_ms) in lost {
-            let end = LostJob {
-                job: &job,
-                at_ms: now,
-                life_ms: Some(life_ms),
-            };
+            let end = LostJob { job: &job, at_ms: now, life_ms: Some(life_ms) };
             self.open_inquiry(definition, number, end);
         }
         for (number, change) in changes {
@@ -283,9 +267,7 @@ impl Pool {
         number: u64,
         reason: &str,
     ) {
-        let change = JobChange::Refused {
-            reason: reason.to_owned(),
-        };
+        let change = JobChange::Refused { reason: reason.to_owned() };
         self.record_event(now, number, change);
         let Some(job) = self.jobs.remove(&number) else {
             return;
@@ -321,10 +303,7 @@ impl Pool {
         request: JobRequest,
         reason: &str,
     ) -> bool {
-        let is_new = self
-            .request_holds
-            .iter()
-            .all(|(refused, _)| *refused != request);
+        let is_new = self.request_holds.iter().all(|(refused, _)| *refused != request);
         if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
             // Drop the entries for longer time limits. If this limit is refused, longer limits
             // would be refused too.
@@ -338,10 +317,7 @@ impl Pool {
         {
             self.request_holds.push((request, SubmitBackoff::default()));
         }
-        let entry = self
-            .request_holds
-            .iter_mut()
-            .find(|(refused, _)| *refused == request);
+        let entry = self.request_holds.iter_mut().find(|(refused, _)| *refused == request);
         entry
             .map(|(_, backoff)| {
                 // Count only one refusal, because jobs that were submitted together are all refused
@@ -387,11 +363,7 @@ impl Pool {
             self.ends.note_last_state(number, &job);
         } else {
             // Investigate anyway, because the worker may have connected and left between two polls.
-            let end = LostJob {
-                job: &job,
-                at_ms: now,
-                life_ms: None,
-            };
+            let end = LostJob { job: &job, at_ms: now, life_ms: None };
             self.open_inquiry(definition, number, end);
             if job.failure.is_empty() {
                 job.failure.clone_from(&job.connect_error);
@@ -412,16 +384,9 @@ impl Pool {
         {
             self.count_failed_start(now, &job);
         }
-        let change = JobChange::Ended {
-            reason: job.reason.clone(),
-            time: job.time,
-        };
+        let change = JobChange::Ended { reason: job.reason.clone(), time: job.time };
         self.record_event(now, number, change);
-        self.ended.push_back(EndedJob {
-            number,
-            job,
-            ended_ms: now,
-        });
+        self.ended.push_back(EndedJob { number, job, ended_ms: now });
         if self.ended.len() > ENDED_MAX {
             self.ended.pop_front();
         }
@@ -431,8 +396,7 @@ impl Pool {
     /// failures, and again after each further failure.
     fn count_failed_start(&mut self, now: WallMs, job: &Job) {
         if let Some(host) = &job.host {
-            self.avoided_hosts
-                .insert(host.clone(), now + HOST_AVOIDANCE_MS);
+            self.avoided_hosts.insert(host.clone(), now + HOST_AVOIDANCE_MS);
         }
         if !job.failure.is_empty() {
             self.last_failure.clone_from(&job.failure);
@@ -484,9 +448,8 @@ impl Job {
     ) -> Option<WorkerUse> {
         // The workers of a multi-node job have names that start with `NAME.`. This range covers
         // exactly those names, because `/` sorts right after `.`.
-        let node_workers = workers
-            .range(format!("{name}.")..format!("{name}/"))
-            .map(|(_, worker)| worker);
+        let node_workers =
+            workers.range(format!("{name}.")..format!("{name}/")).map(|(_, worker)| worker);
         let mut sum = WorkerUse { slots: 0, tasks: 0 };
         (self.workers, self.live.idle_workers) = (0, 0);
         for worker in node_workers.chain(workers.get(name)) {

@@ -36,10 +36,7 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
             "trap 'muster_failed \"$muster_prolog\" $?' EXIT\nset -e\neval \"$muster_prolog\n:\"\nset +e\ntrap - EXIT\n",
         )
     } else {
-        (
-            "return 0",
-            "eval \"$muster_prolog\" || muster_failed \"$muster_prolog\" $?\n",
-        )
+        ("return 0", "eval \"$muster_prolog\" || muster_failed \"$muster_prolog\" $?\n")
     };
     format!(
         r#"muster_prolog={}
@@ -61,10 +58,7 @@ if [ "${{1-}}" = --login ]; then
 /// failed command.
 fn unguarded_statements(prolog: &str) -> String {
     let is_condition = |statement: &str| {
-        matches!(
-            statement.split_whitespace().next(),
-            Some("if" | "elif" | "while" | "until")
-        )
+        matches!(statement.split_whitespace().next(), Some("if" | "elif" | "while" | "until"))
     };
     let statements = prolog
         .split(['\n', ';'])
@@ -77,10 +71,6 @@ fn unguarded_statements(prolog: &str) -> String {
 
 /// Returns the prolog's failure message in a job's output, if there is one.
 pub fn prolog_failure(output: &str) -> Option<&str> {
-    let mut lines = output
-        .lines()
-        .filter_map(|line| line.split_once("muster: "));
-    lines
-        .find(|(_, text)| text.starts_with(FAILURE_PREFIX))
-        .map(|(_, text)| text)
+    let mut lines = output.lines().filter_map(|line| line.split_once("muster: "));
+    lines.find(|(_, text)| text.starts_with(FAILURE_PREFIX)).map(|(_, text)| text)
 }

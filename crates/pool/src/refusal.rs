@@ -44,9 +44,7 @@ impl Pool {
         if definition.desired != Desired::Running {
             Some("it is paused or being removed".to_owned())
         } else if self.hold.is_final {
-            Some(format!(
-                "it waits for `muster pool resume {name}`: {reason}"
-            ))
+            Some(format!("it waits for `muster pool resume {name}`: {reason}"))
         } else if self.hold.is_blocking(now) {
             Some(format!("it tries again later: {reason}"))
         } else if let Some(error) = self.connect_error() {
@@ -67,14 +65,9 @@ impl Pool {
     /// Returns the refusal that has stopped some or all submissions until the user resumes the
     /// pool.
     pub fn final_refusal(&self) -> Option<&str> {
-        let mut backoffs = self
-            .request_holds
-            .iter()
-            .map(|(_, backoff)| backoff)
-            .chain([&self.hold]);
-        backoffs
-            .find(|backoff| backoff.is_final)
-            .map(|backoff| backoff.reason.as_str())
+        let mut backoffs =
+            self.request_holds.iter().map(|(_, backoff)| backoff).chain([&self.hold]);
+        backoffs.find(|backoff| backoff.is_final).map(|backoff| backoff.reason.as_str())
     }
 
     /// Returns a copy of `tasks`, enlarged so that its job can also run the `waiting` tasks of
@@ -105,10 +98,8 @@ impl Pool {
             let shares_job = other.count >= concurrency
                 && concurrency > 1
                 && definition.serves(other)
-                && Resources {
-                    memory_bytes: tasks.resources.memory_bytes,
-                    ..other.resources
-                } == tasks.resources
+                && Resources { memory_bytes: tasks.resources.memory_bytes, ..other.resources }
+                    == tasks.resources
                 && other.resources.memory_bytes
                     <= tasks.resources.memory_bytes.saturating_mul(concurrency);
             if other.size().fits(&largest.size()) || !(is_same_class || shares_job) {
@@ -118,19 +109,14 @@ impl Pool {
             // Skip the larger request if it is bound to be refused. For example, after a refusal of
             // 8 cores for 1 hour, do not ask for 16 cores for 2 hours.
             let may_be_granted = |ProposedJob { request, .. }| {
-                let mut refused = self
-                    .request_holds
-                    .iter()
-                    .map(|(refused_request, _)| refused_request);
+                let mut refused =
+                    self.request_holds.iter().map(|(refused_request, _)| refused_request);
                 !refused.any(|refused_request| {
                     refused_request.shape.fits(&request.shape)
                         && refused_request.time_limit_ms <= request.time_limit_ms
                 })
             };
-            if self
-                .propose(now, definition, &larger)
-                .is_ok_and(may_be_granted)
-            {
+            if self.propose(now, definition, &larger).is_ok_and(may_be_granted) {
                 largest = larger;
             }
         }
@@ -177,21 +163,13 @@ impl Pool {
             worker = self.predict_worker(definition, &request, None, tasks);
         }
         check_fit(tasks, &worker.limits)?;
-        match self
-            .request_holds
-            .iter()
-            .find(|(refused_request, backoff)| {
-                *refused_request == request && backoff.is_blocking(now)
-            }) {
-            Some((_, backoff)) => Err(format!(
-                "the job that some waiting tasks need was refused: {}",
-                backoff.reason
-            )),
-            None => Ok(ProposedJob {
-                request,
-                hosts: None,
-                is_guess: worker.is_guess,
-            }),
+        match self.request_holds.iter().find(|(refused_request, backoff)| {
+            *refused_request == request && backoff.is_blocking(now)
+        }) {
+            Some((_, backoff)) => {
+                Err(format!("the job that some waiting tasks need was refused: {}", backoff.reason))
+            }
+            None => Ok(ProposedJob { request, hosts: None, is_guess: worker.is_guess }),
         }
     }
 
@@ -263,11 +241,7 @@ impl Pool {
         }
         // Not treated as a guess, because waiting for one host's worker would reveal nothing about
         // the other hosts.
-        Ok(ProposedJob {
-            request,
-            hosts: Some(hosts),
-            is_guess: false,
-        })
+        Ok(ProposedJob { request, hosts: Some(hosts), is_guess: false })
     }
 }
 
@@ -308,16 +282,14 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
             cores(task.cores_milli),
             cores(shape.cores_milli)
         ),
-        Misfit::Gpus => format!(
-            "tasks need {} GPU(s), and its workers have {}",
-            task.gpus, shape.gpus
-        ),
+        Misfit::Gpus => {
+            format!("tasks need {} GPU(s), and its workers have {}", task.gpus, shape.gpus)
+        }
         Misfit::Memory => bytes("memory", task.memory_bytes, shape.memory_bytes),
         Misfit::Disk => bytes("disk", task.disk_bytes, shape.disk_bytes),
-        Misfit::Counted => format!(
-            "tasks need --resource {}, and its workers have less",
-            tasks.counted
-        ),
+        Misfit::Counted => {
+            format!("tasks need --resource {}, and its workers have less", tasks.counted)
+        }
         Misfit::Feature(name) => format!("tasks need the feature {name}, and its workers lack it"),
         Misfit::Time if required_time(tasks).is_some() => format!(
             "tasks have used up the time limit of a whole job, and its workers have only {} s for tasks",

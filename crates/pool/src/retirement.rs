@@ -28,11 +28,8 @@ impl Pool {
         // Include ended jobs, because the foreman may not have noticed yet that their workers are
         // gone.
         let ended = self.ended.iter().map(|ended| (&ended.number, &ended.job));
-        let retired = self
-            .jobs
-            .iter()
-            .chain(ended)
-            .filter(|(_, job)| job.live.retired_ms.is_some());
+        let retired =
+            self.jobs.iter().chain(ended).filter(|(_, job)| job.live.retired_ms.is_some());
         retired.map(|(number, _)| *number)
     }
 
@@ -59,14 +56,9 @@ impl Pool {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
         }
-        for (number, job) in self
-            .jobs
-            .iter_mut()
-            .filter(|(_, job)| job.cancelled_ms.is_none())
-        {
-            job.live.retired_ms = retired
-                .contains(number)
-                .then(|| job.live.retired_ms.unwrap_or(now));
+        for (number, job) in self.jobs.iter_mut().filter(|(_, job)| job.cancelled_ms.is_none()) {
+            job.live.retired_ms =
+                retired.contains(number).then(|| job.live.retired_ms.unwrap_or(now));
         }
     }
 
@@ -95,12 +87,7 @@ impl Pool {
         let replacement = || {
             let largest_tasks =
                 self.largest_in_size_class(now, definition, proposals.first()?.0, waiting);
-            Some(
-                self.propose(now, definition, &largest_tasks)
-                    .ok()?
-                    .request
-                    .shape,
-            )
+            Some(self.propose(now, definition, &largest_tasks).ok()?.request.shape)
         };
         // A job is undersized if it is at least half idle, and there is a larger proposal that:
         // - has the same GPUs and, if the tasks use no GPU, the same cores;
@@ -108,30 +95,24 @@ impl Pool {
         // - would run at least twice as many tasks.
         let is_undersized = |job: &Job| {
             job.live.is_half_idle
-                && proposals
-                    .iter()
-                    .filter(|(tasks, _)| capacity(job, tasks) > 0)
-                    .any(|(tasks, proposal)| {
+                && proposals.iter().filter(|(tasks, _)| capacity(job, tasks) > 0).any(
+                    |(tasks, proposal)| {
                         let (request, shape) = (proposal.request, proposal.request.shape);
                         proposal.is_larger_than(job)
                             && shape.gpus == job.shape.gpus
                             && (shape.cores_milli == job.shape.cores_milli
                                 || tasks.resources.gpus > 0)
-                            && self
-                                .request_holds
-                                .iter()
-                                .all(|(refused, _)| *refused != request)
+                            && self.request_holds.iter().all(|(refused, _)| *refused != request)
                             && self
                                 .tasks_per_job(definition, tasks)
                                 .min(capacity(&Job::new(now, request, None), tasks))
                                 >= 2 * capacity(job, tasks)
-                    })
+                    },
+                )
         };
-        let smaller = self.connected_jobs().filter(|(_, job)| {
-            proposals
-                .iter()
-                .any(|(_, proposal)| proposal.is_larger_than(job))
-        });
+        let smaller = self
+            .connected_jobs()
+            .filter(|(_, job)| proposals.iter().any(|(_, proposal)| proposal.is_larger_than(job)));
         smaller
             .filter(|(_, job)| is_undersized(job) && replacement() != Some(job.shape))
             .map(|(number, _)| *number)
@@ -146,18 +127,13 @@ impl Pool {
         waiting: &[WaitingTasks],
         retired: &mut BTreeSet<u64>,
     ) {
-        let next = waiting
-            .iter()
-            .filter(|tasks| tasks.count > 0)
-            .find_map(|tasks| {
-                let proposal = self.propose(now, definition, tasks).ok()?;
-                // Never give up a worker for a request that the batch system has refused before.
-                let was_refused = self
-                    .request_holds
-                    .iter()
-                    .any(|(request, _)| *request == proposal.request);
-                (!proposal.is_guess && !was_refused).then_some((tasks, proposal))
-            });
+        let next = waiting.iter().filter(|tasks| tasks.count > 0).find_map(|tasks| {
+            let proposal = self.propose(now, definition, tasks).ok()?;
+            // Never give up a worker for a request that the batch system has refused before.
+            let was_refused =
+                self.request_holds.iter().any(|(request, _)| *request == proposal.request);
+            (!proposal.is_guess && !was_refused).then_some((tasks, proposal))
+        });
         let Some((tasks, proposal)) = next else {
             return;
         };
@@ -170,10 +146,7 @@ impl Pool {
                 &mut [tasks.clone()],
             )
         };
-        let active_jobs = self
-            .jobs
-            .iter()
-            .filter(|(_, job)| job.cancelled_ms.is_none());
+        let active_jobs = self.jobs.iter().filter(|(_, job)| job.cancelled_ms.is_none());
         let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
             active_jobs.partition(|(_, job)| capacity_of(job) > 0);
         // Jobs that will soon free a place in the pool: the cancelled and the retired jobs.
@@ -193,10 +166,8 @@ impl Pool {
             same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
         let jobs_needed = usize::try_from(task_count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
         // Consider only jobs that have been connected long enough to have received their tasks.
-        unfit_jobs.retain(|(_, job)| {
-            job.connected_ms
-                .is_some_and(|since| since + SETTLE_MS <= now)
-        });
+        unfit_jobs
+            .retain(|(_, job)| job.connected_ms.is_some_and(|since| since + SETTLE_MS <= now));
         // Jobs that stay when idle go last. Otherwise prefer idle jobs, then jobs that are already
         // retired, then older jobs.
         unfit_jobs.sort_unstable_by_key(|(number, job)| {
@@ -230,9 +201,7 @@ impl Pool {
 
     /// Returns the jobs whose workers are connected and have not been told to exit, oldest first.
     fn connected_jobs(&self) -> impl Iterator<Item = (&u64, &Job)> {
-        self.jobs
-            .iter()
-            .filter(|(_, job)| job.connected_ms.is_some() && job.cancelled_ms.is_none())
+        self.jobs.iter().filter(|(_, job)| job.connected_ms.is_some() && job.cancelled_ms.is_none())
     }
 }
 
@@ -251,9 +220,6 @@ impl Job {
     /// can still be in flight.
     pub(crate) fn is_drained(&self, now: WallMs) -> bool {
         self.live.idle_since_ms.is_some()
-            && self
-                .live
-                .retired_ms
-                .is_some_and(|since| since + SETTLE_MS <= now)
+            && self.live.retired_ms.is_some_and(|since| since + SETTLE_MS <= now)
     }
 }

@@ -56,21 +56,14 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     }
     // Unset these so that the worker uses only its own identity file.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
-    if matches!(
-        definition.system,
-        BatchSystem::Local | BatchSystem::Ssh { .. }
-    ) {
+    if matches!(definition.system, BatchSystem::Local | BatchSystem::Ssh { .. }) {
         // Workers in the same group divide their host's GPUs among themselves.
         script += &format!("export MUSTER_GPU_GROUP={}\n", quote(&definition.id));
     }
     if let Some(prolog) = &definition.prolog {
         script += "muster_dir=$PWD\n";
         script += &prolog_lines(definition, prolog);
-        script += if is_script_copied {
-            "cd \"$muster_dir\" || exit 1\n"
-        } else {
-            ""
-        };
+        script += if is_script_copied { "cd \"$muster_dir\" || exit 1\n" } else { "" };
     }
     if let Some(scratch) = &definition.scratch {
         script += &format!("export MUSTER_SCRATCH={}\n", quote_with_variables(scratch));
@@ -92,14 +85,9 @@ fn quote_with_variables(path: &str) -> String {
     let mut quoted = quote(parts.next().unwrap_or_default());
     for part in parts {
         let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let braced = part
-            .strip_prefix('{')
-            .and_then(|inner| inner.split_once('}'));
+        let braced = part.strip_prefix('{').and_then(|inner| inner.split_once('}'));
         let (name, rest) = braced.unwrap_or_else(|| {
-            part.split_at(
-                part.find(|letter| !is_name_char(letter))
-                    .unwrap_or(part.len()),
-            )
+            part.split_at(part.find(|letter| !is_name_char(letter)).unwrap_or(part.len()))
         });
         let is_name = name.chars().all(is_name_char)
             && name.starts_with(|first: char| !first.is_ascii_digit());
@@ -133,47 +121,25 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         quote(&format!("--identity={}", files.identity)) + &node_suffix,
     ];
     let mut options = exit_options(definition, job);
-    options.extend(
-        definition
-            .person
-            .iter()
-            .map(|person| format!("--for={person}")),
-    );
+    options.extend(definition.person.iter().map(|person| format!("--for={person}")));
     options.extend(files.hidden.iter().map(|path| format!("--hide={path}")));
     options.extend_from_slice(&definition.protection);
     options.extend(definition.overlay.clone());
     options.extend_from_slice(&definition.worker_options);
+    options.extend(definition.features.iter().map(|feature| format!("--feature={feature}")));
     options.extend(
-        definition
-            .features
-            .iter()
-            .map(|feature| format!("--feature={feature}")),
-    );
-    options.extend(
-        definition
-            .counted
-            .iter()
-            .map(|(name, amount)| format!("--resource={name}={amount}")),
+        definition.counted.iter().map(|(name, amount)| format!("--resource={name}={amount}")),
     );
     args.extend(options.iter().map(|option| quote(option)));
     args.extend(size_options(definition, job));
-    definition
-        .wrap
-        .iter()
-        .cloned()
-        .chain(args)
-        .collect::<Vec<_>>()
-        .join(" ")
+    definition.wrap.iter().cloned().chain(args).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the options that control when the worker exits.
 fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
     let mut options = Vec::new();
     if !job.stays_when_idle {
-        options.push(format!(
-            "--idle-timeout={}s",
-            definition.idle_ms.div_ceil(1_000)
-        ));
+        options.push(format!("--idle-timeout={}s", definition.idle_ms.div_ceil(1_000)));
         if !definition.has_own_idle_timeout() {
             // A worker with undelivered results stays longer, so that the results survive a restart
             // or maintenance of the login node.
@@ -181,17 +147,11 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
         }
         // The workers of a multi-node job do not exit when idle. The pool cancels the job once all
         // its workers are idle.
-        options.extend(
-            definition
-                .nodes
-                .map(|_| "--stay-while-connected".to_owned()),
-        );
+        options.extend(definition.nodes.map(|_| "--stay-while-connected".to_owned()));
     }
     if matches!(definition.system, BatchSystem::Ec2(_)) {
-        options.push(format!(
-            "--parent-timeout={}s",
-            definition.parent_timeout_ms().div_ceil(1_000)
-        ));
+        options
+            .push(format!("--parent-timeout={}s", definition.parent_timeout_ms().div_ceil(1_000)));
         options.push("--token-file=./token".to_owned());
     }
     options
@@ -202,20 +162,14 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
 /// report that, what the job requested.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let (shape, user_shape) = (&job.shape, definition.job_shape());
-    let (cores, memory_mib) = (
-        shape.cores_milli / 1_000,
-        shape.memory_bytes.div_ceil(1 << 20),
-    );
+    let (cores, memory_mib) = (shape.cores_milli / 1_000, shape.memory_bytes.div_ceil(1 << 20));
     let reports_grant = definition.system.reports_grant();
     let mut options = Vec::new();
     if reports_grant {
         // `--requested=CORES,MEMORY_MIB,GPUS` tells the worker what the job asked for. That
         // includes what the user requested through raw batch system options (`user_shape`).
-        let stated_cores = if definition.has_whole_nodes() {
-            0
-        } else {
-            user_shape.cores.unwrap_or(cores)
-        };
+        let stated_cores =
+            if definition.has_whole_nodes() { 0 } else { user_shape.cores.unwrap_or(cores) };
         options.push(format!(
             "--requested={},{memory_mib},{}",
             cores.max(stated_cores),
@@ -253,10 +207,7 @@ fn worker_lines(definition: &Definition, files: &JobFiles, worker: &str) -> Stri
     script += &format!("{worker} &\nworker=$!\n");
     for signal in ["TERM", "USR1", "USR2", "XCPU"] {
         // Writing to a String cannot fail.
-        let _written = writeln!(
-            script,
-            "trap 'kill -{signal} \"$worker\" 2>/dev/null' {signal}"
-        );
+        let _written = writeln!(script, "trap 'kill -{signal} \"$worker\" 2>/dev/null' {signal}");
     }
     // Call `wait` in a loop, because a signal interrupts it.
     script += "while :; do\n  wait \"$worker\"\n  code=$?\n  kill -0 \"$worker\" 2>/dev/null || break\ndone\n";

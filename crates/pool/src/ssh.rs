@@ -32,22 +32,14 @@ impl SshLine {
             ["-L", "-R", "-D"].iter().any(|flag| arg.starts_with(flag))
                 || arg.to_ascii_lowercase().contains("remoteforward")
         });
-        self.options(if has_forward {
-            &[]
-        } else {
-            &["ClearAllForwardings=yes"]
-        })
-        .options(&NOT_INTERACTIVE)
-        .args([host])
-        .0
+        self.options(if has_forward { &[] } else { &["ClearAllForwardings=yes"] })
+            .options(&NOT_INTERACTIVE)
+            .args([host])
+            .0
     }
 }
 
 /// Turns off settings meant for interactive sessions, as `scp` does. Agent forwarding is left
 /// alone, because a site may need it to reach another login node.
-const NOT_INTERACTIVE: [&str; 4] = [
-    "RemoteCommand=none",
-    "RequestTTY=no",
-    "PermitLocalCommand=no",
-    "ForwardX11=no",
-];
+const NOT_INTERACTIVE: [&str; 4] =
+    ["RemoteCommand=none", "RequestTTY=no", "PermitLocalCommand=no", "ForwardX11=no"];

@@ -41,10 +41,7 @@ impl SubmitBackoff {
     /// Resets the back-off, for example because a worker has connected.
     pub fn reset(&mut self) {
         let resumed = self.resumed;
-        *self = SubmitBackoff {
-            resumed,
-            ..SubmitBackoff::default()
-        };
+        *self = SubmitBackoff { resumed, ..SubmitBackoff::default() };
     }
 
     /// Resets the back-off and returns true if the user has resumed the pool since the last call.

@@ -70,11 +70,7 @@ pub struct ListCommand {
 
 impl From<CommandLine> for ListCommand {
     fn from(line: CommandLine) -> ListCommand {
-        ListCommand {
-            line,
-            host: None,
-            cluster: None,
-        }
+        ListCommand { line, host: None, cluster: None }
     }
 }
 
@@ -103,8 +99,7 @@ impl JobSubmission<'_> {
 
     /// The time limit in minutes, rounded up.
     fn time_limit_minutes(&self) -> Option<u64> {
-        self.time_limit_seconds()
-            .map(|seconds| seconds.div_ceil(60))
+        self.time_limit_seconds().map(|seconds| seconds.div_ceil(60))
     }
 
     fn time_limit_seconds(&self) -> Option<u64> {

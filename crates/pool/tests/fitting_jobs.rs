@@ -30,9 +30,7 @@ impl TaskInputs for NoInputs {
 }
 
 fn random_definition(rng: &mut Rng) -> Definition {
-    let ssh = BatchSystem::Ssh {
-        hosts: vec!["node".to_owned()],
-    };
+    let ssh = BatchSystem::Ssh { hosts: vec!["node".to_owned()] };
     let systems = [
         BatchSystem::Slurm,
         BatchSystem::Slurm,
@@ -45,9 +43,7 @@ fn random_definition(rng: &mut Rng) -> Definition {
     let system = rng.pick(&systems).clone();
     let is_slurm = system == BatchSystem::Slurm;
     let options = ["--mem=2G", "--exclusive", "--gres=gpu:1", "--time=30"];
-    let options = options
-        .into_iter()
-        .filter(|_| is_slurm && rng.permille(150));
+    let options = options.into_iter().filter(|_| is_slurm && rng.permille(150));
     Definition {
         options: options.map(str::to_owned).collect(),
         nodes: (is_slurm && rng.permille(300)).then_some(2),
@@ -70,15 +66,7 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
         memory_bytes: *rng.pick(&[0, 0, 1_000_000_000, 1_000 << 20, (4 << 30) + 1]),
         disk_bytes: *rng.pick(&[0, 0, 0, 3 << 30, 200 << 30]),
     };
-    let seconds = rng.pick(&[
-        None,
-        None,
-        Some(30),
-        Some(60),
-        Some(570),
-        Some(600),
-        Some(3_590),
-    ]);
+    let seconds = rng.pick(&[None, None, Some(30), Some(60), Some(570), Some(600), Some(3_590)]);
     ClassSpec {
         owner: MasterId(1),
         request: Request {
@@ -87,10 +75,7 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
             counted: Counted::from_iter([("port", *rng.pick(&[0, 0, 0, 1, 3]))]),
         },
         project_resources: Counted::NONE,
-        policy: Policy {
-            wall_max: seconds.map(Span::secs),
-            ..Policy::default()
-        },
+        policy: Policy { wall_max: seconds.map(Span::secs), ..Policy::default() },
         category: String::new(),
         place: String::new(),
         features: String::new(),
@@ -112,29 +97,18 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
 fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
     let line = script.lines().last().expect("the worker's command");
     let explicit_option = |name: &str| {
-        let value = line
-            .split([' ', '\''])
-            .find_map(|word| word.strip_prefix(name))?;
+        let value = line.split([' ', '\'']).find_map(|word| word.strip_prefix(name))?;
         value.trim_end_matches(['M', 's']).parse::<u32>().ok()
     };
     // Model a batch system that grants what was requested, and the node's default for everything
     // else. The script has `--requested=CORES,MEMORY,GPUS`, where 0 means not requested.
     let requested = |position: usize| {
         let (_, amounts) = line.split_once("--requested=")?;
-        amounts
-            .split([',', ' '])
-            .nth(position)?
-            .parse::<u32>()
-            .ok()
-            .filter(|amount| *amount > 0)
+        amounts.split([',', ' ']).nth(position)?.parse::<u32>().ok().filter(|amount| *amount > 0)
     };
     let option = |name: &str| {
         explicit_option(name).or_else(|| {
-            requested(
-                ["--cores=", "--memory=", "--gpus="]
-                    .iter()
-                    .position(|known| *known == name)?,
-            )
+            requested(["--cores=", "--memory=", "--gpus="].iter().position(|known| *known == name)?)
         })
     };
     let bytes = |name: &str| option(name).map(|mib| u64::from(mib) << 20);
@@ -147,9 +121,7 @@ fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
             disk_bytes: bytes("--disk=").unwrap_or(WORKER_DISK_BYTES),
         },
         counted: Counted::from_iter(option("--resource=port=").map(|amount| ("port", amount))),
-        time: time_limit
-            .or(node.time_limit)
-            .map(|limit| usable_time(limit) - Span::secs(2)),
+        time: time_limit.or(node.time_limit).map(|limit| usable_time(limit) - Span::secs(2)),
         features: BTreeSet::new(),
         unseen_places: BTreeSet::new(),
     }
@@ -158,10 +130,7 @@ fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
 fn takes_task(sched: &mut Scheduler, worker: &WorkerLimits) -> bool {
     let child = ChildId(0);
     sched.add_child(child, ChildKind::Worker, "site", "node");
-    let counted = CountedWorker {
-        shape: worker.shape,
-        counted: worker.counted.clone(),
-    };
+    let counted = CountedWorker { shape: worker.shape, counted: worker.counted.clone() };
     sched.set_counted_workers(child, &[(counted, 1)]);
     sched.set_offer(child, &[(worker.shape, 1)]);
     if let Some(time_left) = worker.time {
@@ -175,14 +144,7 @@ fn takes_task(sched: &mut Scheduler, worker: &WorkerLimits) -> bool {
 fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
     let mut sched = Scheduler::new(1);
     let class = sched.acquire_class(class.clone());
-    sched.enqueue(
-        TaskKey {
-            master: MasterId(1),
-            task: TaskId(1),
-        },
-        class,
-        None,
-    );
+    sched.enqueue(TaskKey { master: MasterId(1), task: TaskId(1) }, class, None);
     sched
 }
 
@@ -234,10 +196,7 @@ fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) 
         pool.apply_listing(
             now,
             definition,
-            Ok(JobListing {
-                jobs: vec![ended],
-                ..JobListing::default()
-            }),
+            Ok(JobListing { jobs: vec![ended], ..JobListing::default() }),
         );
     }
     (false, u32::MAX)
@@ -259,9 +218,7 @@ fn b1_submitted_job_can_run_its_task() {
                 memory_bytes: *rng.pick(&[500 << 20, 64 << 30]),
                 disk_bytes: 0,
             },
-            time_limit: rng
-                .pick(&[None, Some(Span::secs(300))])
-                .filter(|_| has_queue),
+            time_limit: rng.pick(&[None, Some(Span::secs(300))]).filter(|_| has_queue),
         };
         let (is_served, idle_jobs) = submit_until_served(&definition, &class, &node);
         let is_fully_configured = definition.cores_milli.is_some()
@@ -276,57 +233,29 @@ fn b1_submitted_job_can_run_its_task() {
         );
         *outcomes.entry((is_served, idle_jobs)).or_insert(0) += 1;
     }
-    assert!(
-        outcomes.len() == 4 && outcomes[&(true, 0)] > 4_000,
-        "{outcomes:?}"
-    );
+    assert!(outcomes.len() == 4 && outcomes[&(true, 0)] > 4_000, "{outcomes:?}");
 }
 
 #[test]
 fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
-    let definition = Definition {
-        backlog: 1,
-        ..Definition::new("p", "0a", BatchSystem::Slurm)
-    };
-    let resources = Resources {
-        memory_bytes: 1 << 30,
-        ..Resources::cores(1)
-    };
-    let waiting = [muster_proto::wire::WaitingTasks {
-        resources,
-        count: 8,
-        ..Default::default()
-    }];
+    let definition = Definition { backlog: 1, ..Definition::new("p", "0a", BatchSystem::Slurm) };
+    let resources = Resources { memory_bytes: 1 << 30, ..Resources::cores(1) };
+    let waiting = [muster_proto::wire::WaitingTasks { resources, count: 8, ..Default::default() }];
     let (mut pool, now, name) = (Pool::default(), 1_700_000_000_000, definition.job_name(1));
     assert_eq!(pool.plan(now, &definition, &waiting).submit, [1]);
-    let node = Node {
-        shape: Resources {
-            cores_milli: 8_000,
-            ..resources
-        },
-        time_limit: None,
-    };
+    let node = Node { shape: Resources { cores_milli: 8_000, ..resources }, time_limit: None };
     pool.record_submission(1, Ok("1".to_owned().into()));
     pool.observe(
         now,
         &definition,
         &BTreeMap::from([(name.clone(), WorkerUse { slots: 8, tasks: 1 })]),
     );
-    pool.record_samples(
-        now,
-        &definition,
-        &[(name, worker_from_script("worker", &node))],
-    );
+    pool.record_samples(now, &definition, &[(name, worker_from_script("worker", &node))]);
 
     // Job 1 asked for one core and got 8, so job 2 requests memory for 8 tasks of 1 GiB.
     assert_eq!(pool.plan(now + 60_000, &definition, &waiting).submit, [2]);
     assert_eq!(pool.jobs[&2].shape.memory_bytes, 8 << 30);
-    pool.record_refusal(
-        now + 60_000,
-        &definition,
-        2,
-        "Memory specification can not be satisfied",
-    );
+    pool.record_refusal(now + 60_000, &definition, 2, "Memory specification can not be satisfied");
     pool.plan(now + 61_000, &definition, &waiting);
     assert_eq!(pool.jobs[&3].shape.memory_bytes, 4 << 30);
 }

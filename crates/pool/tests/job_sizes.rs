@@ -21,28 +21,17 @@ fn slurm_jobs_request_only_unspecified_resources() {
         ("-n2", 3, "--cpus-per-task=2 --mem=100M"),
         ("-n 2 --cpus-per-t=3", 1, "--mem=600M"),
         ("-Hc4 --mem-per-cpu 1G", 1, "--ntasks=1"),
-        (
-            "--exclusive=user --mem=1G",
-            2,
-            "--ntasks=1 --cpus-per-task=2",
-        ),
+        ("--exclusive=user --mem=1G", 2, "--ntasks=1 --cpus-per-task=2"),
     ] {
         let line = submit_line(BatchSystem::Slurm, options, task_cores);
-        assert!(
-            line.contains(&format!("--nodes=1 {expected_options} {options} ")),
-            "{line}"
-        );
+        assert!(line.contains(&format!("--nodes=1 {expected_options} {options} ")), "{line}");
     }
 }
 
 #[test]
 fn qsub_jobs_request_only_unspecified_resources() {
     for (system, options, expected_options) in [
-        (
-            BatchSystem::Pbs,
-            "-q long",
-            " -l select=1:ncpus=1:mem=100mb",
-        ),
+        (BatchSystem::Pbs, "-q long", " -l select=1:ncpus=1:mem=100mb"),
         (BatchSystem::Pbs, "-l ncpus=2,mem=1gb", ""),
         (BatchSystem::Pbs, "-l mem=1gb", " -l ncpus=1"),
         (BatchSystem::Pbs, "-lncpus=4", " -l mem=400mb"),
@@ -50,10 +39,7 @@ fn qsub_jobs_request_only_unspecified_resources() {
         (BatchSystem::GridEngine, "-pe smp 4", " -l h_vmem=228M"),
     ] {
         let line = submit_line(system, options, 1);
-        assert!(
-            line.contains(&format!("output{expected_options} {options} ")),
-            "{line}"
-        );
+        assert!(line.contains(&format!("output{expected_options} {options} ")), "{line}");
     }
 }
 
@@ -76,29 +62,13 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
         pool.observe(
             NOW,
             &definition,
-            &BTreeMap::from([(
-                definition.job_name(1),
-                WorkerUse {
-                    slots: cores,
-                    tasks: 1,
-                },
-            )]),
+            &BTreeMap::from([(definition.job_name(1), WorkerUse { slots: cores, tasks: 1 })]),
         );
         pool.record_samples(NOW, &definition, &[(definition.job_name(1), limits)]);
 
         // As in real use, the waiting tasks come in two groups: those at the foreman, and those at
         // the master.
-        pool.plan(
-            NOW + 10_000,
-            &definition,
-            &[
-                WaitingTasks {
-                    count: 1,
-                    ..tasks(1)
-                },
-                tasks(1),
-            ],
-        );
+        pool.plan(NOW + 10_000, &definition, &[WaitingTasks { count: 1, ..tasks(1) }, tasks(1)]);
 
         assert_eq!(pool.retired_jobs().count(), retired_count);
     }
@@ -135,16 +105,11 @@ fn pbs_allocation_covers_the_whole_node_only_if_exclusive() {
         let mut allocation =
             HostAllocation::parse(&record.replace("scatter", placement), "12.head", 1).unwrap();
         assert!((Span::secs(500)..=Span::secs(600)).contains(&allocation.time_left.unwrap()));
-        allocation.add_exclusive_nodes(include_str!(
-            "../../../tests/batch/pbs-samples/pbsnodes-a.txt"
-        ));
+        allocation
+            .add_exclusive_nodes(include_str!("../../../tests/batch/pbs-samples/pbsnodes-a.txt"));
         assert_eq!(
             allocation.size,
-            Resources {
-                memory_bytes: 200 << 20,
-                gpus,
-                ..Resources::cores(cores)
-            }
+            Resources { memory_bytes: 200 << 20, gpus, ..Resources::cores(cores) }
         );
     }
 }
@@ -168,10 +133,7 @@ fn definition(system: BatchSystem, options: &str) -> Definition {
 /// Returns a group of 99 waiting tasks that each need `cores` cores and 100 MiB.
 fn tasks(cores: u32) -> WaitingTasks {
     WaitingTasks {
-        resources: Resources {
-            memory_bytes: 100 << 20,
-            ..Resources::cores(cores)
-        },
+        resources: Resources { memory_bytes: 100 << 20, ..Resources::cores(cores) },
         count: 99,
         ..WaitingTasks::default()
     }

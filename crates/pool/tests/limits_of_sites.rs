@@ -40,11 +40,7 @@ fn any_refusal_while_other_jobs_work_is_a_job_limit() {
     site.jobs_max = 9;
     site.jobs.pop_first();
     site.run_for(40);
-    assert_eq!(
-        site.jobs.len(),
-        4,
-        "the pool grows once the job limit is raised"
-    );
+    assert_eq!(site.jobs.len(), 4, "the pool grows once the job limit is raised");
 }
 
 #[test]
@@ -114,8 +110,7 @@ fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
     // The batch system lists the jobs as running, but no worker is connected. Only job 1 has
     // reported a connection error.
     let listing = site.listing();
-    site.pool
-        .observe(site.now, &site.definition, &BTreeMap::new());
+    site.pool.observe(site.now, &site.definition, &BTreeMap::new());
     (site.pool).apply_listing(site.now, &site.definition, Ok(listing));
     "no answer".clone_into(&mut site.pool.jobs.get_mut(&1).expect("a job").connect_error);
     let cancel = |site: &mut Site| site.pool.plan(site.now, &site.definition, &[]).cancel;
@@ -164,11 +159,7 @@ fn a_pool_with_a_time_limit_starts_no_job_for_a_longer_task() {
     site.tasks.time_need = Some(TimeNeed::Required(Span::secs(700)));
     site.run_for(60);
     assert!(site.jobs.is_empty());
-    assert!(
-        site.refusal_reason()
-            .expect("a reason")
-            .contains("time limit")
-    );
+    assert!(site.refusal_reason().expect("a reason").contains("time limit"));
     assert!(!site.definition.growable().expect("memory may grow").time);
 }
 
@@ -188,11 +179,9 @@ fn end_cause_is_reported_for_a_few_minutes() {
 fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
     // If two busy jobs end after about the same number of seconds, the pool attributes both ends to
     // a time limit. Idle jobs prove nothing, because an idle timeout also gives equal lifetimes.
-    for (lifetimes, is_busy, explained_count) in [
-        ([100, 101], true, 2),
-        ([100, 130], true, 0),
-        ([10, 10], false, 0),
-    ] {
+    for (lifetimes, is_busy, explained_count) in
+        [([100, 101], true, 2), ([100, 130], true, 0), ([10, 10], false, 0)]
+    {
         let mut site = Site::new(BatchSystem::HtCondor);
         site.is_busy = is_busy;
         site.definition.max_workers = 1;
@@ -220,22 +209,10 @@ fn end_cause_is_parsed_from_batch_system_messages() {
             "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 DUE TO PREEMPTION ***",
             Some(Preempted),
         ),
-        (
-            "slurmstepd: error: Detected 1 oom_kill event in StepId=4.batch.",
-            Some(Memory),
-        ),
-        (
-            "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 ***",
-            None,
-        ),
-        (
-            "=>> PBS: job killed: walltime 65 exceeded limit 60",
-            Some(TimeLimit),
-        ),
-        (
-            "TERM_MEMLIMIT: job killed after reaching LSF memory usage limit.",
-            Some(Memory),
-        ),
+        ("slurmstepd: error: Detected 1 oom_kill event in StepId=4.batch.", Some(Memory)),
+        ("slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 ***", None),
+        ("=>> PBS: job killed: walltime 65 exceeded limit 60", Some(TimeLimit)),
+        ("TERM_MEMLIMIT: job killed after reaching LSF memory usage limit.", Some(Memory)),
     ];
     for (output, cause) in outputs {
         assert_eq!(BatchSystem::output_end_cause(output), cause, "{output}");
@@ -243,38 +220,18 @@ fn end_cause_is_parsed_from_batch_system_messages() {
     let killed = "failed       37  : qmaster enforced h_rt, h_cpu, or h_vmem limit\nru_wallclock 4s\n\
                   maxvmem      99.5MB\ncategory     -u ada -l ";
     let records = [
-        (
-            BatchSystem::Slurm,
-            "PREEMPTED\nNODE_FAIL\nPENDING\n",
-            Some(NodeFailure),
-        ),
+        (BatchSystem::Slurm, "PREEMPTED\nNODE_FAIL\nPENDING\n", Some(NodeFailure)),
         (BatchSystem::Slurm, "PREEMPTED\nCANCELLED by 7\n", None),
-        (
-            BatchSystem::Pbs,
-            "Job Id: 1.h\n    Exit_status = -29\n",
-            Some(TimeLimit),
-        ),
+        (BatchSystem::Pbs, "Job Id: 1.h\n    Exit_status = -29\n", Some(TimeLimit)),
         (BatchSystem::Pbs, "Job Id: 1.h\n    Exit_status = 0\n", None),
-        (
-            BatchSystem::GridEngine,
-            &format!("{killed}h_rt=3"),
-            Some(TimeLimit),
-        ),
-        (
-            BatchSystem::GridEngine,
-            &format!("{killed}h_vmem=100M"),
-            Some(Memory),
-        ),
+        (BatchSystem::GridEngine, &format!("{killed}h_rt=3"), Some(TimeLimit)),
+        (BatchSystem::GridEngine, &format!("{killed}h_vmem=100M"), Some(Memory)),
         (
             BatchSystem::HtCondor,
             "undefined The job exceeded allowed execute duration",
             Some(TimeLimit),
         ),
-        (
-            BatchSystem::HtCondor,
-            "via condor_rm (by user ada) undefined",
-            None,
-        ),
+        (BatchSystem::HtCondor, "via condor_rm (by user ada) undefined", None),
     ];
     for (system, record, cause) in records {
         assert_eq!(system.accounted_end_cause(record), cause, "{record}");
@@ -283,9 +240,7 @@ fn end_cause_is_parsed_from_batch_system_messages() {
 
 #[test]
 fn no_worker_starts_on_an_excluded_host() {
-    let hosts = ["ada@a.example.org", "localhost", "c"]
-        .map(str::to_owned)
-        .into();
+    let hosts = ["ada@a.example.org", "localhost", "c"].map(str::to_owned).into();
     let mut site = Site::new(BatchSystem::Ssh { hosts });
     // The pool runs on `head`, so excluding that name also excludes `localhost`.
     "head".clone_into(&mut site.pool.own_host);
@@ -300,10 +255,7 @@ fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
     let alias = vec!["alias".to_owned()];
     // A worker that stays idle while the task waits is probably on the host that the task excludes.
     // On PBS the pool tries a second job, because that job may land on another node.
-    for (system, jobs) in [
-        (BatchSystem::Pbs, 2),
-        (BatchSystem::Ssh { hosts: alias }, 1),
-    ] {
+    for (system, jobs) in [(BatchSystem::Pbs, 2), (BatchSystem::Ssh { hosts: alias }, 1)] {
         let mut site = Site::new(system);
         site.is_busy = false;
         (site.tasks.count, site.tasks.excluded) = (1, vec!["node".to_owned()]);
@@ -320,18 +272,12 @@ fn pool_stops_submitting_when_workers_land_on_excluded_hosts() {
 fn node_count_is_parsed_from_pbs_options() {
     let nodes = |options: &str| pbs(options).nodes_in_options();
     assert_eq!(nodes("-l select=3:ncpus=1"), Some(3));
-    assert_eq!(
-        nodes("-lwalltime=1:00:00,select=2:ncpus=4+ncpus=8"),
-        Some(3)
-    );
+    assert_eq!(nodes("-lwalltime=1:00:00,select=2:ncpus=4+ncpus=8"), Some(3));
     assert_eq!(nodes("-l nodes=2:ppn=4"), Some(2));
     // A single node gives `None`. `place=pack` puts all four chunks on one node.
     assert_eq!(nodes("-l select=1:ncpus=128:mpiprocs=128"), None);
     assert_eq!(nodes("-l select=4:ncpus=1 -l place=pack"), None);
-    let conflicting = Definition {
-        nodes: Some(2),
-        ..pbs("-l select=3")
-    };
+    let conflicting = Definition { nodes: Some(2), ..pbs("-l select=3") };
     assert!(conflicting.check_options().is_err());
 }
 
@@ -357,10 +303,7 @@ fn whole_node_pbs_job_requests_the_smallest_node_size() {
         machine: "",
     };
     let command = definition.system.submit(&submission, "")[0].words.join(" ");
-    assert!(
-        command.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"),
-        "{command}"
-    );
+    assert!(command.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"), "{command}");
 }
 
 #[test]
@@ -368,11 +311,7 @@ fn job_with_more_nodes_than_workers_causes_a_warning() {
     let mut pool = Pool::default();
     let listed = "Job Id: 7.h\n    Job_Name = muster-p-0a-1\n    exec_host = a/0+a/1+b/0\n";
     pool.warn_of_unused_nodes(&pbs("-q wide"), listed);
-    assert!(
-        pool.unused_nodes.contains("--nodes 2"),
-        "{}",
-        pool.unused_nodes
-    );
+    assert!(pool.unused_nodes.contains("--nodes 2"), "{}", pool.unused_nodes);
 }
 
 fn pbs(options: &str) -> Definition {
@@ -418,10 +357,7 @@ struct Site {
 impl Site {
     fn new(system: BatchSystem) -> Site {
         Site {
-            definition: Definition {
-                max_workers: 4,
-                ..Definition::new("p", "0a", system)
-            },
+            definition: Definition { max_workers: 4, ..Definition::new("p", "0a", system) },
             pool: Pool::default(),
             now: 1_700_000_000_000,
             tasks: WaitingTasks {
@@ -454,8 +390,7 @@ impl Site {
                 self.pool.apply_listing(now, definition, Ok(self.listing()));
             }
             for stopped_job in self.pool.jobs_to_investigate(now) {
-                self.pool
-                    .record_end_finding(now, definition, stopped_job.number, None);
+                self.pool.record_end_finding(now, definition, stopped_job.number, None);
             }
         }
     }
@@ -464,14 +399,11 @@ impl Site {
         let minutes = self.pool.jobs[&number].time_limit_ms.unwrap_or(0) / 60_000;
         if self.jobs.len() >= self.jobs_max || minutes > self.minutes_max {
             self.refused_jobs += 1;
-            return self
-                .pool
-                .record_submission(number, Err(self.refusal_message.to_owned()));
+            return self.pool.record_submission(number, Err(self.refusal_message.to_owned()));
         }
         self.accepted_jobs += 1;
         self.jobs.insert(number, "running");
-        self.pool
-            .record_submission(number, Ok(number.to_string().into()));
+        self.pool.record_submission(number, Ok(number.to_string().into()));
     }
 
     fn listing(&self) -> JobListing {
@@ -485,18 +417,11 @@ impl Site {
             state,
             reason: (*reason).to_owned(),
         });
-        JobListing {
-            jobs: jobs.collect(),
-            ..JobListing::default()
-        }
+        JobListing { jobs: jobs.collect(), ..JobListing::default() }
     }
 
     fn cancelled(&self) -> Vec<u64> {
-        let jobs = self
-            .pool
-            .jobs
-            .iter()
-            .filter(|(_, job)| job.cancelled_ms.is_some());
+        let jobs = self.pool.jobs.iter().filter(|(_, job)| job.cancelled_ms.is_some());
         jobs.map(|(number, _)| *number).collect()
     }
 

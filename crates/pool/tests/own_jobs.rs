@@ -27,42 +27,29 @@ impl PoolFixture {
             max_workers: 1,
             ..Definition::new("p", "0a", BatchSystem::Slurm)
         };
-        PoolFixture {
-            definition,
-            pool: Pool::default(),
-            now: 1_700_000_000_000,
-        }
+        PoolFixture { definition, pool: Pool::default(), now: 1_700_000_000_000 }
     }
 
     /// Advances time by five seconds and plans. Returns the jobs to submit and the cancel commands.
     fn step(&mut self) -> (Vec<u64>, Vec<String>) {
         self.now += 5_000;
-        let tasks = WaitingTasks {
-            resources: Resources::cores(1),
-            count: 99,
-            ..WaitingTasks::default()
-        };
+        let tasks =
+            WaitingTasks { resources: Resources::cores(1), count: 99, ..WaitingTasks::default() };
         let plan = self.pool.plan(self.now, &self.definition, &[tasks]);
         let jobs = plan
             .cancel
             .iter()
             .map(|number| (self.definition.job_name(*number), &self.pool.jobs[number]));
         let commands =
-            self.definition
-                .system
-                .cancel(&self.definition, &Vec::from_iter(jobs), false);
-        (
-            plan.submit,
-            commands.iter().map(|line| line.words.join(" ")).collect(),
-        )
+            self.definition.system.cancel(&self.definition, &Vec::from_iter(jobs), false);
+        (plan.submit, commands.iter().map(|line| line.words.join(" ")).collect())
     }
 
     /// Submits the next job, for which `sbatch` prints `stdout`. Returns the job's number.
     fn submit(&mut self, stdout: &str) -> u64 {
         let number = self.step().0[0];
         let id = self.definition.system.job_id(stdout);
-        self.pool
-            .record_submission(number, id.ok_or_else(String::new));
+        self.pool.record_submission(number, id.ok_or_else(String::new));
         number
     }
 
@@ -76,12 +63,8 @@ impl PoolFixture {
             state: ListedState::Waiting,
             reason: String::new(),
         });
-        let listing = JobListing {
-            jobs: jobs.collect(),
-            ..JobListing::default()
-        };
-        self.pool
-            .apply_listing(self.now, &self.definition, Ok(listing));
+        let listing = JobListing { jobs: jobs.collect(), ..JobListing::default() };
+        self.pool.apply_listing(self.now, &self.definition, Ok(listing));
     }
 
     /// Asks for the pool's removal, and returns the resulting cancel commands.
@@ -97,28 +80,15 @@ fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
     // `sbatch` prints the job id and the cluster.
     fixture.submit("7;other\n");
     let list_commands =
-        fixture
-            .definition
-            .system
-            .list(&fixture.definition, &fixture.pool.jobs, 1_000);
+        fixture.definition.system.list(&fixture.definition, &fixture.pool.jobs, 1_000);
     assert_eq!(
-        Vec::from_iter(
-            list_commands
-                .iter()
-                .map(|command| command.cluster.as_deref())
-        ),
+        Vec::from_iter(list_commands.iter().map(|command| command.cluster.as_deref())),
         [Some("other")]
     );
     fixture.list(&[(None, "7", "thesis")]);
-    assert!(
-        fixture.remove().is_empty(),
-        "job 7 on the local cluster is not the pool's job"
-    );
+    assert!(fixture.remove().is_empty(), "job 7 on the local cluster is not the pool's job");
     fixture.list(&[(Some("other"), "7", "muster-p-0a-1")]);
-    assert_eq!(
-        fixture.remove(),
-        ["scancel --clusters=other --name=muster-p-0a-1 7"]
-    );
+    assert_eq!(fixture.remove(), ["scancel --clusters=other --name=muster-p-0a-1 7"]);
 }
 
 #[test]
@@ -160,27 +130,17 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
     // One hour in steps of 5 s. Each job is accepted, but never appears in a listing.
     for _ in 0..720 {
         for number in fixture.step().0 {
-            fixture
-                .pool
-                .record_submission(number, Ok(number.to_string().into()));
+            fixture.pool.record_submission(number, Ok(number.to_string().into()));
             submitted += 1;
         }
         fixture.list(&[]);
     }
-    assert_eq!(
-        submitted, 6,
-        "3 failed jobs, then retries after 1, 15 and 30 minutes"
-    );
+    assert_eq!(submitted, 6, "3 failed jobs, then retries after 1, 15 and 30 minutes");
     // Skip to the end of the back-off.
     fixture.now = fixture.pool.hold.until_ms;
     let number = fixture.submit("7\n");
-    let worker = (
-        fixture.definition.job_name(number),
-        WorkerUse { slots: 1, tasks: 1 },
-    );
-    fixture
-        .pool
-        .observe(fixture.now, &fixture.definition, &BTreeMap::from([worker]));
+    let worker = (fixture.definition.job_name(number), WorkerUse { slots: 1, tasks: 1 });
+    fixture.pool.observe(fixture.now, &fixture.definition, &BTreeMap::from([worker]));
     assert_eq!(fixture.pool.hold, muster_pool::SubmitBackoff::default());
 }
 
@@ -193,27 +153,16 @@ fn multi_node_job_is_cancelled_once_all_workers_are_idle() {
     // Returns the cancel commands, given the number of tasks on each of the two nodes.
     let mut cancelled_while = |tasks: [u32; 2]| {
         let worker = |node: usize| {
-            (
-                format!("muster-p-0a-1.{node}"),
-                WorkerUse {
-                    slots: 1,
-                    tasks: tasks[node],
-                },
-            )
+            (format!("muster-p-0a-1.{node}"), WorkerUse { slots: 1, tasks: tasks[node] })
         };
         // 65 steps of 5 s exceed the idle timeout of 300 s.
         Vec::from_iter((0..65).flat_map(|_| {
-            fixture
-                .pool
-                .observe(fixture.now, &fixture.definition, &[0, 1].map(worker).into());
+            fixture.pool.observe(fixture.now, &fixture.definition, &[0, 1].map(worker).into());
             fixture.step().1
         }))
     };
     assert!(cancelled_while([0, 1]).is_empty());
-    assert_eq!(
-        cancelled_while([0, 0]),
-        ["scancel --name=muster-p-0a-1 --signal=TERM 7"]
-    );
+    assert_eq!(cancelled_while([0, 0]), ["scancel --name=muster-p-0a-1 --signal=TERM 7"]);
 }
 
 #[test]
@@ -249,14 +198,8 @@ fn full_pool_cancels_an_undersized_idle_worker() {
         let mut count = 0;
         for _ in 0..8 {
             fixture.now += 2_000;
-            fixture
-                .pool
-                .observe(fixture.now, &fixture.definition, &idle);
-            count += fixture
-                .pool
-                .plan(fixture.now, &fixture.definition, &tasks)
-                .cancel
-                .len();
+            fixture.pool.observe(fixture.now, &fixture.definition, &idle);
+            count += fixture.pool.plan(fixture.now, &fixture.definition, &tasks).cancel.len();
         }
         assert_eq!(count, cancelled, "{cores} cores");
     }
@@ -269,21 +212,14 @@ fn a_spent_budget_cancels_pending_jobs_at_once() {
     fixture.list(&[(None, "7", "muster-p-0a-1")]);
     fixture.definition.max_workers = 5;
     fixture.pool.is_spent = true;
-    assert_eq!(
-        fixture.step(),
-        (vec![], vec!["scancel --name=muster-p-0a-1 7".to_owned()])
-    );
+    assert_eq!(fixture.step(), (vec![], vec!["scancel --name=muster-p-0a-1 7".to_owned()]));
 }
 
 #[test]
 fn charged_time_follows_the_slurm_listing() {
     let mut fixture = PoolFixture::new(&["--exclusive"]);
     fixture.submit("7\n");
-    let PoolFixture {
-        definition,
-        mut pool,
-        now,
-    } = fixture;
+    let PoolFixture { definition, mut pool, now } = fixture;
     // The 4-core job is requeued after 15 s, and Slurm then counts `run_time` from zero again.
     // `seconds` is the expected total of both runs: in the last row, 15 s + 25 h + 1 s.
     for (state, run_time, seconds) in [
@@ -294,17 +230,11 @@ fn charged_time_follows_the_slurm_listing() {
         ("COMPLETED", "1-01:00:01", 90_016),
     ] {
         let line = format!("7|{state}|muster-p-0a-1|None|4|{run_time}");
-        let jobs = definition
-            .system
-            .listed(&definition, &pool.jobs, &line)
-            .expect("a list");
+        let jobs = definition.system.listed(&definition, &pool.jobs, &line).expect("a list");
         pool.apply_listing(
             now + seconds * 1_000,
             &definition,
-            Ok(JobListing {
-                jobs,
-                ..JobListing::default()
-            }),
+            Ok(JobListing { jobs, ..JobListing::default() }),
         );
         pool.observe(now + seconds * 1_000 + 900, &definition, &BTreeMap::new());
         assert_eq!(pool.paid.core_time, muster_proto::Span::secs(4 * seconds));

@@ -25,17 +25,11 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
     fs::write(path(".bash_profile"), profile).expect("test IO succeeds");
     // `setup` works, although two of its commands return false.
-    fs::write(
-        path("setup"),
-        "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n",
-    )
-    .expect("test IO succeeds");
+    fs::write(path("setup"), "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n")
+        .expect("test IO succeeds");
     // The fake worker.
-    fs::write(
-        path("muster"),
-        "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n",
-    )
-    .expect("test IO succeeds");
+    fs::write(path("muster"), "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n")
+        .expect("test IO succeeds");
     fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
         .expect("test IO succeeds");
     // `broken` fails with an explicit `return 1`.
@@ -87,10 +81,7 @@ fn prolog_sees_login_shell_functions_and_the_inherited_path() {
     let outcome = run_job_script("module load gromacs", true, true);
     assert_eq!(
         outcome,
-        ScriptOutcome {
-            worker: Some("gromacs inherited".to_owned()),
-            failure: None
-        }
+        ScriptOutcome { worker: Some("gromacs inherited".to_owned()), failure: None }
     );
 }
 
@@ -112,20 +103,10 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
             );
         }
     }
-    assert_eq!(
-        run_job_script(". ./setup", true, true).worker.unwrap(),
-        "setup inherited"
-    );
-    for prolog in [
-        ". ./probes",
-        ". ./site || true",
-        "f() { absent; true; }; f || true",
-    ] {
+    assert_eq!(run_job_script(". ./setup", true, true).worker.unwrap(), "setup inherited");
+    for prolog in [". ./probes", ". ./site || true", "f() { absent; true; }; f || true"] {
         let outcome = run_job_script(prolog, true, true);
-        assert!(
-            outcome.worker.is_some() && outcome.failure.is_none(),
-            "{prolog}: {outcome:?}"
-        );
+        assert!(outcome.worker.is_some() && outcome.failure.is_none(), "{prolog}: {outcome:?}");
     }
 }
 
@@ -135,47 +116,29 @@ fn failing_command_fails_the_job_and_is_reported() {
         ("absent --flag", "`absent --flag` ended with code 127"),
         ("cd /absent\ntrue", "`cd /absent` ended with code 1"),
         ("cd /absent && true; true", "`cd /absent` ended with code 1"),
-        (
-            "module load absent; true",
-            "`module load absent` ended with code 1",
-        ),
+        ("module load absent; true", "`module load absent` ended with code 1"),
         (". ./broken", "`. ./broken` ended with code 1"),
         (". ./absent", "`. ./absent` ended with code 1"),
         (". ./site", "`absent load` ended with code 127"),
-        (
-            "f() { absent load; true; }; f",
-            "`absent load` ended with code 127",
-        ),
-        (
-            "absent load | cat; true",
-            "`absent load` ended with code 127",
-        ),
+        ("f() { absent load; true; }; f", "`absent load` ended with code 127"),
+        ("absent load | cat; true", "`absent load` ended with code 127"),
         ("eval \"$(absent shell hook)\"", "ended with code 127"),
     ] {
         let outcome = run_job_script(prolog, true, true);
         assert_eq!(outcome.worker, None, "{prolog}");
         assert!(
-            outcome
-                .failure
-                .as_ref()
-                .is_some_and(|failure| failure.ends_with(expected_message)),
+            outcome.failure.as_ref().is_some_and(|failure| failure.ends_with(expected_message)),
             "{prolog}: {outcome:?}"
         );
     }
     let without_bash = run_job_script("module load gromacs; true", true, false);
-    assert!(
-        without_bash.worker.is_none() && without_bash.failure.is_some(),
-        "{without_bash:?}"
-    );
+    assert!(without_bash.worker.is_none() && without_bash.failure.is_some(), "{without_bash:?}");
 }
 
 #[test]
 fn unchecked_prolog_failure_only_warns() {
     for has_bash in [true, false] {
         let outcome = run_job_script("absent", false, has_bash);
-        assert!(
-            outcome.worker.is_some() && outcome.failure.is_some(),
-            "{outcome:?}"
-        );
+        assert!(outcome.worker.is_some() && outcome.failure.is_some(), "{outcome:?}");
     }
 }

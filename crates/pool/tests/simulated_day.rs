@@ -45,10 +45,7 @@ impl FakeBatchSystem {
     /// Usually accepts the job. Occasionally returns an error, either with or without having
     /// accepted it.
     fn submit(&mut self, now: u64, number: u64) -> Result<String, String> {
-        assert!(
-            self.submitted.insert(number),
-            "job {number} is submitted twice"
-        );
+        assert!(self.submitted.insert(number), "job {number} is submitted twice");
         if self.one_in(100) {
             return Err("no answer".to_owned());
         }
@@ -66,11 +63,7 @@ impl FakeBatchSystem {
             idle_since_ms: starts_ms,
         };
         self.jobs.insert(number, job);
-        if self.one_in(50) {
-            Err("no answer".to_owned())
-        } else {
-            Ok(number.to_string())
-        }
+        if self.one_in(50) { Err("no answer".to_owned()) } else { Ok(number.to_string()) }
     }
 
     fn list(&mut self, now: u64, definition: &Definition) -> Result<JobListing, String> {
@@ -82,11 +75,7 @@ impl FakeBatchSystem {
             granted: None,
             name: definition.job_name(*number),
             id: number.to_string(),
-            state: if job.starts_ms > now {
-                ListedState::Waiting
-            } else {
-                ListedState::Running
-            },
+            state: if job.starts_ms > now { ListedState::Waiting } else { ListedState::Running },
             cluster: None,
             reason: String::new(),
         });
@@ -95,10 +84,7 @@ impl FakeBatchSystem {
             let missing = self.rng.below(jobs.len() as u64) as usize;
             jobs.remove(missing);
         }
-        Ok(JobListing {
-            jobs,
-            ..JobListing::default()
-        })
+        Ok(JobListing { jobs, ..JobListing::default() })
     }
 
     /// Ends due jobs and tasks, and assigns waiting tasks. Returns the connected workers.
@@ -143,11 +129,7 @@ impl FakeBatchSystem {
 
 fn check_invariants(pool: &Pool, batch: &FakeBatchSystem, definition: &Definition, now: u64) {
     let max_jobs = definition.max_workers as usize;
-    assert!(
-        batch.jobs.len() <= max_jobs,
-        "{} jobs at {now}",
-        batch.jobs.len()
-    );
+    assert!(batch.jobs.len() <= max_jobs, "{} jobs at {now}", batch.jobs.len());
     let time = pool.time();
     assert_eq!(time.total, time.queued + time.used + time.idle + time.lost);
 }
@@ -208,11 +190,7 @@ fn simulate_day(seed: u64) -> (Pool, FakeBatchSystem) {
             break;
         }
     }
-    assert_eq!(
-        pool.time(),
-        logged,
-        "the logged events add up to the pool's job time"
-    );
+    assert_eq!(pool.time(), logged, "the logged events add up to the pool's job time");
     (pool, batch)
 }
 
@@ -230,10 +208,7 @@ fn check_days(seeds: std::ops::RangeInclusive<u64>) {
     for seed in seeds {
         let (pool, batch) = simulate_day(seed);
         let remaining = batch.jobs.len();
-        assert!(
-            pool.is_gone() && remaining == 0,
-            "seed {seed}: {remaining} jobs are left"
-        );
+        assert!(pool.is_gone() && remaining == 0, "seed {seed}: {remaining} jobs are left");
         let time = pool.time();
         println!(
             "seed {seed}: {} jobs, {} tasks, {} waiting, {time:?} {:?}",
@@ -254,11 +229,8 @@ fn check_days(seeds: std::ops::RangeInclusive<u64>) {
 #[test]
 fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
     let hosts = ["up", "down"].map(str::to_owned).into();
-    let mut definition = Definition {
-        system: BatchSystem::Ssh { hosts },
-        max_workers: 2,
-        ..definition()
-    };
+    let mut definition =
+        Definition { system: BatchSystem::Ssh { hosts }, max_workers: 2, ..definition() };
     let mut pool = Pool::default();
     let waiting = WaitingTasks {
         resources: Resources::cores(1),
@@ -301,27 +273,15 @@ fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
             pool.apply_listing(now, &definition, Ok(listing));
         }
     }
-    assert_eq!(
-        submitted,
-        ["up", "down"],
-        "the unreachable host is tried only once"
-    );
+    assert_eq!(submitted, ["up", "down"], "the unreachable host is tried only once");
     assert!(pool.is_gone());
 }
 
 #[test]
 fn local_worker_takes_the_whole_host_regardless_of_task_size() {
-    let mut definition = Definition {
-        system: BatchSystem::Local,
-        max_workers: 1,
-        ..definition()
-    };
+    let mut definition = Definition { system: BatchSystem::Local, max_workers: 1, ..definition() };
     let task = WaitingTasks {
-        resources: Resources {
-            memory_bytes: 1 << 30,
-            gpus: 1,
-            ..Resources::cores(1)
-        },
+        resources: Resources { memory_bytes: 1 << 30, gpus: 1, ..Resources::cores(1) },
         span: Span::ZERO,
         count: u64::MAX,
         ..WaitingTasks::default()

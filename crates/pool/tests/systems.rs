@@ -14,17 +14,11 @@ fn definition(system: BatchSystem) -> Definition {
         "time_limit_ms":7200000,"idle_ms":300000,"cores_milli":null,"memory_bytes":null,"gpus":null,"no_memory":false,"prolog":null,
         "epilog":null,"wrap":null,"options":[],"environment":{},"job_dir":null,"parent":null,"desired":"running","resumed":0}"#;
     let definition: Definition = serde_json::from_str(text).expect("a definition");
-    Definition {
-        system,
-        ..definition
-    }
+    Definition { system, ..definition }
 }
 
 fn request(cores: u32) -> JobRequest {
-    JobRequest {
-        shape: Resources::cores(cores),
-        time_limit_ms: None,
-    }
+    JobRequest { shape: Resources::cores(cores), time_limit_ms: None }
 }
 
 /// Parses `stdout` for a pool that knows one job: `muster-p-0a-4`, with the id `12.head`. Returns
@@ -36,8 +30,7 @@ fn parse_listing(system: BatchSystem, stdout: &str) -> Vec<(String, ListedState,
     let jobs = BTreeMap::from([(4, job)]);
     let jobs = definition.system.listed(&definition, &jobs, stdout);
     let jobs = jobs.expect("a complete list").into_iter();
-    jobs.map(|job| (format!("{} {}", job.id, job.name), job.state, job.reason))
-        .collect()
+    jobs.map(|job| (format!("{} {}", job.id, job.name), job.state, job.reason)).collect()
 }
 
 fn job(id_and_name: &str, state: ListedState, reason: &str) -> (String, ListedState, String) {
@@ -48,30 +41,16 @@ fn job(id_and_name: &str, state: ListedState, reason: &str) -> (String, ListedSt
 fn slurm_states_and_job_ids_are_parsed() {
     let stdout = "12|PENDING|muster-p-0a-1|JobHeldUser\n13|RUNNING|muster-p-0a-2|None\n14|CANCELLED by 0|muster-p-0a-3|None\n";
     let expected = [
-        job(
-            "12 muster-p-0a-1",
-            ListedState::Waiting,
-            "pending: JobHeldUser",
-        ),
+        job("12 muster-p-0a-1", ListedState::Waiting, "pending: JobHeldUser"),
         job("13 muster-p-0a-2", ListedState::Running, "running"),
         job("14 muster-p-0a-3", ListedState::Ended, "cancelled by 0"),
     ];
     assert_eq!(parse_listing(BatchSystem::Slurm, stdout), expected);
     let id = |stdout| BatchSystem::Slurm.job_id(stdout);
-    let remote_id = JobId {
-        number: "4711".to_owned(),
-        cluster: Some("other".to_owned()),
-    };
+    let remote_id = JobId { number: "4711".to_owned(), cluster: Some("other".to_owned()) };
     assert_eq!(id("4711;other\n"), Some(remote_id));
-    assert_eq!(
-        id("quota: 3 of 9\n4711\nbye\n"),
-        Some("4711".to_owned().into())
-    );
-    assert_eq!(
-        id("2026\n4711\n"),
-        None,
-        "ambiguous output yields no job id"
-    );
+    assert_eq!(id("quota: 3 of 9\n4711\nbye\n"), Some("4711".to_owned().into()));
+    assert_eq!(id("2026\n4711\n"), None, "ambiguous output yields no job id");
     assert_eq!(id("sbatch: error\n"), None);
 }
 
@@ -90,9 +69,7 @@ fn grid_engine_states_are_parsed() {
     ];
     assert_eq!(parse_listing(BatchSystem::GridEngine, &stdout), expected);
     let definition = definition(BatchSystem::GridEngine);
-    let truncated = definition
-        .system
-        .listed(&definition, &BTreeMap::new(), "<job_info>");
+    let truncated = definition.system.listed(&definition, &BTreeMap::new(), "<job_info>");
     assert!(truncated.is_err(), "a truncated listing is an error");
 }
 
@@ -101,11 +78,7 @@ fn htcondor_hold_reason_is_parsed() {
     // The columns are name, id, status (5 is held, 2 is running) and hold reason.
     let stdout = "muster-p-0a-1 7 5 Cannot open the log file\nmuster-p-0a-2 8 2 undefined\n";
     let expected = [
-        job(
-            "7 muster-p-0a-1",
-            ListedState::Stuck,
-            "held: Cannot open the log file",
-        ),
+        job("7 muster-p-0a-1", ListedState::Stuck, "held: Cannot open the log file"),
         job("8 muster-p-0a-2", ListedState::Running, "runs"),
     ];
     assert_eq!(parse_listing(BatchSystem::HtCondor, stdout), expected);
@@ -121,59 +94,33 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
     // The first line matches by id. The second matches by name, which then also serves as the id.
     let stdout = "12.head  me  long  R\n99 muster-p-0a-7 Q\n";
     let expected = [
-        job(
-            "12.head muster-p-0a-4",
-            ListedState::Present,
-            "12.head  me  long  R",
-        ),
-        job(
-            "muster-p-0a-7 muster-p-0a-7",
-            ListedState::Present,
-            "99 muster-p-0a-7 Q",
-        ),
+        job("12.head muster-p-0a-4", ListedState::Present, "12.head  me  long  R"),
+        job("muster-p-0a-7 muster-p-0a-7", ListedState::Present, "99 muster-p-0a-7 Q"),
     ];
     assert_eq!(parse_listing(system.clone(), stdout), expected);
-    assert_eq!(
-        system.job_id("Job <31> is submitted"),
-        Some("31".to_owned().into())
-    );
+    assert_eq!(system.job_id("Job <31> is submitted"), Some("31".to_owned().into()));
     assert_eq!(
         system.job_id("Memory reservation is (MB): 2048\nJob <7> is submitted"),
         Some("7".to_owned().into())
     );
     // Job ids of the Flux batch system, which may have no digit.
-    for (stdout, id) in [
-        ("ƒ2Ab3\n", "ƒ2Ab3"),
-        ("fAbC\n", "fAbC"),
-        ("warning: 2 queues\nƒAbC\n", "ƒAbC"),
-    ] {
+    for (stdout, id) in
+        [("ƒ2Ab3\n", "ƒ2Ab3"), ("fAbC\n", "fAbC"), ("warning: 2 queues\nƒAbC\n", "ƒAbC")]
+    {
         assert_eq!(system.job_id(stdout), Some(id.to_owned().into()));
     }
     // The pool's job was last listed with id 7, which now belongs to the unrelated job `thesis`.
     let mut stale_job = Job::new(0, request(1), None);
     (stale_job.id, stale_job.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
-    let (jobs, pool) = (
-        BTreeMap::from([(1, stale_job.clone())]),
-        definition(system.clone()),
-    );
+    let (jobs, pool) = (BTreeMap::from([(1, stale_job.clone())]), definition(system.clone()));
     let ids = |stdout| {
-        Vec::from_iter(
-            system
-                .listed(&pool, &jobs, stdout)
-                .unwrap()
-                .into_iter()
-                .map(|job| job.id),
-        )
+        Vec::from_iter(system.listed(&pool, &jobs, stdout).unwrap().into_iter().map(|job| job.id))
     };
     assert!(ids("7 me thesis\n").is_empty());
     assert_eq!(ids("7 me thesis\n8 me muster-p-0a-1\n"), ["muster-p-0a-1"]);
     // The cancel command quotes the id for the shell, and leaves an unknown placeholder as it is.
     stale_job.id = Some("$(reboot)".to_owned());
-    let cancel = system.cancel(
-        &definition(system.clone()),
-        &[("n".to_owned(), &stale_job)],
-        false,
-    );
+    let cancel = system.cancel(&definition(system.clone()), &[("n".to_owned(), &stale_job)], false);
     assert_eq!(cancel[0].words[2], "qdel '$(reboot)'; echo {x}");
 }
 

@@ -105,9 +105,7 @@ impl FromIterator<Capabilities> for Capabilities {
 
 impl fmt::Display for Capabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = Capabilities::NAMED
-            .iter()
-            .filter(|(capability, _)| self.contains(*capability));
+        let named = Capabilities::NAMED.iter().filter(|(capability, _)| self.contains(*capability));
         let mut names: Vec<&str> = named.map(|(_, name)| *name).collect();
         names.extend((!Capabilities::ALL.contains(*self)).then_some("options of a later release"));
         f.write_str(&names.join("; "))
@@ -125,13 +123,8 @@ impl Template {
             | Capabilities::PACING
                 .when(self.running_max.is_some() || self.start_interval.is_some());
         let is_call = matches!(self.command, Command::Call(_));
-        let texts = self
-            .environment
-            .iter()
-            .flat_map(|(name, value)| [name, value]);
-        let texts = texts
-            .map(String::as_str)
-            .chain(self.command.argv().map(|argv| argv.as_str()));
+        let texts = self.environment.iter().flat_map(|(name, value)| [name, value]);
+        let texts = texts.map(String::as_str).chain(self.command.argv().map(|argv| argv.as_str()));
         settings
             // A function call needs an extra capability to use any of the settings above.
             | Capabilities::CALL_SETTINGS.when(is_call && settings != Capabilities::NONE)
@@ -160,11 +153,8 @@ impl TaskBody {
             | Capabilities::WHOLE_DIRECTORY
                 .when(self.outputs.iter().any(OutputFile::is_whole_directory))
             | Capabilities::RENAMED_INPUTS.when(self.dependencies.iter().any(is_renamed))
-            | Capabilities::OVERLAYS.when(
-                self.dependencies
-                    .iter()
-                    .any(|dependency| dependency.overlay().is_some()),
-            )
+            | Capabilities::OVERLAYS
+                .when(self.dependencies.iter().any(|dependency| dependency.overlay().is_some()))
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
             | Capabilities::LARGE_TASKS
                 .when(is_long(&self.argv) || self.dependencies.len() > FILES_PER_TASK_MAX)

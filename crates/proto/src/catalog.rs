@@ -85,10 +85,7 @@ pub struct Key {
 impl Key {
     /// Returns the key of a master's [`PrimaryRecord`].
     pub fn of_primary(master: MasterId) -> Key {
-        Key {
-            kind: KeyKind::Primary,
-            name: format!("{:016x}", master.0),
-        }
+        Key { kind: KeyKind::Primary, name: format!("{:016x}", master.0) }
     }
 }
 
@@ -285,11 +282,7 @@ pub enum CatalogCommand {
         hash: [u8; 32],
     },
     /// Sets a setting, weight or revocation.
-    Put {
-        key: Key,
-        value: Value,
-        expect: Precondition,
-    },
+    Put { key: Key, value: Value, expect: Precondition },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
     /// Raises the catalog's *command version* by one, which enables newer commands. For example,
@@ -341,10 +334,7 @@ pub enum CatalogCommand {
         expect: u64,
     },
     /// Replaces the addresses of the requesting replica. Needs command version 3.
-    MoveReplica {
-        node: NodeId,
-        addresses: Vec<String>,
-    },
+    MoveReplica { node: NodeId, addresses: Vec<String> },
 }
 
 impl CatalogCommand {

@@ -348,9 +348,5 @@ pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
     let is_owner = peer.role == Role::Submitter
         && peer.name != crate::served_people::OWNER
         && owner == Some(&peer.name);
-    is_owner.then(|| Peer {
-        role: Role::User,
-        site: PEOPLE.to_owned(),
-        name: peer.name.clone(),
-    })
+    is_owner.then(|| Peer { role: Role::User, site: PEOPLE.to_owned(), name: peer.name.clone() })
 }

@@ -54,20 +54,14 @@ impl Counted {
     /// Adds `other` multiplied by `times`, saturating.
     pub fn add(&mut self, other: &Counted, times: u32) {
         for (name, amount) in other.iter() {
-            self.set(
-                name,
-                self.get(name).saturating_add(amount.saturating_mul(times)),
-            );
+            self.set(name, self.get(name).saturating_add(amount.saturating_mul(times)));
         }
     }
 
     /// Subtracts `other` multiplied by `times`, saturating at zero.
     pub fn subtract(&mut self, other: &Counted, times: u32) {
         for (name, amount) in other.iter() {
-            self.set(
-                name,
-                self.get(name).saturating_sub(amount.saturating_mul(times)),
-            );
+            self.set(name, self.get(name).saturating_sub(amount.saturating_mul(times)));
         }
     }
 
@@ -87,21 +81,14 @@ impl Counted {
 
     /// Splits the amounts into the resources that `other` also has, and the rest.
     pub fn split_by(&self, other: &Counted) -> (Counted, Counted) {
-        let (shared, rest) = self
-            .0
-            .clone()
-            .into_iter()
-            .partition(|(name, _)| other.get(name) > 0);
+        let (shared, rest) = self.0.clone().into_iter().partition(|(name, _)| other.get(name) > 0);
         (Counted(shared), Counted(rest))
     }
 
     /// Whether this is within the protocol's limits: at most [`COUNTED_MAX`] resources, each with a
     /// valid name and a nonzero amount.
     pub fn is_within(&self) -> bool {
-        self.0.len() <= COUNTED_MAX
-            && self
-                .iter()
-                .all(|(name, amount)| is_name(name) && amount > 0)
+        self.0.len() <= COUNTED_MAX && self.iter().all(|(name, amount)| is_name(name) && amount > 0)
     }
 }
 

@@ -32,9 +32,7 @@ impl fmt::Display for Digest {
 
 impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0[..4]
-            .iter()
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -72,18 +70,8 @@ mod tests {
         assert_eq!(digest.to_string().parse(), Ok(digest));
         let long = "0".repeat(65);
         let upper = "A".repeat(64);
-        for invalid_text in [
-            "",
-            "00",
-            long.as_str(),
-            upper.as_str(),
-            "../../../etc/passwd",
-        ] {
-            assert_eq!(
-                invalid_text.parse::<Digest>(),
-                Err(InvalidDigest),
-                "{invalid_text}"
-            );
+        for invalid_text in ["", "00", long.as_str(), upper.as_str(), "../../../etc/passwd"] {
+            assert_eq!(invalid_text.parse::<Digest>(), Err(InvalidDigest), "{invalid_text}");
         }
     }
 }

@@ -23,20 +23,17 @@ pub fn within_offer<'a>(
     workers: impl IntoIterator<Item = &'a FeaturedWorker>,
 ) -> impl Iterator<Item = &'a FeaturedWorker> {
     let mut bytes = 0;
-    workers
-        .into_iter()
-        .take(SHAPES_MAX)
-        .take_while(move |worker| {
-            // Allow 3 bytes for the encoded length of each name, and 4 more for a counted
-            // resource's amount.
-            bytes += worker
-                .features
-                .iter()
-                .map(|name| name.len() + 3)
-                .chain(worker.counted.iter().map(|(name, _)| name.len() + 7))
-                .sum::<usize>();
-            bytes <= OFFERED_FEATURES_BYTES_MAX
-        })
+    workers.into_iter().take(SHAPES_MAX).take_while(move |worker| {
+        // Allow 3 bytes for the encoded length of each name, and 4 more for a counted
+        // resource's amount.
+        bytes += worker
+            .features
+            .iter()
+            .map(|name| name.len() + 3)
+            .chain(worker.counted.iter().map(|(name, _)| name.len() + 7))
+            .sum::<usize>();
+        bytes <= OFFERED_FEATURES_BYTES_MAX
+    })
 }
 
 /// The prefix of the features that state the CPU's instruction set level, such as `x86-64-v3`.
@@ -48,9 +45,7 @@ pub const LIBRARY: &str = "glibc-2.";
 
 /// Returns whether a feature names a GPU architecture. Workers detect these features automatically.
 pub fn is_of_gpu(feature: &str) -> bool {
-    let version = feature
-        .strip_prefix("sm_")
-        .or_else(|| feature.strip_prefix("gfx"));
+    let version = feature.strip_prefix("sm_").or_else(|| feature.strip_prefix("gfx"));
     version.is_some_and(|version| version.starts_with(|first: char| first.is_ascii_digit()))
 }
 
@@ -61,17 +56,12 @@ pub fn is_of_host(feature: &str) -> bool {
 
 /// Returns the CPU level that a worker's features state, or 0 if they state none.
 pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
-    let levels = offered
-        .iter()
-        .filter_map(|name| name.strip_prefix(PROCESSOR)?.parse().ok());
+    let levels = offered.iter().filter_map(|name| name.strip_prefix(PROCESSOR)?.parse().ok());
     levels.max().unwrap_or(0)
 }
 
 /// Returns whether `offered` includes every feature that `template`, the shared settings of a group
 /// of tasks, requires.
 pub fn suffice(offered: &BTreeSet<String>, template: &Template) -> bool {
-    template
-        .features
-        .iter()
-        .all(|feature| offered.contains(feature))
+    template.features.iter().all(|feature| offered.contains(feature))
 }

@@ -101,35 +101,25 @@ impl Request {
     /// Returns the share of each GPU that the request uses, in thousandths.
     #[inline]
     pub fn milli_of_each_gpu(&self) -> u32 {
-        if self.gpu_share_milli == 0 {
-            WHOLE_GPU
-        } else {
-            self.gpu_share_milli
-        }
+        if self.gpu_share_milli == 0 { WHOLE_GPU } else { self.gpu_share_milli }
     }
 
     /// Returns how many tasks with this request a worker can run concurrently. A share of a GPU
     /// must come from a single GPU.
     pub fn times_in(&self, shape: &Resources, counted: &Counted) -> u32 {
-        self.times_in_shape(shape)
-            .min(self.counted.times_in(counted))
+        self.times_in_shape(shape).min(self.counted.times_in(counted))
     }
 
     /// Returns how many tasks with this request fit `shape`, ignoring counted resources.
     pub fn times_in_shape(&self, shape: &Resources) -> u32 {
-        let gpus = shape
-            .gpus
-            .saturating_mul(WHOLE_GPU / self.milli_of_each_gpu());
+        let gpus = shape.gpus.saturating_mul(WHOLE_GPU / self.milli_of_each_gpu());
         self.resources.times_in(&Resources { gpus, ..*shape })
     }
 }
 
 impl From<Resources> for Request {
     fn from(resources: Resources) -> Request {
-        Request {
-            resources,
-            ..Request::default()
-        }
+        Request { resources, ..Request::default() }
     }
 }
 
@@ -181,20 +171,13 @@ impl WaitingTasks {
         }
         let typical_run_time = self.is_estimate.then_some(self.span);
         let is_too_short = |total_time: Span| {
-            outlasts(
-                self.time_limit(),
-                typical_run_time,
-                total_time - age,
-                total_time,
-            ) || (self.time_need).is_some_and(|need| need.exceeds(total_time - age, total_time))
+            outlasts(self.time_limit(), typical_run_time, total_time - age, total_time)
+                || (self.time_need).is_some_and(|need| need.exceeds(total_time - age, total_time))
         };
         if worker.time.is_some_and(is_too_short) {
             return Some(Misfit::Time);
         }
-        worker
-            .unseen_places
-            .contains(&self.place)
-            .then_some(Misfit::Directory)
+        worker.unseen_places.contains(&self.place).then_some(Misfit::Directory)
     }
 }
 
@@ -226,9 +209,5 @@ pub fn usable_time(limit: Span) -> Span {
 /// that directory, and the id is its FNV-1a hash. A sandboxed task has an empty marker and gets 0.
 pub fn place_id(marker: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    if marker.is_empty() {
-        0
-    } else {
-        marker.bytes().fold(0xcbf2_9ce4_8422_2325, step)
-    }
+    if marker.is_empty() { 0 } else { marker.bytes().fold(0xcbf2_9ce4_8422_2325, step) }
 }

@@ -105,10 +105,7 @@ pub struct AttemptId {
 
 impl AttemptId {
     pub fn new(master: MasterId, task: TaskId, attempt_no: AttemptNo) -> Self {
-        Self {
-            key: TaskKey { master, task },
-            attempt_no,
-        }
+        Self { key: TaskKey { master, task }, attempt_no }
     }
 }
 

@@ -56,11 +56,8 @@ impl From<MasterId> for Incarnation {
 impl Numbering {
     /// Returns the numbering of a master that has `count` tasks and has recorded no incarnation.
     pub fn consecutive(master: MasterId, count: u64) -> Numbering {
-        let mut numbering = Numbering {
-            master,
-            incarnation: master.into(),
-            ..Numbering::default()
-        };
+        let mut numbering =
+            Numbering { master, incarnation: master.into(), ..Numbering::default() };
         numbering.issue_up_to(TaskId(count), Epoch(0));
         numbering
     }
@@ -72,8 +69,7 @@ impl Numbering {
 
     /// Returns the greatest issued number that does not exceed `task`.
     pub fn last_up_to(&self, task: TaskId) -> Option<TaskId> {
-        self.range_at_or_before(task)
-            .map(|range| range.last.min(task))
+        self.range_at_or_before(task).map(|range| range.last.min(task))
     }
 
     /// Returns the greatest issued number.
@@ -83,8 +79,7 @@ impl Numbering {
 
     /// Returns the range in which a number was issued. O(log n).
     pub fn range_of(&self, task: TaskId) -> Option<&IssuedRange> {
-        self.range_at_or_before(task)
-            .filter(|range| task <= range.last)
+        self.range_at_or_before(task).filter(|range| task <= range.last)
     }
 
     /// Whether a number names a task.
@@ -118,13 +113,11 @@ impl Numbering {
     /// Returns the issued parts of a range, in order.
     pub fn issued_in(&self, (first, last): TaskRange) -> impl Iterator<Item = IssuedRange> {
         let start_index = self.issued.partition_point(|range| range.last < first);
-        let parts = self.issued[start_index..]
-            .iter()
-            .map(move |range| IssuedRange {
-                first: range.first.max(first),
-                last: range.last.min(last),
-                ..*range
-            });
+        let parts = self.issued[start_index..].iter().map(move |range| IssuedRange {
+            first: range.first.max(first),
+            last: range.last.min(last),
+            ..*range
+        });
         parts.take_while(|part| part.first <= part.last)
     }
 
@@ -138,12 +131,7 @@ impl Numbering {
             Some(range) if (range.last, range.incarnation) == (self.last_used, incarnation) => {
                 range.last = last;
             }
-            Some(_) | None => self.issued.push(IssuedRange {
-                first,
-                last,
-                incarnation,
-                epoch,
-            }),
+            Some(_) | None => self.issued.push(IssuedRange { first, last, incarnation, epoch }),
         }
         self.last_used = last;
         if self.issued.len() > ISSUED_RANGES_MAX {
@@ -157,9 +145,7 @@ impl Numbering {
             |range: &IssuedRange| range.first <= range.last && range.last <= self.last_used;
         self.issued.len() <= ISSUED_RANGES_MAX
             && self.issued.iter().all(is_used)
-            && self
-                .issued
-                .is_sorted_by(|previous, next| previous.last < next.first)
+            && self.issued.is_sorted_by(|previous, next| previous.last < next.first)
     }
 
     /// Returns the last range that begins at `task` or before.

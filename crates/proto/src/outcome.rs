@@ -185,18 +185,12 @@ impl RunResult {
     /// Returns the names of the returned and the dropped files.
     pub fn file_names(&self) -> impl Iterator<Item = &RelPath> {
         let dropped = self.dropped_files.iter().map(|file| &file.name);
-        self.outputs
-            .iter()
-            .map(|output| &output.name)
-            .chain(dropped)
+        self.outputs.iter().map(|output| &output.name).chain(dropped)
     }
 
     /// Returns the names of the files that were dropped for `reason`.
     pub fn dropped_names(&self, reason: DropReason) -> impl Iterator<Item = &RelPath> {
-        let dropped = self
-            .dropped_files
-            .iter()
-            .filter(move |file| file.reason == reason);
+        let dropped = self.dropped_files.iter().filter(move |file| file.reason == reason);
         dropped.map(|file| &file.name)
     }
 
@@ -208,10 +202,7 @@ impl RunResult {
 
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
     pub fn weight(&self) -> usize {
-        let limits = self
-            .lower_limits
-            .iter()
-            .map(|limit| output_list::limit_name(&limit.kind));
+        let limits = self.lower_limits.iter().map(|limit| output_list::limit_name(&limit.kind));
         let names = self.file_names().map(RelPath::as_str).chain(limits);
         // The constants here and below allow for fixed-size fields and length prefixes.
         let outputs: usize = names.map(|name| name.len() + 64).sum();
@@ -257,16 +248,9 @@ impl RunResult {
     /// Returns the outputs that stay in the site's cache, except for those that were already
     /// written to a destination in `stored_at`.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
-        let site_outputs = self
-            .outputs
-            .iter()
-            .filter(|output| output.location.is_at_site());
-        let site_outputs = site_outputs.filter(|file| {
-            !self
-                .stored_at
-                .iter()
-                .any(|destination| destination.covers(file))
-        });
+        let site_outputs = self.outputs.iter().filter(|output| output.location.is_at_site());
+        let site_outputs = site_outputs
+            .filter(|file| !self.stored_at.iter().any(|destination| destination.covers(file)));
         site_outputs.map(|output| output.file)
     }
 
@@ -275,23 +259,14 @@ impl RunResult {
         if self.has_no_files() {
             return Vec::new().into_iter();
         }
-        let outputs = self
-            .outputs
-            .iter()
-            .filter(|output| is_wanted(output.location));
+        let outputs = self.outputs.iter().filter(|output| is_wanted(output.location));
         // Outputs that were written directly to a shared directory are not in any store.
         let outputs = outputs.filter(|output| output.direct_number.is_none());
         let mut files: Vec<FileRef> = outputs.map(|output| output.file).collect();
         for CapturedStream { bytes, file, .. } in [&self.stdout, &self.stderr] {
-            files.extend(file.map(|digest| FileRef {
-                digest,
-                bytes: *bytes,
-            }));
+            files.extend(file.map(|digest| FileRef { digest, bytes: *bytes }));
         }
-        let checkpoint_files = self
-            .checkpoint()
-            .into_iter()
-            .flat_map(Checkpoint::all_files);
+        let checkpoint_files = self.checkpoint().into_iter().flat_map(Checkpoint::all_files);
         files.extend(checkpoint_files.map(|input| input.file));
         files.into_iter()
     }
@@ -322,15 +297,7 @@ pub struct ResourceUsage {
 }
 
 tagged_fields!(ResourceUsage {
-    fixed: [
-        wall,
-        cpu,
-        rss_bytes_max,
-        read_bytes,
-        written_bytes,
-        disk_bytes,
-        processor_level
-    ],
+    fixed: [wall, cpu, rss_bytes_max, read_bytes, written_bytes, disk_bytes, processor_level],
     required: [],
     ignorable: [ended_ms, cores_milli],
     json: crate::legacy::outcome::Measured,
@@ -371,11 +338,7 @@ pub enum Failure {
     /// Too many attempts were lost: see `limits::LOSSES_PER_TASK_MAX`.
     LostTooOften,
     /// The attempt exceeded its limit for a resource.
-    Exhausted {
-        resource: Resource,
-        measured: u64,
-        limit: u64,
-    },
+    Exhausted { resource: Resource, measured: u64, limit: u64 },
     /// An input archive cannot be unpacked.
     BadArchive { name: RelPath, fault: ArchiveFault },
     /// The named required output already existed, and the task did not write it.
@@ -556,14 +519,8 @@ pub struct MixedInput {
 
 impl fmt::Display for MixedInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let MixedInput {
-            producer,
-            earlier_reader,
-        } = self;
-        write!(
-            f,
-            "an output of {producer} was lost and recomputed with different contents; "
-        )?;
+        let MixedInput { producer, earlier_reader } = self;
+        write!(f, "an output of {producer} was lost and recomputed with different contents; ")?;
         if earlier_reader == producer {
             f.write_str("its other outputs come from the earlier attempt")
         } else {

@@ -53,10 +53,7 @@ impl RelPath {
     /// # Errors
     /// Returns the rule that the name violates.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, InvalidPath> {
-        let levels = bytes
-            .split(|byte| *byte == b'/')
-            .take_while(|part| *part == b"..")
-            .count();
+        let levels = bytes.split(|byte| *byte == b'/').take_while(|part| *part == b"..").count();
         // Each leading `../` takes three bytes.
         let rest = bytes.get(levels * 3..).unwrap_or_default();
         let rest = os_text::encode_except(rest, char::is_control);
@@ -108,11 +105,7 @@ impl RelPath {
                 return Err(InvalidPath::Component);
             }
         }
-        if only_parents_so_far {
-            Err(InvalidPath::Component)
-        } else {
-            Ok(Self(text.into()))
-        }
+        if only_parents_so_far { Err(InvalidPath::Component) } else { Ok(Self(text.into())) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -195,37 +188,20 @@ mod tests {
         ] {
             assert!(RelPath::new(hostile).is_err(), "{hostile:?}");
             let bytes = postcard::to_stdvec(hostile).expect("a string");
-            assert!(
-                postcard::from_bytes::<RelPath>(&bytes).is_err(),
-                "{hostile:?} on the wire"
-            );
+            assert!(postcard::from_bytes::<RelPath>(&bytes).is_err(), "{hostile:?} on the wire");
         }
     }
 
     #[test]
     fn unusual_file_names_round_trip() {
-        for name in [
-            &b"caf\xe9"[..],
-            b"line\nbreak",
-            b"../shared.dat",
-            b"../../a/b\x07",
-        ] {
+        for name in [&b"caf\xe9"[..], b"line\nbreak", b"../shared.dat", b"../../a/b\x07"] {
             let path = RelPath::of_bytes(name).expect("a name");
             assert_eq!(&*path.as_bytes(), name, "{path}");
             assert!(!path.as_str().contains(char::is_control));
         }
-        assert_eq!(
-            RelPath::of_bytes(b"../../a").map(|path| path.levels_up()),
-            Ok(2)
-        );
+        assert_eq!(RelPath::of_bytes(b"../../a").map(|path| path.levels_up()), Ok(2));
         // U+EF2F is an escaped `/`, and U+EF2E is an escaped `.`.
-        let hostile = [
-            "\u{ef2f}",
-            "a/\u{ef2e}",
-            "a/\u{ef2e}\u{ef2e}/b",
-            "\u{ef2e}.",
-            PARENT,
-        ];
+        let hostile = ["\u{ef2f}", "a/\u{ef2e}", "a/\u{ef2e}\u{ef2e}/b", "\u{ef2e}.", PARENT];
         for hostile in hostile {
             assert!(RelPath::new(hostile).is_err(), "{hostile:?}");
         }
@@ -236,16 +212,7 @@ mod tests {
 
     #[test]
     fn ordinary_names_pass() {
-        for name in [
-            "a",
-            "a b",
-            "-rf",
-            "..a",
-            "a..",
-            ".hidden",
-            "out/*.dat",
-            "größe/日本",
-        ] {
+        for name in ["a", "a b", "-rf", "..a", "a..", ".hidden", "out/*.dat", "größe/日本"] {
             let path = RelPath::new(name).expect(name);
             let bytes = postcard::to_stdvec(&path).expect("a path");
             assert_eq!(postcard::from_bytes::<RelPath>(&bytes), Ok(path));

@@ -56,11 +56,7 @@ impl Phase {
 
     /// Returns the phase's human-readable name.
     pub fn label(self) -> &'static str {
-        if self == Phase::Waiting {
-            "waiting for tasks"
-        } else {
-            self.as_str()
-        }
+        if self == Phase::Waiting { "waiting for tasks" } else { self.as_str() }
     }
 }
 

@@ -20,12 +20,7 @@ pub struct Resources {
 impl Resources {
     /// Returns `n` whole cores and no other resources.
     pub const fn cores(n: u32) -> Self {
-        Self {
-            cores_milli: n.saturating_mul(1_000),
-            gpus: 0,
-            memory_bytes: 0,
-            disk_bytes: 0,
-        }
+        Self { cores_milli: n.saturating_mul(1_000), gpus: 0, memory_bytes: 0, disk_bytes: 0 }
     }
 
     /// Returns whether this request fits into `available` in every dimension.

@@ -25,11 +25,7 @@ impl Size {
             0 => 0,
             _ => amount.checked_next_power_of_two().unwrap_or(u64::MAX),
         };
-        let cores = self
-            .resources
-            .cores_milli
-            .div_ceil(1_000)
-            .next_power_of_two();
+        let cores = self.resources.cores_milli.div_ceil(1_000).next_power_of_two();
         Size {
             resources: Resources {
                 gpus: self.resources.gpus,
@@ -60,9 +56,7 @@ impl Size {
     pub fn min_each(self, other: Size) -> Size {
         Size {
             // `a - (a - b)` equals `min(a, b)`, because `minus` saturates at zero.
-            resources: self
-                .resources
-                .minus(&self.resources.minus(&other.resources)),
+            resources: self.resources.minus(&self.resources.minus(&other.resources)),
             time: self.time.min(other.time),
         }
     }
@@ -71,10 +65,7 @@ impl Size {
 impl WaitingTasks {
     /// Returns the size of each task.
     pub fn size(&self) -> Size {
-        Size {
-            resources: self.resources,
-            time: self.time_limit().unwrap_or_default(),
-        }
+        Size { resources: self.resources, time: self.time_limit().unwrap_or_default() }
     }
 
     /// Returns a copy with `size`, which should be in the same step as the current size.

@@ -21,22 +21,14 @@ impl StalledDisk {
     /// Returns a copy whose stall has lasted `time` longer.
     #[must_use]
     pub fn after(&self, time: Span) -> StalledDisk {
-        StalledDisk {
-            dir: self.dir.clone(),
-            time: Span(self.time.0.saturating_add(time.0)),
-        }
+        StalledDisk { dir: self.dir.clone(), time: Span(self.time.0.saturating_add(time.0)) }
     }
 
     /// Creates a stall report. Truncates `dir` and replaces its control characters, so that it can
     /// be shown in a status note.
     pub fn new(dir: &str, time: Span) -> StalledDisk {
-        let printable = dir.chars().map(|character| {
-            if character.is_control() {
-                '?'
-            } else {
-                character
-            }
-        });
+        let printable =
+            dir.chars().map(|character| if character.is_control() { '?' } else { character });
         StalledDisk {
             // A character takes at most four bytes in UTF-8.
             dir: printable.take(Self::DIR_BYTES_MAX / 4).collect(),
@@ -76,12 +68,7 @@ impl DiskSpace {
 
     /// Creates a measurement with no failed writes.
     pub const fn new(total_bytes: u64, free_bytes: u64) -> DiskSpace {
-        DiskSpace {
-            total_bytes,
-            free_bytes,
-            was_full: false,
-            was_over_quota: false,
-        }
+        DiskSpace { total_bytes, free_bytes, was_full: false, was_over_quota: false }
     }
 
     /// Returns the size limit of a cache that currently holds `stored` bytes.

@@ -64,18 +64,12 @@ pub struct RowRun {
 impl RowRun {
     /// Returns the first and last task.
     pub fn range(&self) -> TaskRange {
-        (
-            self.first,
-            TaskId(self.first.0.saturating_add(self.count.saturating_sub(1))),
-        )
+        (self.first, TaskId(self.first.0.saturating_add(self.count.saturating_sub(1))))
     }
 
     /// Returns the row of a task, or `None` if the task is outside this range.
     pub fn row_of(&self, task: TaskId) -> Option<u64> {
-        let offset = task
-            .0
-            .checked_sub(self.first.0)
-            .filter(|distance| *distance < self.count)?;
+        let offset = task.0.checked_sub(self.first.0).filter(|distance| *distance < self.count)?;
         self.row.checked_add(offset)
     }
 

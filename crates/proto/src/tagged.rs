@@ -161,9 +161,9 @@ pub enum DecodeError {
 pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
     match bounded_decoder::take(bytes) {
         Ok((value, remaining)) => Ok((value, &bytes[bytes.len() - remaining..])),
-        Err(_) => Err(UNKNOWN_FIELD
-            .take()
-            .map_or(DecodeError::Malformed, DecodeError::UnknownField)),
+        Err(_) => {
+            Err(UNKNOWN_FIELD.take().map_or(DecodeError::Malformed, DecodeError::UnknownField))
+        }
     }
 }
 
@@ -286,11 +286,7 @@ impl<A: Serialize, B: Serialize> Serialize for Merged<A, B> {
             #[serde(flatten)]
             other: B,
         }
-        Both {
-            one: &self.0,
-            other: &self.1,
-        }
-        .serialize(serializer)
+        Both { one: &self.0, other: &self.1 }.serialize(serializer)
     }
 }
 
@@ -314,11 +310,7 @@ mod tests {
     struct CurrentVersion {
         number: u32,
     }
-    tagged_fields!(CurrentVersion {
-        fixed: [number],
-        required: [],
-        ignorable: [],
-    });
+    tagged_fields!(CurrentVersion { fixed: [number], required: [], ignorable: [] });
 
     #[derive(Debug, Default, PartialEq)]
     struct FutureVersion {
@@ -326,11 +318,7 @@ mod tests {
         nodes: Option<u32>,
         comment: String,
     }
-    tagged_fields!(FutureVersion {
-        fixed: [number],
-        required: [nodes],
-        ignorable: [comment],
-    });
+    tagged_fields!(FutureVersion { fixed: [number], required: [nodes], ignorable: [comment] });
 
     fn bytes_of(value: &impl Serialize) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -340,34 +328,21 @@ mod tests {
 
     #[test]
     fn a_reader_skips_an_ignorable_field_and_names_a_required_one() {
-        let mut extended = FutureVersion {
-            number: 7,
-            nodes: None,
-            comment: "new".to_owned(),
-        };
-        assert_eq!(
-            read(&bytes_of(&[&extended])),
-            Ok([CurrentVersion { number: 7 }])
-        );
+        let mut extended = FutureVersion { number: 7, nodes: None, comment: "new".to_owned() };
+        assert_eq!(read(&bytes_of(&[&extended])), Ok([CurrentVersion { number: 7 }]));
         extended.nodes = Some(2);
         let bytes = bytes_of(&extended);
         assert_eq!(
             read::<CurrentVersion>(&bytes),
             Err(DecodeError::UnknownField("nodes".to_owned()))
         );
-        assert_eq!(
-            read::<CurrentVersion>(&bytes[..3]),
-            Err(DecodeError::Malformed)
-        );
+        assert_eq!(read::<CurrentVersion>(&bytes[..3]), Err(DecodeError::Malformed));
         assert_eq!(read(&bytes), Ok(extended));
     }
 
     #[test]
     fn a_field_that_the_writer_lacks_has_its_default() {
-        let extended = FutureVersion {
-            number: 7,
-            ..FutureVersion::default()
-        };
+        let extended = FutureVersion { number: 7, ..FutureVersion::default() };
         // `number` is 7, and the list of tagged fields has length 0.
         assert_eq!(bytes_of(&extended), [7, 0]);
         assert_eq!(read(&bytes_of(&CurrentVersion { number: 7 })), Ok(extended));

@@ -136,15 +136,7 @@ impl OutputFile {
 }
 
 tagged_fields!(Template {
-    fixed: [
-        command,
-        environment,
-        inputs,
-        outputs,
-        resources,
-        policy,
-        category
-    ],
+    fixed: [command, environment, inputs, outputs, resources, policy, category],
     required: [
         grace,
         streams,
@@ -416,10 +408,7 @@ impl FileRef {
     /// Parses a string from [`FileRef::reference`]. Returns `None` for any other string.
     pub fn of_reference(text: &str) -> Option<FileRef> {
         let (digest, bytes) = text.strip_prefix(SITE_REFERENCE_PREFIX)?.split_once(':')?;
-        Some(FileRef {
-            digest: digest.parse().ok()?,
-            bytes: bytes.parse().ok()?,
-        })
+        Some(FileRef { digest: digest.parse().ok()?, bytes: bytes.parse().ok()? })
     }
 }
 
@@ -568,9 +557,7 @@ impl TaskBody {
 
     /// Returns the inputs made by other tasks that this task has received so far.
     pub fn made_inputs(&self) -> &[MadeInput] {
-        self.progress
-            .as_ref()
-            .map_or(&[], |progress| &progress.made_inputs)
+        self.progress.as_ref().map_or(&[], |progress| &progress.made_inputs)
     }
 
     /// Returns the latest lease that was issued before the task's predecessors had finished.
@@ -596,8 +583,7 @@ impl TaskBody {
     /// Returns how long the task had run when its checkpoint was saved.
     #[inline]
     pub fn saved_time(&self) -> Span {
-        self.checkpoint()
-            .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+        self.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
     }
 
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
@@ -605,15 +591,8 @@ impl TaskBody {
     pub fn weight(&self) -> usize {
         self.argv.as_str().len()
             + files_weight(self.submitted_files(), &self.outputs)
-            + self
-                .dependencies
-                .iter()
-                .map(Dependency::weight)
-                .sum::<usize>()
-            + self
-                .progress
-                .as_ref()
-                .map_or(0, |progress| progress.weight())
+            + self.dependencies.iter().map(Dependency::weight).sum::<usize>()
+            + self.progress.as_ref().map_or(0, |progress| progress.weight())
             + (self.direct_inputs.iter().map(DirectInput::weight)).sum::<usize>()
             + SiteDestination::weight_of(&self.destinations)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
@@ -673,10 +652,7 @@ impl Template {
         let in_place = self.in_place.as_ref().map_or(0, |settings| {
             settings.directory.len() + settings.marker.len() + 24 * settings.limits.len() + 64
         });
-        let variables = self
-            .environment
-            .iter()
-            .flat_map(|(name, value)| [name, value]);
+        let variables = self.environment.iter().flat_map(|(name, value)| [name, value]);
         let lists = [
             &self.streams,
             &self.features,
@@ -692,18 +668,11 @@ impl Template {
             .chain([&self.category]);
         self.command.argv().map_or(0, |argv| argv.as_str().len())
             + in_place
-            + self
-                .counted
-                .iter()
-                .map(|(name, _)| name.len() + 8)
-                .sum::<usize>()
+            + self.counted.iter().map(|(name, _)| name.len() + 8).sum::<usize>()
             + texts.map(|text| text.len() + 5).sum::<usize>()
             + files_weight(self.files(), &self.outputs)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
-            + self
-                .submitted_options
-                .as_deref()
-                .map_or(0, TaskChanges::weight)
+            + self.submitted_options.as_deref().map_or(0, TaskChanges::weight)
             + 512
     }
 }

@@ -135,11 +135,7 @@ pub fn tasks_of((first, last): TaskRange) -> impl Iterator<Item = TaskId> {
 /// Formats ranges in the command line's syntax, such as `1-3,7`.
 pub fn format_ranges(ranges: &[TaskRange]) -> String {
     let text = |(first, last): &TaskRange| {
-        if first == last {
-            first.0.to_string()
-        } else {
-            format!("{}-{}", first.0, last.0)
-        }
+        if first == last { first.0.to_string() } else { format!("{}-{}", first.0, last.0) }
     };
     Vec::from_iter(ranges.iter().map(text)).join(",")
 }
@@ -147,10 +143,7 @@ pub fn format_ranges(ranges: &[TaskRange]) -> String {
 /// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. A long list is truncated.
 pub fn describe_tasks(ranges: &[TaskRange]) -> String {
     let (listed, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
-    let others: u64 = others
-        .iter()
-        .map(|(first, last)| last.0 - first.0 + 1)
-        .sum();
+    let others: u64 = others.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
     match (listed, others) {
         ([(first, last)], _) if first == last => format!("task {}", first.0),
         (_, 0) => format!("tasks {}", format_ranges(listed)),
@@ -183,12 +176,7 @@ mod tests {
             let (present, absent): (Vec<_>, Vec<_>) =
                 tasks_of(query).partition(|task| model.contains(task));
             assert!(set.present_in(query).flat_map(tasks_of).eq(present));
-            assert!(
-                set.absent_in(query)
-                    .into_iter()
-                    .flat_map(tasks_of)
-                    .eq(absent)
-            );
+            assert!(set.absent_in(query).into_iter().flat_map(tasks_of).eq(absent));
             // Each range is separated from the next range by a gap.
             assert!(set.ranges().is_sorted_by(|a, b| a.1.0 + 1 < b.0.0));
         }

@@ -102,10 +102,7 @@ impl UsageTable {
         for row in rows {
             let account = self.accounts.entry(row.account.clone()).or_default();
             let previous = account.by_hour.insert(row.hour, row.usage);
-            account.total = account
-                .total
-                .minus(previous.unwrap_or_default())
-                .plus(row.usage);
+            account.total = account.total.minus(previous.unwrap_or_default()).plus(row.usage);
             self.row_count += usize::from(previous.is_none());
         }
     }
@@ -117,19 +114,14 @@ impl UsageTable {
 
     /// Returns the sum of all rows of an account.
     pub fn total(&self, account: &UsageAccount) -> Usage {
-        self.accounts
-            .get(account)
-            .map(|usage| usage.total)
-            .unwrap_or_default()
+        self.accounts.get(account).map(|usage| usage.total).unwrap_or_default()
     }
 
     /// Returns whether to apply a row from a foreman. A known row is accepted if its usage has
     /// grown. A new row is accepted while the table has fewer than `USAGE_ROWS_MAX` rows.
     pub fn accepts(&self, row: &UsageRow) -> bool {
         self.get(&row.account, row.hour)
-            .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| {
-                recorded < row.usage
-            })
+            .map_or(self.row_count < USAGE_ROWS_MAX, |recorded| recorded < row.usage)
     }
 
     /// Returns each account's usage from `hour` onwards: its total minus the earlier hours.
@@ -154,17 +146,13 @@ impl UsageTable {
 impl UsageRow {
     /// Splits rows into batches that each fit a frame or a journal record.
     pub fn cut(rows: impl IntoIterator<Item = UsageRow>) -> Vec<Vec<UsageRow>> {
-        crate::batch::cut(rows, |row| {
-            row.account.names().map(String::len).sum::<usize>() + 96
-        })
+        crate::batch::cut(rows, |row| row.account.names().map(String::len).sum::<usize>() + 96)
     }
 }
 
 impl UsageAccount {
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
-        [&self.site, &self.foreman, &self.project, &self.person]
-            .into_iter()
-            .chain(&self.pool)
+        [&self.site, &self.foreman, &self.project, &self.person].into_iter().chain(&self.pool)
     }
 }
 
@@ -172,11 +160,7 @@ impl Usage {
     /// Returns the usage of occupying cores and GPUs, given in thousandths, for a time.
     pub fn of(time: Span, cores_milli: u32, gpus_milli: u32) -> Usage {
         let scale_time = |milli: u32| {
-            Span(
-                (u128::from(time.0) * u128::from(milli) / 1_000)
-                    .try_into()
-                    .unwrap_or(u64::MAX),
-            )
+            Span((u128::from(time.0) * u128::from(milli) / 1_000).try_into().unwrap_or(u64::MAX))
         };
         Usage {
             core_time: scale_time(cores_milli),

@@ -35,14 +35,8 @@ pub struct Core(pub Arc<QueueHandle>);
 
 /// A task as Python passes it: command, inputs, outputs, dependencies, note and key. The note is
 /// stored with the task, so that a restarted script can read it.
-type TaskParts = (
-    Vec<String>,
-    Vec<Input>,
-    Vec<Output>,
-    Vec<Awaited>,
-    Option<String>,
-    Option<String>,
-);
+type TaskParts =
+    (Vec<String>, Vec<Input>, Vec<Output>, Vec<Awaited>, Option<String>, Option<String>);
 
 /// A position in the event log: an offset, and the length and the hash of the line before it.
 type Position = (u64, u32, u64);
@@ -101,8 +95,7 @@ impl Core {
     /// Stops the foremen and workers that were started last.
     fn drop_sites(&self, py: Python<'_>, kill: bool) -> PyResult<()> {
         let stop_mode = if kill { StopMode::Kill } else { StopMode::Ask };
-        py.detach(|| self.0.stop_last_sites(stop_mode))
-            .map_err(to_python)
+        py.detach(|| self.0.stop_last_sites(stop_mode)).map_err(to_python)
     }
 
     /// Reserves the number of a task.
@@ -122,14 +115,8 @@ impl Core {
         let (command, inputs, outputs, predecessors, note, key) = task;
         let task = NewTask {
             command,
-            inputs: inputs
-                .into_iter()
-                .map(parse_input)
-                .collect::<PyResult<_>>()?,
-            outputs: outputs
-                .into_iter()
-                .map(parse_output)
-                .collect::<PyResult<_>>()?,
+            inputs: inputs.into_iter().map(parse_input).collect::<PyResult<_>>()?,
+            outputs: outputs.into_iter().map(parse_output).collect::<PyResult<_>>()?,
             dependencies: predecessors
                 .into_iter()
                 .map(parse_dependency)
@@ -140,21 +127,14 @@ impl Core {
         // Release the GIL only if submitting may block on reading inputs.
         let has_inputs = !task.inputs.is_empty() || options.0.options().has_inputs();
         let submit = || self.0.submit_with(number, &options.0, task);
-        if has_inputs {
-            py.detach(submit)
-        } else {
-            submit()
-        }
-        .map_err(to_python)
+        if has_inputs { py.detach(submit) } else { submit() }.map_err(to_python)
     }
 
     /// Follows the standard streams of a task while it runs: `take_written` returns what it writes.
     fn follow(&self, number: u64) {
         let streams = [OutputSource::Stdout, OutputSource::Stderr];
-        let outputs = streams.map(|source| WatchedOutput {
-            source,
-            receiver: OutputReceiver::Program,
-        });
+        let outputs =
+            streams.map(|source| WatchedOutput { source, receiver: OutputReceiver::Program });
         self.0.state().watch_outputs(number, outputs.into());
     }
 
@@ -178,8 +158,7 @@ impl Core {
     /// whether either is available. Signals do not interrupt the wait.
     fn ready(&self, py: Python<'_>, timeout: f64) -> PyResult<bool> {
         let timeout = parse_seconds(timeout)?;
-        py.detach(|| self.0.state().wait_for_ended(timeout))
-            .map_err(to_python)
+        py.detach(|| self.0.state().wait_for_ended(timeout)).map_err(to_python)
     }
 
     /// Removes and returns up to `most` outcomes.
@@ -250,11 +229,7 @@ impl Core {
     /// position is `None` at the end of the log.
     fn events(&self, py: Python<'_>, after: Position) -> PyResult<(String, Option<Position>)> {
         let (offset, line_bytes, line_hash) = after;
-        let position = LogPosition {
-            offset,
-            line_bytes,
-            line_hash,
-        };
+        let position = LogPosition { offset, line_bytes, line_hash };
         let lines = self.request(py, |reply| QueueRequest::Events(position, reply))?;
         let lines = lines.ok_or_else(|| MusterError::new_err(
             "the master sends no events: the queue has no project, or the master runs an earlier \
@@ -294,10 +269,7 @@ impl Core {
 
     /// Closes the queue. With `kill`, running tasks are killed.
     fn close(&self, py: Python<'_>, kill: bool) {
-        py.detach(|| {
-            self.0
-                .close(if kill { StopMode::Kill } else { StopMode::Ask })
-        });
+        py.detach(|| self.0.close(if kill { StopMode::Kill } else { StopMode::Ask }));
     }
 }
 

@@ -45,10 +45,9 @@ pub type Input = (Source, String, String);
 /// Fails if the input's kind is unknown.
 pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     let (source, kind) = match source {
-        Source::Bytes(bytes) => (
-            InputSource::Bytes(bytes::Bytes::from_owner(bytes)),
-            parse_kind(&kind)?,
-        ),
+        Source::Bytes(bytes) => {
+            (InputSource::Bytes(bytes::Bytes::from_owner(bytes)), parse_kind(&kind)?)
+        }
         Source::Path(path) if kind == "software" => {
             (InputSource::Software(path), Some(InputKind::Data))
         }
@@ -79,9 +78,7 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             parse_name(&name).map_err(to_python)?,
         ),
         _ => {
-            return Err(value_error(format!(
-                "{option:?} is not a kind of dependency"
-            )));
+            return Err(value_error(format!("{option:?} is not a kind of dependency")));
         }
     };
     // `first..=last` is normally a range of task numbers in this queue, here of a single task. As a

@@ -50,14 +50,8 @@ impl MapFiles {
     #[new]
     fn new(pattern: Py<Pattern>, outputs: Vec<PathBuf>, in_place: bool) -> PyResult<MapFiles> {
         let mut declared = DeclaredOutputs::default();
-        outputs
-            .iter()
-            .for_each(|name| declared.add(&encode_path(name)));
-        let entries = if in_place {
-            LocalEntries::none()
-        } else {
-            LocalEntries::of_current_dir()
-        };
+        outputs.iter().for_each(|name| declared.add(&encode_path(name)));
+        let entries = if in_place { LocalEntries::none() } else { LocalEntries::of_current_dir() };
         Ok(MapFiles {
             pattern,
             files: CommandFiles::new(entries, Syntax::Python),
@@ -84,28 +78,17 @@ impl MapFiles {
         let row = Row::new(number, given);
         let sandbox_row = row.renamed(values);
         let mut paths = Vec::from_iter(
-            inputs
-                .iter()
-                .flat_map(|input| self.files.expand(&encode_path(&input.0))),
+            inputs.iter().flat_map(|input| self.files.expand(&encode_path(&input.0))),
         );
         let explicit_names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
         let mut sent = explicit_names.clone();
         sent.extend(&paths);
-        let declared = Declarations {
-            outputs: &|| &self.outputs,
-            inputs: &|| sent.clone(),
-        };
+        let declared = Declarations { outputs: &|| &self.outputs, inputs: &|| sent.clone() };
         if number == 1 {
             self.shared = self.files.shared_files(command, &declared);
         }
-        let task_files = self
-            .files
-            .files_of_row(command, &row, &sandbox_row, &declared);
-        sent.extend(
-            task_files
-                .iter()
-                .flat_map(|file| [file.path.as_str(), file.name.as_str()]),
-        );
+        let task_files = self.files.files_of_row(command, &row, &sandbox_row, &declared);
+        sent.extend(task_files.iter().flat_map(|file| [file.path.as_str(), file.name.as_str()]));
         self.sent.push(sent);
         if self.sample.len() < SAMPLED_TASKS {
             paths.extend(task_files.iter().map(|file| file.path.clone()));
@@ -118,18 +101,15 @@ impl MapFiles {
             .iter()
             .chain(&task_files)
             .filter(|file| !explicit_names.covers(file.name.as_str()));
-        detected
-            .map(|file| (local_path(&file.path), file.name.as_str().to_owned()))
-            .collect()
+        detected.map(|file| (local_path(&file.path), file.name.as_str().to_owned())).collect()
     }
 
     /// Finishes the task list, and returns warnings about files that are not uploaded.
     /// `shared_inputs` are the files that the `inputs` option gives to every task.
     fn finish_tasks(&mut self, shared_inputs: Vec<PathBuf>) -> Vec<String> {
         let arguments = relative_words(self.pattern.get().command.shared_words());
-        let explicit = shared_inputs
-            .iter()
-            .flat_map(|input| self.files.expand(&encode_path(input)));
+        let explicit =
+            shared_inputs.iter().flat_map(|input| self.files.expand(&encode_path(input)));
         let shared = Vec::from_iter(arguments.chain(explicit));
         let is_declared = |path: &str| {
             self.directory.is_none()
@@ -155,9 +135,7 @@ impl MapFiles {
         sent.extend(self.sent.iter().flat_map(SentFiles::paths));
         sent.extend(results.iter().map(|path| encode_path(path)));
         let detected = self.shared.iter().map(|file| file.path.clone());
-        let shared = detected
-            .chain(shared_inputs.iter().map(|path| encode_path(path)))
-            .collect();
+        let shared = detected.chain(shared_inputs.iter().map(|path| encode_path(path))).collect();
         SandboxNotice {
             syntax: Syntax::Python,
             shared,
@@ -173,11 +151,7 @@ impl MapFiles {
         let mut notes = std::mem::take(&mut self.notes);
         let ended = outcome.ended();
         if let Some(ran) = &ended.ran {
-            let task = MapTask {
-                files: self,
-                at,
-                program,
-            };
+            let task = MapTask { files: self, at, program };
             notes.add(ran, &ended.downloaded.stderr, &task);
         }
         self.notes = notes;

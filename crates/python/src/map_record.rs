@@ -75,11 +75,7 @@ impl MapRecord {
             is_line: map.is_line,
             names: map.names,
             formats: map.formats,
-            rows: map
-                .rows
-                .iter()
-                .map(|row| row.iter().map(text_of).collect())
-                .collect(),
+            rows: map.rows.iter().map(|row| row.iter().map(text_of).collect()).collect(),
             options: collect(&map.settings)?,
             has_generated_dir: map.has_generated_dir,
             renamed_outputs: map
@@ -139,10 +135,7 @@ impl MapRecord {
     fn reserve(&self, row: u64) -> u64 {
         let number = self.queue.state().reserve_number();
         if let Some(plan) = &self.plan {
-            self.queue
-                .state()
-                .map_rows
-                .insert(number, Arc::clone(&plan.run), row);
+            self.queue.state().map_rows.insert(number, Arc::clone(&plan.run), row);
         }
         number
     }

@@ -34,11 +34,7 @@ impl Options {
     ) -> PyResult<Options> {
         let checked =
             CheckedOptions::for_program(collect(&settings)?, program).map_err(to_python)?;
-        Ok(Options(if prefers_bash {
-            checked.preferring_bash()
-        } else {
-            checked
-        }))
+        Ok(Options(if prefers_bash { checked.preferring_bash() } else { checked }))
     }
 
     /// Checks the options of calls that the command `server` executes.
@@ -125,10 +121,7 @@ fn convert(value: &Bound<'_, PyAny>) -> Option<OptionValue> {
         return Some(OptionValue::Number(number));
     }
     let (value, name): (Bound<'_, PyAny>, Bound<'_, PyAny>) = value.extract().ok()?;
-    Some(OptionValue::Named(
-        convert_text(&name)?,
-        convert_text(&value)?,
-    ))
+    Some(OptionValue::Named(convert_text(&name)?, convert_text(&value)?))
 }
 
 fn convert_text(value: &Bound<'_, PyAny>) -> Option<String> {

@@ -163,9 +163,7 @@ impl Outcome {
     #[getter]
     fn outputs(&self) -> Vec<(String, Option<PathBuf>, u64)> {
         let outputs = self.0.downloaded.outputs.iter();
-        outputs
-            .map(|output| (output.name.clone(), output.path.clone(), output.bytes))
-            .collect()
+        outputs.map(|output| (output.name.clone(), output.path.clone(), output.bytes)).collect()
     }
 
     /// Outputs that stay at their site: name, and the reference by which tasks get them as inputs.
@@ -178,9 +176,7 @@ impl Outcome {
     #[getter]
     fn stored(&self) -> Vec<(String, String, u64, String)> {
         let stored = self.0.stored_outputs();
-        stored
-            .map(|output| (output.name, output.place, output.bytes, output.digest))
-            .collect()
+        stored.map(|output| (output.name, output.place, output.bytes, output.digest)).collect()
     }
 
     /// Declared outputs that were not returned.
@@ -233,12 +229,7 @@ impl Outcome {
     }
 
     fn __repr__(&self) -> String {
-        format!(
-            "<Outcome {} {} {}>",
-            self.number(),
-            self.kind(),
-            self.code()
-        )
+        format!("<Outcome {} {} {}>", self.number(), self.kind(), self.code())
     }
 }
 
@@ -251,11 +242,7 @@ pub fn find_matches(
     directory: PathBuf,
     destination: PathBuf,
 ) -> PyResult<Vec<(PathBuf, PathBuf)>> {
-    let output = OutputDestination {
-        name: pattern,
-        path: Some(destination),
-        required: false,
-    };
+    let output = OutputDestination { name: pattern, path: Some(destination), required: false };
     Ok(py.detach(|| output.find_matches(&directory))?)
 }
 

@@ -39,11 +39,5 @@ pub fn parse_output((name, path, is_required, when): Output) -> PyResult<NewOutp
             )));
         }
     };
-    Ok(NewOutput {
-        name,
-        path,
-        need,
-        when,
-        location,
-    })
+    Ok(NewOutput { name, path, need, when, location })
 }

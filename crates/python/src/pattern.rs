@@ -39,10 +39,7 @@ impl Pattern {
         formats: Vec<String>,
         shell: Option<&str>,
     ) -> PyResult<Pattern> {
-        let column = |name| Column::Listed {
-            name: Some(name),
-            values: Vec::new(),
-        };
+        let column = |name| Column::Listed { name: Some(name), values: Vec::new() };
         let columns = names.into_iter().map(column).collect();
         let sources = ArgumentSources::new(vec![Group::of(columns)]);
         let mut sources = sources.map_err(|error| value_error(error.to_string()))?;
@@ -55,18 +52,12 @@ impl Pattern {
             }
             CommandText::Words(arguments) => CommandPattern::new(&arguments, &sources),
         };
-        Ok(Pattern {
-            sources,
-            command,
-            is_line,
-        })
+        Ok(Pattern { sources, command, is_line })
     }
 
     /// Checks the placeholders in the command and in option strings. Returns the warnings.
     fn check(&self, texts: Vec<String>) -> PyResult<Vec<String>> {
-        let texts = texts
-            .iter()
-            .map(|text| PlaceholderText::new(text, &self.sources));
+        let texts = texts.iter().map(|text| PlaceholderText::new(text, &self.sources));
         check_notation(&self.command, &Vec::from_iter(texts), &self.sources).map_err(to_exception)
     }
 
@@ -74,9 +65,7 @@ impl Pattern {
     /// and `values` may rename the files among them.
     fn fill(&self, number: u64, given: Vec<String>, values: Vec<String>) -> PyResult<CommandText> {
         let row = Row::new(number, given).renamed(values);
-        self.command
-            .check_values(std::iter::once(&row).cloned())
-            .map_err(to_exception)?;
+        self.command.check_values(std::iter::once(&row).cloned()).map_err(to_exception)?;
         let mut arguments = self.command.fill(&row);
         // For some shells, the values are passed as variables through `env`. The command line alone
         // would lose them, so in that case return the whole argument list.
@@ -101,9 +90,7 @@ impl Pattern {
 /// "column".
 fn to_exception(error: InvalidArguments) -> PyErr {
     if let InvalidArguments::Misspelt { text, column } = &error {
-        return value_error(format!(
-            "{{{text}}} is not a parameter; did you mean {{{column}}}?"
-        ));
+        return value_error(format!("{{{text}}} is not a parameter; did you mean {{{column}}}?"));
     }
     if let InvalidArguments::NoColumn { written, columns } = &error {
         // Raise `TypeError`, as Python does for a missing keyword argument.

@@ -40,9 +40,7 @@ pub struct TaskReport {
 impl Manager {
     #[new]
     fn new(py: Python<'_>, ports: PortRange, name: Option<String>) -> PyResult<Manager> {
-        py.detach(|| SharedManager::start(ports, name))
-            .map(Manager)
-            .map_err(to_python)
+        py.detach(|| SharedManager::start(ports, name)).map(Manager).map_err(to_python)
     }
 
     fn submit(&self, py: Python<'_>, fields: &Bound<'_, PyAny>) -> PyResult<(u64, Amounts)> {
@@ -70,10 +68,7 @@ impl Manager {
                 return_status: report.return_status,
                 measured: report.measured(),
                 limits_exceeded: report.limits_exceeded(),
-                outcome: report
-                    .ended
-                    .map(|ended| Py::new(py, Outcome::from(ended)))
-                    .transpose()?,
+                outcome: report.ended.map(|ended| Py::new(py, Outcome::from(ended))).transpose()?,
                 reason: report.reason,
             })?,
         }
@@ -81,11 +76,7 @@ impl Manager {
     }
 
     fn stats(&self, py: Python<'_>, hierarchy: bool, category: Option<&str>) -> PyResult<String> {
-        let default_scope = if hierarchy {
-            StatsScope::Hierarchy
-        } else {
-            StatsScope::Master
-        };
+        let default_scope = if hierarchy { StatsScope::Hierarchy } else { StatsScope::Master };
         let stats = self.try_with_manager(py, |manager| {
             manager.stats(category.map_or(default_scope, StatsScope::Category))
         })?;
@@ -105,9 +96,7 @@ impl Manager {
             "max" => rules::Bound::Max,
             _ => return Err(value_error("the bound must be min, first or max")),
         };
-        self.with_manager(py, |manager| {
-            manager.settings.set_bound(category, bound, &amounts)
-        })
+        self.with_manager(py, |manager| manager.settings.set_bound(category, bound, &amounts))
     }
 
     fn hungry(&self, py: Python<'_>) -> PyResult<u64> {
@@ -135,15 +124,11 @@ impl Manager {
     }
 
     fn set_password(&self, py: Python<'_>, password: Vec<u8>) -> PyResult<()> {
-        self.try_with_manager(py, |manager| {
-            manager.restart(ListenerChange::Password(password))
-        })
+        self.try_with_manager(py, |manager| manager.restart(ListenerChange::Password(password)))
     }
 
     fn set_catalog(&self, py: Python<'_>, addresses: String) -> PyResult<()> {
-        self.try_with_manager(py, |manager| {
-            manager.restart(ListenerChange::Catalog(addresses))
-        })
+        self.try_with_manager(py, |manager| manager.restart(ListenerChange::Catalog(addresses)))
     }
 
     fn block(&self, py: Python<'_>, host: String, seconds: f64) -> PyResult<()> {
@@ -180,9 +165,7 @@ impl Manager {
         category: Option<String>,
         multiplier: f64,
     ) -> PyResult<()> {
-        self.with_manager(py, |manager| {
-            manager.settings.set_fast_abort(category, multiplier)
-        })
+        self.with_manager(py, |manager| manager.settings.set_fast_abort(category, multiplier))
     }
 
     fn set_max_concurrent(&self, py: Python<'_>, category: &str, most: i64) -> PyResult<()> {
@@ -230,8 +213,7 @@ impl Manager {
         py: Python<'_>,
         call: impl Send + FnOnce(&mut rules::Manager) -> T,
     ) -> PyResult<T> {
-        py.detach(|| self.0.lock().map(|mut manager| call(&mut manager)))
-            .map_err(to_python)
+        py.detach(|| self.0.lock().map(|mut manager| call(&mut manager))).map_err(to_python)
     }
 
     /// Like `with_manager`, for a call that may fail.
@@ -294,38 +276,20 @@ fn parse_spec(fields: &Bound<'_, PyAny>) -> PyResult<TaskSpec> {
 }
 
 fn parse_call((server, command, inputs, outputs): CallFields) -> PyResult<ServerCall> {
-    let inputs = inputs
-        .into_iter()
-        .map(parse_input)
-        .collect::<PyResult<_>>()?;
-    let outputs = outputs
-        .into_iter()
-        .map(parse_output)
-        .collect::<PyResult<_>>()?;
-    Ok(ServerCall {
-        server,
-        task: NewTask {
-            command,
-            inputs,
-            outputs,
-            ..NewTask::default()
-        },
-    })
+    let inputs = inputs.into_iter().map(parse_input).collect::<PyResult<_>>()?;
+    let outputs = outputs.into_iter().map(parse_output).collect::<PyResult<_>>()?;
+    Ok(ServerCall { server, task: NewTask { command, inputs, outputs, ..NewTask::default() } })
 }
 
 fn parse_file((kind, remote, value): FileFields<'_>) -> PyResult<TaskFile> {
     let spec = match kind.as_str() {
         "input" => FileSpec::Input(value.extract()?),
-        "piece" => value
-            .extract()
-            .map(|(path, first, last)| FileSpec::Piece(path, first, last))?,
+        "piece" => value.extract().map(|(path, first, last)| FileSpec::Piece(path, first, last))?,
         "buffer" => FileSpec::Buffer(value.extract::<&[u8]>()?.to_vec()),
         "directory" => FileSpec::EmptyDirectory,
         "url" => FileSpec::Url(value.extract()?),
         "command" => FileSpec::Command(value.extract()?),
-        "output" => value
-            .extract()
-            .map(|(path, flags)| FileSpec::Output(path, flags))?,
+        "output" => value.extract().map(|(path, flags)| FileSpec::Output(path, flags))?,
         _ => return Err(value_error(format!("{kind:?} is not a kind of file"))),
     };
     Ok(TaskFile { remote, spec })

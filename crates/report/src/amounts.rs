@@ -85,11 +85,7 @@ fn three_digits(number: f64) -> String {
 
 /// Formats a fraction as a percentage.
 pub fn percent(share: f64) -> String {
-    if share.is_finite() {
-        format!("{:.1} %", share * 100.0)
-    } else {
-        UNKNOWN.to_owned()
-    }
+    if share.is_finite() { format!("{:.1} %", share * 100.0) } else { UNKNOWN.to_owned() }
 }
 
 /// Formats the quotient of `value` and `base`.
@@ -146,43 +142,20 @@ mod tests {
 
     #[test]
     fn formats_counts_sizes_and_durations() {
+        assert_eq!([count(7), count(5000), count(283_830)], ["7", "5000", "283 830"]);
         assert_eq!(
-            [count(7), count(5000), count(283_830)],
-            ["7", "5000", "283 830"]
-        );
-        assert_eq!(
-            [
-                number(0.0),
-                number(0.0625),
-                number(124.97),
-                number(-1_234_567.8)
-            ],
+            [number(0.0), number(0.0625), number(124.97), number(-1_234_567.8)],
             ["0", "0.062", "125.0", "-1 234 568"]
         );
         assert_eq!(
-            [
-                bytes(0.0),
-                bytes(999.0),
-                bytes(1e3),
-                bytes(999_700.0),
-                bytes(1.5e12)
-            ],
+            [bytes(0.0), bytes(999.0), bytes(1e3), bytes(999_700.0), bytes(1.5e12)],
             ["0 B", "999 B", "1.00 kB", "1.00 MB", "1.50 TB"]
         );
         assert_eq!(
-            [
-                seconds(0.0),
-                seconds(0.02),
-                seconds(90.0),
-                seconds(600.0),
-                seconds(2.6e6)
-            ],
+            [seconds(0.0), seconds(0.02), seconds(90.0), seconds(600.0), seconds(2.6e6)],
             ["0 s", "20.0 ms", "90.0 s", "10.0 min", "30.1 d"]
         );
-        assert_eq!(
-            [percent(0.43), ratio(2.0, 1.0), ratio(1.0, 0.0)],
-            ["43.0 %", "2.000", "-"]
-        );
+        assert_eq!([percent(0.43), ratio(2.0, 1.0), ratio(1.0, 0.0)], ["43.0 %", "2.000", "-"]);
     }
 
     #[test]

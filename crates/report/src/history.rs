@@ -130,14 +130,8 @@ impl History {
     pub fn add(&mut self, event: &Event) {
         match event {
             Event::TaskEnded(record) => self.add_ended(record),
-            Event::TasksSubmitted {
-                first,
-                count,
-                submitted_ms,
-                submitter,
-            } => {
-                self.people
-                    .add_submit(first.unwrap_or_default(), *count, submitter.as_deref());
+            Event::TasksSubmitted { first, count, submitted_ms, submitter } => {
+                self.people.add_submit(first.unwrap_or_default(), *count, submitter.as_deref());
                 let next = first.map_or(0, |first| first.0.saturating_add(*count));
                 self.next_task = self.next_task.max(next);
                 self.add_submitted(*count, *submitted_ms);
@@ -156,38 +150,23 @@ impl History {
             Event::AttemptRepeated { cause, .. } => {
                 *bounded_entry(&mut self.repeated_attempts, cause.clone(), CAUSES_MAX) += 1;
             }
-            Event::SlotsChanged {
-                site,
-                name,
-                slots,
-                at_ms: Some(at_ms),
-                ..
-            } => {
+            Event::SlotsChanged { site, name, slots, at_ms: Some(at_ms), .. } => {
                 self.buckets.extend_to(*at_ms);
                 self.slots.set(*at_ms, site.clone(), name.clone(), *slots);
             }
-            Event::PoolChanged {
-                site,
-                pool,
-                size,
-                at_ms: Some(at_ms),
-            } => {
+            Event::PoolChanged { site, pool, size, at_ms: Some(at_ms) } => {
                 self.buckets.extend_to(*at_ms);
                 self.pools.set(*at_ms, pool_label(site, pool), *size);
             }
-            Event::TasksStarted {
-                at_ms: Some(at_ms), ..
-            } => self.buckets.extend_to(*at_ms),
+            Event::TasksStarted { at_ms: Some(at_ms), .. } => self.buckets.extend_to(*at_ms),
             Event::LoadSampled(sample) => {
                 self.buckets.extend_to(sample.begin_ms());
                 self.buckets.extend_to(sample.at_ms);
                 self.load.add(sample.clone());
             }
-            Event::CoreTimeUsed {
-                person, core_time, ..
-            } => self
-                .people
-                .set_all_attempts_time(person, core_time.as_secs_f64()),
+            Event::CoreTimeUsed { person, core_time, .. } => {
+                self.people.set_all_attempts_time(person, core_time.as_secs_f64())
+            }
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
@@ -241,17 +220,9 @@ impl History {
         // The top of the heap is the fastest listed task.
         let is_slow = |Reverse(shortest): &Reverse<SlowTask>| shortest.wall_ms < wall_ms;
         if self.slowest.len() < SLOWEST_MAX || self.slowest.peek().is_some_and(is_slow) {
-            let description = format!(
-                "{}/{}: {}",
-                record.site,
-                record.host,
-                record.shown_command().join(" ")
-            );
-            self.slowest.push(Reverse(SlowTask {
-                wall_ms,
-                task: record.task.0,
-                description,
-            }));
+            let description =
+                format!("{}/{}: {}", record.site, record.host, record.shown_command().join(" "));
+            self.slowest.push(Reverse(SlowTask { wall_ms, task: record.task.0, description }));
             if self.slowest.len() > SLOWEST_MAX {
                 self.slowest.pop();
             }
@@ -268,11 +239,7 @@ impl History {
     /// Returns notes for the reader of a report, mainly about tasks that the counts and tables
     /// omit.
     pub fn notes(&self) -> Vec<String> {
-        let open = self
-            .load
-            .samples()
-            .last()
-            .map_or(0, |sample| sample.phases.open());
+        let open = self.load.samples().last().map_or(0, |sample| sample.phases.open());
         let open = open.min(self.submitted.saturating_sub(self.ended()));
         let dropped = self.dropped_tasks();
         let mut notes = Vec::new();
@@ -282,12 +249,7 @@ impl History {
                 "{open} {tasks} open: the curves include open tasks, the counts and tables do not."
             ));
         }
-        let repaired: u64 = self
-            .failures
-            .largest()
-            .iter()
-            .map(|(_, first)| first.repaired)
-            .sum();
+        let repaired: u64 = self.failures.largest().iter().map(|(_, first)| first.repaired).sum();
         if repaired > 0 {
             notes.push(format!(
                 "Retries have repaired {repaired} of {}.",
@@ -315,11 +277,8 @@ impl History {
     /// Returns a warning if tasks used less than half of the core time that workers offered while
     /// tasks were queued.
     fn warn_of_idle_cores(&self) -> Option<String> {
-        let samples_with_queue = self
-            .load
-            .samples()
-            .iter()
-            .filter(|sample| sample.phases.queued > 0);
+        let samples_with_queue =
+            self.load.samples().iter().filter(|sample| sample.phases.queued > 0);
         let offered_core_s: f64 = samples_with_queue
             .map(|sample| self.slots.core_seconds(sample.begin_ms(), sample.at_ms))
             .sum::<Option<f64>>()?;
@@ -334,9 +293,7 @@ impl History {
     /// Returns the number of ended tasks whose events were dropped from the size-limited log.
     fn dropped_tasks(&self) -> u64 {
         let last = self.load.samples().last();
-        last.map_or(0, |sample| {
-            sample.phases.ended().saturating_sub(self.ended())
-        })
+        last.map_or(0, |sample| sample.phases.ended().saturating_sub(self.ended()))
     }
 
     /// The number of tasks that have ended.
@@ -347,9 +304,7 @@ impl History {
     /// The run times of all tasks that succeeded.
     pub fn run_times(&self) -> RunTimes {
         let mut merged = RunTimes::default();
-        self.sites
-            .values()
-            .for_each(|site| merged.merge(&site.run_times));
+        self.sites.values().for_each(|site| merged.merge(&site.run_times));
         merged
     }
 
@@ -386,11 +341,7 @@ fn bounded_entry<V: Default>(
     key: String,
     max_keys: usize,
 ) -> &mut V {
-    let key = if map.len() < max_keys || map.contains_key(&key) {
-        key
-    } else {
-        OTHERS.to_owned()
-    };
+    let key = if map.len() < max_keys || map.contains_key(&key) { key } else { OTHERS.to_owned() };
     map.entry(key).or_default()
 }
 

@@ -54,11 +54,7 @@ pub struct LiveProject {
 impl LiveProject {
     /// Sets both the status and the overview from a status reply taken at `at_ms`.
     pub fn set_overview_and_status(&mut self, at_ms: u64, status: StatusReply) {
-        self.set_overview(Overview {
-            at_ms,
-            status: status.clone(),
-            ..Overview::default()
-        });
+        self.set_overview(Overview { at_ms, status: status.clone(), ..Overview::default() });
         self.set_status(status);
     }
 
@@ -75,12 +71,7 @@ impl LiveProject {
         let last_busy_sample = last.filter(|last| last.phases.running > 0);
         let span_ms =
             last_busy_sample.map_or(0, |last| at_ms.saturating_sub(last.at_ms).min(SPAN_MAX_MS));
-        let mut sample = LoadSample {
-            at_ms,
-            span_ms,
-            phases,
-            ..LoadSample::default()
-        };
+        let mut sample = LoadSample { at_ms, span_ms, phases, ..LoadSample::default() };
         for site in self.sites() {
             sample.add_run_time(&site.site, site.load().running.saturating_mul(span_ms));
         }
@@ -106,11 +97,7 @@ impl LiveProject {
 
     /// Returns the sites that serve the project.
     pub fn sites(&self) -> &[SiteActivity] {
-        self.overview
-            .status
-            .activity
-            .as_ref()
-            .map_or(&[], |activity| &activity.sites)
+        self.overview.status.activity.as_ref().map_or(&[], |activity| &activity.sites)
     }
 
     /// Returns the problems of the master and its sites.
@@ -122,14 +109,8 @@ impl LiveProject {
     /// of running tasks is only an estimate.
     pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
         let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
-        let others = self
-            .notes()
-            .filter(|note| !note.is_share() && note.problem().is_none());
-        let warnings = self
-            .problems()
-            .map(|problem| problem.note)
-            .chain(others)
-            .cloned();
+        let others = self.notes().filter(|note| !note.is_share() && note.problem().is_none());
+        let warnings = self.problems().map(|problem| problem.note).chain(others).cloned();
         warnings.chain(is_estimate.then(|| NoteKind::RunningEstimated.into()))
     }
 
@@ -140,11 +121,9 @@ impl LiveProject {
 
     fn notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
         let overview_notes = &self.overview.status.notes;
-        overview_notes.iter().chain(
-            self.site_notes
-                .iter()
-                .filter(|note| !overview_notes.contains(note)),
-        )
+        overview_notes
+            .iter()
+            .chain(self.site_notes.iter().filter(|note| !overview_notes.contains(note)))
     }
 
     /// Returns the polling interval for the full status. Each poll causes a packet on every link of
@@ -183,9 +162,7 @@ impl LiveProject {
     /// Formats the task rate and the estimated time remaining.
     pub fn progress(&self) -> String {
         let rate = self.rate().map_or_else(|| "-".to_owned(), number);
-        let end = self
-            .remaining_s()
-            .map(|remaining_s| format!(", done in {}", about(remaining_s)));
+        let end = self.remaining_s().map(|remaining_s| format!(", done in {}", about(remaining_s)));
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
@@ -194,9 +171,7 @@ impl LiveProject {
     pub fn remaining_s(&self) -> Option<f64> {
         let is_working = self.overview.status.can_progress();
         let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
-        let rate = self
-            .rate()
-            .filter(|rate| *rate > 0.0 && is_working && !is_blocked)?;
+        let rate = self.rate().filter(|rate| *rate > 0.0 && is_working && !is_blocked)?;
         Some(self.phases().open() as f64 / rate)
     }
 
@@ -207,12 +182,8 @@ impl LiveProject {
             return self.remaining_s();
         }
         let mut blocked = self.overview.queues.iter().filter(|queue| queue.is_blocked);
-        let contains_task = |task| {
-            submit
-                .ranges
-                .iter()
-                .any(|(first, last)| (*first..=*last).contains(&task))
-        };
+        let contains_task =
+            |task| submit.ranges.iter().any(|(first, last)| (*first..=*last).contains(&task));
         if blocked.any(|queue| contains_task(queue.last)) || !self.overview.status.can_progress() {
             return None;
         }
@@ -222,10 +193,7 @@ impl LiveProject {
             (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)?;
         // The submit's mean rate includes the initial wait for workers and can be too pessimistic,
         // so cap the estimate at the estimate for the whole project.
-        Some(
-            self.remaining_s()
-                .map_or(submit_s, |project_s| submit_s.min(project_s)),
-        )
+        Some(self.remaining_s().map_or(submit_s, |project_s| submit_s.min(project_s)))
     }
 }
 
@@ -235,9 +203,7 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
     let shown = phases.shown().filter(|entry| *entry != (Phase::Waiting, 0));
     let shown = shown.map(|(phase, tasks)| (phase.label(), tasks));
     let forgotten = (phases.forgotten > 0).then_some((UNKNOWN_OUTCOME_LABEL, phases.forgotten));
-    let parts = shown
-        .chain(forgotten)
-        .map(|(label, tasks)| format!("{} {label}", count(tasks)));
+    let parts = shown.chain(forgotten).map(|(label, tasks)| format!("{} {label}", count(tasks)));
     parts.collect::<Vec<_>>().join(", ")
 }
 

@@ -18,10 +18,7 @@ pub struct Tag {
 
 /// Begins an element.
 pub fn tag(name: &'static str) -> Tag {
-    Tag {
-        name,
-        opening: format!("<{name}"),
-    }
+    Tag { name, opening: format!("<{name}") }
 }
 
 /// Converts text to markup by escaping it.
@@ -33,12 +30,10 @@ pub fn text(content: impl Display) -> Markup {
 
 /// Concatenates markup fragments.
 pub fn all(children: impl IntoIterator<Item = Markup>) -> Markup {
-    children
-        .into_iter()
-        .fold(Markup::default(), |mut joined, child| {
-            joined.0.push_str(&child.0);
-            joined
-        })
+    children.into_iter().fold(Markup::default(), |mut joined, child| {
+        joined.0.push_str(&child.0);
+        joined
+    })
 }
 
 /// Formats a coordinate, rounded to a tenth of a pixel.
@@ -117,10 +112,7 @@ mod tests {
         let hostile = "</td><script>alert('x' & \"y\")</script>\u{1b}[2J";
         let cell = tag("td").attr("title", hostile).text(hostile);
         let escaped = "&lt;/td&gt;&lt;script&gt;alert(&#39;x&#39; &amp; &quot;y&quot;)&lt;/script&gt;\u{fffd}[2J";
-        assert_eq!(
-            cell.as_str(),
-            format!("<td title=\"{escaped}\">{escaped}</td>\n")
-        );
+        assert_eq!(cell.as_str(), format!("<td title=\"{escaped}\">{escaped}</td>\n"));
     }
 
     #[test]

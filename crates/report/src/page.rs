@@ -17,10 +17,7 @@ pub struct Headline {
 pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>) -> String {
     let head = tag("head").holding([
         tag("meta").attr("charset", "utf-8").empty(),
-        tag("meta")
-            .attr("http-equiv", "Content-Security-Policy")
-            .attr("content", POLICY)
-            .empty(),
+        tag("meta").attr("http-equiv", "Content-Security-Policy").attr("content", POLICY).empty(),
         meta("viewport", "width=device-width, initial-scale=1"),
         meta("color-scheme", "light dark"),
         meta("referrer", "no-referrer"),
@@ -34,10 +31,7 @@ pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>)
 }
 
 fn meta(name: &str, content: &str) -> Markup {
-    tag("meta")
-        .attr("name", name)
-        .attr("content", content)
-        .empty()
+    tag("meta").attr("name", name).attr("content", content).empty()
 }
 
 /// Returns a server-rendered page with `navigation` above the sections. The script `/live.js` keeps
@@ -50,14 +44,8 @@ pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
         meta("viewport", "width=device-width, initial-scale=1"),
         meta("color-scheme", "light dark"),
         tag("title").text(title),
-        tag("link")
-            .attr("rel", "stylesheet")
-            .attr("href", "/page.css")
-            .empty(),
-        tag("script")
-            .attr("src", "/live.js")
-            .attr("defer", "")
-            .holding([]),
+        tag("link").attr("rel", "stylesheet").attr("href", "/page.css").empty(),
+        tag("script").attr("src", "/live.js").attr("defer", "").holding([]),
     ]);
     let header = tag("header").holding([tag("h1").text(title), navigation]);
     let body = tag("body").holding([header, tag("main").holding([sections])]);
@@ -81,10 +69,7 @@ pub fn side_by_side(parts: impl IntoIterator<Item = Markup>) -> Markup {
 /// Makes a row of key figures.
 pub fn headlines(numbers: &[Headline]) -> Markup {
     let items = numbers.iter().map(|headline| {
-        tag("div").holding([
-            tag("dt").text(&headline.label),
-            tag("dd").text(&headline.number),
-        ])
+        tag("div").holding([tag("dt").text(&headline.label), tag("dd").text(&headline.number)])
     });
     tag("dl").attr("class", "headlines").holding(items)
 }
@@ -148,10 +133,6 @@ mod tests {
     #[test]
     fn check_results_have_text_labels() {
         let list = checks([(CheckResult::NotOk, "energy rises")]);
-        assert!(
-            list.as_str().contains("<b>not ok</b>\n energy rises"),
-            "{}",
-            list.as_str()
-        );
+        assert!(list.as_str().contains("<b>not ok</b>\n energy rises"), "{}", list.as_str());
     }
 }

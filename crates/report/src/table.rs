@@ -45,10 +45,7 @@ impl Table {
         let cells = || self.rows.iter().filter_map(|row| row.get(column));
         // A number starts with a digit after any sign. Empty cells and dashes also count.
         let is_number = |cell: &String| {
-            let first_char = cell
-                .trim_start_matches(['-', '\u{2212}', '<', '+'])
-                .chars()
-                .next();
+            let first_char = cell.trim_start_matches(['-', '\u{2212}', '<', '+']).chars().next();
             first_char.is_none_or(|character| character.is_ascii_digit() || character == '\u{2013}')
         };
         if cells().any(|cell| cell.chars().count() > PROSE_CHARS_MIN) {
@@ -91,10 +88,7 @@ impl Table {
             tag("tbody").holding([all(rows)]),
         ]);
         // Wide tables scroll on small screens, so make them focusable for keyboard users.
-        tag("div")
-            .attr("class", "table")
-            .attr("tabindex", "0")
-            .holding([table])
+        tag("div").attr("class", "table").attr("tabindex", "0").holding([table])
     }
 
     /// Returns the table as CSV, escaping text that a spreadsheet would treat as a formula.
@@ -116,15 +110,16 @@ impl Table {
     }
 
     fn align(&self, is_left: fn(ColumnKind) -> bool) -> String {
-        let alignment: Vec<Align> = (0..self.columns.len())
-            .map(|column| {
-                if column == 0 || is_left(self.kind(column)) {
-                    Align::Left
-                } else {
-                    Align::Right
-                }
-            })
-            .collect();
+        let alignment: Vec<Align> =
+            (0..self.columns.len())
+                .map(|column| {
+                    if column == 0 || is_left(self.kind(column)) {
+                        Align::Left
+                    } else {
+                        Align::Right
+                    }
+                })
+                .collect();
         let rows: Vec<&Vec<String>> = iter::once(&self.columns).chain(&self.rows).collect();
         align_columns(&rows, &alignment)
     }
@@ -176,9 +171,6 @@ mod tests {
         let html = html.as_str();
         assert!(html.contains("<caption>Energies</caption>"), "{html}");
         assert!(html.contains("<th scope=\"col\">mean</th>"), "{html}");
-        assert!(
-            html.contains("<th scope=\"row\">&lt;0.9&gt;</th>"),
-            "{html}"
-        );
+        assert!(html.contains("<th scope=\"row\">&lt;0.9&gt;</th>"), "{html}");
     }
 }

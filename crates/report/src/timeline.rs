@@ -64,9 +64,7 @@ impl Timeline {
             // free.
             let mut rows: Vec<u64> = Vec::new();
             for run in runs {
-                let free_row = rows
-                    .iter()
-                    .position(|busy_until| *busy_until <= run.begin_ms);
+                let free_row = rows.iter().position(|busy_until| *busy_until <= run.begin_ms);
                 let row = free_row.unwrap_or_else(|| {
                     rows.push(0);
                     rows.len() - 1
@@ -92,10 +90,7 @@ mod tests {
     #[test]
     fn late_result_is_drawn_at_the_time_the_task_ran() {
         let mut timeline = Timeline::default();
-        for times in [
-            r#""ended_ms":3000"#,
-            r#""ended_ms":9000,"run_ended_ms":3000"#,
-        ] {
+        for times in [r#""ended_ms":3000"#, r#""ended_ms":9000,"run_ended_ms":3000"#] {
             timeline.add_line(&format!(
                 r#"{{"event":"task_ended","task":1,"state":"done",{times},"wall":2000000}}"#
             ));
@@ -117,14 +112,9 @@ mod tests {
         }
         timeline.add_line(r#"{"event":"tasks_submitted","first":1}"#);
         let trace: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
-        let runs = trace["traceEvents"]
-            .as_array()
-            .expect("the trace has a list of events");
+        let runs = trace["traceEvents"].as_array().expect("the trace has a list of events");
         let rows: Vec<&Value> = runs[1..].iter().map(|run| &run["tid"]).collect();
         assert_eq!(rows, [&json!(1), &json!(2), &json!(1)]);
-        assert_eq!(
-            (&runs[1]["ts"], &runs[3]["ts"]),
-            (&json!(0), &json!(3_000_000))
-        );
+        assert_eq!((&runs[1]["ts"], &runs[3]["ts"]), (&json!(0), &json!(3_000_000)));
     }
 }

@@ -129,10 +129,7 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
             let min = min.min(width).min(height);
             [[min, height], [min, width]]
         }
-        Method::Band {
-            offset,
-            width: band,
-        } => {
+        Method::Band { offset, width: band } => {
             let range = |middle: i32, max: usize| {
                 [middle - band, middle + band]
                     .map(|position| position.clamp(0, max as i32) as usize)

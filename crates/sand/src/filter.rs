@@ -57,9 +57,7 @@ impl KmerSettings {
     pub fn add_repeats(&mut self, input: impl BufRead) -> Result<(), io::Error> {
         for line in input.lines() {
             let line = line?;
-            let Some(letters) = line
-                .strip_prefix('>')
-                .and_then(|line| line.split(' ').nth(1))
+            let Some(letters) = line.strip_prefix('>').and_then(|line| line.split(' ').nth(1))
             else {
                 continue;
             };
@@ -70,8 +68,7 @@ impl KmerSettings {
                 _ => 3,
             });
             let kmer = codes.fold(0_u64, |kmer, code| kmer << 2 | code);
-            self.repeats
-                .insert(self.canonical(kmer, self.complement(kmer)).0);
+            self.repeats.insert(self.canonical(kmer, self.complement(kmer)).0);
         }
         Ok(())
     }
@@ -127,12 +124,8 @@ impl KmerSettings {
                 continue;
             };
             let (chosen, is_reverse) = self.canonical(kmer, complement);
-            let minimizer = Minimizer {
-                kmer: chosen,
-                read: number,
-                is_reverse,
-                start: start as u32,
-            };
+            let minimizer =
+                Minimizer { kmer: chosen, read: number, is_reverse, start: start as u32 };
             let sort_key = self.sort_key(chosen);
             if window.len() == self.window {
                 window.pop_front();
@@ -237,9 +230,7 @@ pub fn write_candidates(
     let [first, second] = reads;
     let read = |number: u32| {
         let number = number as usize;
-        first
-            .get(number)
-            .unwrap_or_else(|| &second[number - first.len()])
+        first.get(number).unwrap_or_else(|| &second[number - first.len()])
     };
     for pair in candidate_pairs {
         let (first_read, second_read) = (read(pair.first), read(pair.second));
@@ -270,9 +261,7 @@ mod tests {
     fn reads() -> Vec<Read> {
         let mut state = 7_u64;
         let mut base = || {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 62) as u8
         };
         let genome: Vec<u8> = (0..2_000).map(|_| base()).collect();
@@ -282,39 +271,25 @@ mod tests {
                 bases.reverse();
                 bases.iter_mut().for_each(|base| *base = 3 - *base);
             }
-            Read {
-                name: format!("r{number}").into_bytes(),
-                bases,
-                metadata: Vec::new(),
-            }
+            Read { name: format!("r{number}").into_bytes(), bases, metadata: Vec::new() }
         };
         (0..36).map(read).collect()
     }
 
     fn test_settings() -> KmerSettings {
-        KmerSettings {
-            length: 22,
-            window: 22,
-            repeats: FxHashSet::default(),
-        }
+        KmerSettings { length: 22, window: 22, repeats: FxHashSet::default() }
     }
 
     #[test]
     fn reads_that_overlap_are_found_with_their_direction() {
         let reads = reads();
         let candidate_pairs = candidates(&reads, &[], &test_settings());
-        let pairs: Vec<(u32, u32)> = candidate_pairs
-            .iter()
-            .map(|pair| (pair.first, pair.second))
-            .collect();
+        let pairs: Vec<(u32, u32)> =
+            candidate_pairs.iter().map(|pair| (pair.first, pair.second)).collect();
         let pairs_at_distance =
             |distance| (0..36 - distance).map(move |first| (first, first + distance));
         // Overlaps of 100 and 150 bases are found, and disjoint reads are not paired.
-        assert!(
-            pairs_at_distance(1)
-                .chain(pairs_at_distance(2))
-                .all(|pair| pairs.contains(&pair))
-        );
+        assert!(pairs_at_distance(1).chain(pairs_at_distance(2)).all(|pair| pairs.contains(&pair)));
         assert!(pairs.iter().all(|(first, second)| second - first < 4));
         for pair in &candidate_pairs {
             let strands = [pair.first, pair.second].map(|read| read.is_multiple_of(3));
@@ -332,10 +307,7 @@ mod tests {
         }
         let between = candidates(second, first, &test_settings());
         assert!(!between.is_empty());
-        assert_eq!(
-            within_groups + between.len(),
-            candidates(&reads, &[], &test_settings()).len()
-        );
+        assert_eq!(within_groups + between.len(), candidates(&reads, &[], &test_settings()).len());
     }
 
     #[test]
@@ -345,9 +317,7 @@ mod tests {
         let mut list = Vec::new();
         for read in &reads {
             for kmer in read.bases.windows(22) {
-                let letters = kmer
-                    .iter()
-                    .map(|base| crate::reads::LETTERS[usize::from(*base)]);
+                let letters = kmer.iter().map(|base| crate::reads::LETTERS[usize::from(*base)]);
                 list.extend(b">9 ");
                 list.extend(letters);
                 list.push(b'\n');

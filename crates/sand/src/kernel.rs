@@ -175,11 +175,7 @@ mod tests {
         // Same direction (1); the shared GGCAACGT starts at 8 in read one and at 0 in read two.
         write_packed(&mut list, &second, Some(b"1\t8\t0")).unwrap();
         let mut output = Vec::new();
-        let options = KernelOptions {
-            kind,
-            format,
-            ..KernelOptions::default()
-        };
+        let options = KernelOptions { kind, format, ..KernelOptions::default() };
         run(&mut &list[..], &mut output, &options).unwrap();
         String::from_utf8(output).unwrap()
     }
@@ -189,18 +185,12 @@ mod tests {
         let message = "[\n{OVL\nafr:one\nbfr:two\nori:N\nolt:D\nahg:8\nbhg:8\nqua:0.000000\nmno:7\nmxo:16\npct:0\n}\n]\n";
         assert_eq!(align_example(Format::Messages, Kind::Ends), message);
         assert_eq!(align_example(Format::Messages, Kind::Band), message);
-        assert_eq!(
-            align_example(Format::Lines, Kind::Parts),
-            "[\none two N 8 8 0.0 0.0\n]\n"
-        );
+        assert_eq!(align_example(Format::Lines, Kind::Parts), "[\none two N 8 8 0.0 0.0\n]\n");
     }
 
     #[test]
     fn alignment_format_prints_both_reads() {
         let text = align_example(Format::Alignments, Kind::Ends);
-        assert!(
-            text.contains("CATGCATTGGCAACGT********\n********GGCAACGTTTAACCGG\n"),
-            "{text}"
-        );
+        assert!(text.contains("CATGCATTGGCAACGT********\n********GGCAACGTTTAACCGG\n"), "{text}");
     }
 }

@@ -59,10 +59,8 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
         let is_filler = |letter: &u8| {
             letter.is_ascii_whitespace() || letter.is_ascii_digit() || b"-*".contains(letter)
         };
-        for letter in line
-            .iter()
-            .take_while(|letter| **letter != b';')
-            .filter(|letter| !is_filler(letter))
+        for letter in
+            line.iter().take_while(|letter| **letter != b';').filter(|letter| !is_filler(letter))
         {
             let unknown = || {
                 ReadsError::Letter(
@@ -73,11 +71,7 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
             bases.push(base_code(*letter).ok_or_else(unknown)?);
         }
     }
-    Ok(Some(Read {
-        name,
-        bases,
-        metadata,
-    }))
+    Ok(Some(Read { name, bases, metadata }))
 }
 
 /// Parses the next packed read. Returns `None` at the end of the input or at a `>>` line.
@@ -100,10 +94,7 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
     let mut packed = Vec::new();
     // Also consume the trailing newline. The buffer grows as data arrives, so a corrupt length
     // cannot cause a huge allocation.
-    input
-        .by_ref()
-        .take(bytes as u64 + 1)
-        .read_to_end(&mut packed)?;
+    input.by_ref().take(bytes as u64 + 1).read_to_end(&mut packed)?;
     if packed.len() < bytes {
         return Err(damaged());
     }
@@ -240,9 +231,7 @@ mod tests {
         assert_eq!(reads[0].metadata, b"one two");
         assert_eq!(reads[0].bases, [0, 1, 2, 3, 3, 3]);
         assert_eq!(reads[1].bases, [0, 0]);
-        let rna = parse_fasta("; a comment\n> r x\n1 cau-g 60\n")
-            .unwrap()
-            .remove(0);
+        let rna = parse_fasta("; a comment\n> r x\n1 cau-g 60\n").unwrap().remove(0);
         assert_eq!((&*rna.name, &*rna.bases), (&b"r"[..], &[0, 1, 2, 3][..]));
         assert!(
             matches!(parse_fasta(">p\nMKVL"), Err(ReadsError::Letter(_, letter)) if letter == "L")

@@ -24,34 +24,14 @@ fn overhangs(alignment: &Alignment) -> Overhangs {
         [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
     let a_hang = first_start + second_start;
     if second_start <= first_start && second_end <= first_end {
-        let b_hang = if second_rest == 0 {
-            -first_rest
-        } else {
-            second_rest
-        };
-        Overhangs {
-            a_hang,
-            b_hang,
-            is_contained: first_rest >= second_rest,
-        }
+        let b_hang = if second_rest == 0 { -first_rest } else { second_rest };
+        Overhangs { a_hang, b_hang, is_contained: first_rest >= second_rest }
     } else if first_start <= second_start && first_end <= second_end {
         // The second read is on the left.
-        Overhangs {
-            a_hang: -a_hang,
-            b_hang: -first_rest,
-            is_contained: second_rest >= first_rest,
-        }
+        Overhangs { a_hang: -a_hang, b_hang: -first_rest, is_contained: second_rest >= first_rest }
     } else {
-        let b_hang = if second_rest == 0 {
-            -first_rest
-        } else {
-            second_rest
-        };
-        Overhangs {
-            a_hang,
-            b_hang,
-            is_contained: false,
-        }
+        let b_hang = if second_rest == 0 { -first_rest } else { second_rest };
+        Overhangs { a_hang, b_hang, is_contained: false }
     }
 }
 
@@ -66,11 +46,7 @@ pub fn write_message(
     names: [&[u8]; 2],
     is_reverse: bool,
 ) -> io::Result<()> {
-    let Overhangs {
-        a_hang,
-        b_hang,
-        is_contained,
-    } = overhangs(alignment);
+    let Overhangs { a_hang, b_hang, is_contained } = overhangs(alignment);
     let length =
         (alignment.ends[0] - alignment.starts[0]).min(alignment.ends[1] - alignment.starts[1]);
     output.write_all(b"{OVL\nafr:")?;
@@ -99,10 +75,7 @@ pub fn write_line(
     output.write_all(names[1])?;
     let direction = if is_reverse { 'I' } else { 'N' };
     let percent = alignment.error_rate * 100.0;
-    writeln!(
-        output,
-        " {direction} {a_hang} {b_hang} {percent:.1} {percent:.1}"
-    )
+    writeln!(output, " {direction} {a_hang} {b_hang} {percent:.1} {percent:.1}")
 }
 
 /// Writes a line that names the two reads.
@@ -126,9 +99,7 @@ pub fn write_alignment(
     reads: [&[u8]; 2],
 ) -> io::Result<()> {
     let letter = |read: usize, position: i32| {
-        let base = usize::try_from(position)
-            .ok()
-            .and_then(|position| reads[read].get(position));
+        let base = usize::try_from(position).ok().and_then(|position| reads[read].get(position));
         base.map_or(b'*', |base| LETTERS[usize::from(*base)])
     };
     let [first_start, second_start] = alignment.starts;
@@ -143,10 +114,8 @@ pub fn write_alignment(
         .collect();
     let [mut i, mut j] = alignment.starts;
     for step in &alignment.steps {
-        let (has_first, has_second) = (
-            *step != AlignmentStep::Second,
-            *step != AlignmentStep::First,
-        );
+        let (has_first, has_second) =
+            (*step != AlignmentStep::Second, *step != AlignmentStep::First);
         let pair = [
             if has_first { letter(0, i) } else { b'.' },
             if has_second { letter(1, j) } else { b'.' },
@@ -185,10 +154,7 @@ pub fn write_matrix(
     }
     writeln!(output)?;
     for j in 0..=reads[1].len() {
-        let name = j
-            .checked_sub(1)
-            .and_then(|j| reads[1].get(j))
-            .map_or(' ', letter);
+        let name = j.checked_sub(1).and_then(|j| reads[1].get(j)).map_or(' ', letter);
         write!(output, "{name} ")?;
         for i in 0..=reads[0].len() {
             let (score, step) = matrix.get(i, j);

@@ -47,10 +47,7 @@ struct ChildActivity {
 impl ActivityTable {
     /// Creates the table for a foreman. A master uses `Default` instead.
     pub fn of_foreman(foreman: Peer) -> ActivityTable {
-        ActivityTable {
-            foreman: Some(foreman),
-            ..ActivityTable::default()
-        }
+        ActivityTable { foreman: Some(foreman), ..ActivityTable::default() }
     }
 
     pub fn connect(&mut self, link: LinkId, child: ChildId, peer: Peer) {
@@ -80,10 +77,7 @@ impl ActivityTable {
             child.host.clone_from(&offer.host);
             child.wire_version = muster_proto::legacy::version_of(offer.capabilities);
             child.is_draining = offer.shapes.is_empty();
-            child.resources = offer
-                .shapes
-                .first()
-                .map_or(child.resources, |(shape, _)| *shape);
+            child.resources = offer.shapes.first().map_or(child.resources, |(shape, _)| *shape);
         }
     }
 
@@ -114,40 +108,30 @@ impl ActivityTable {
 
     /// Returns a note about the disk space that workers use for copies of inputs, if it is large.
     pub fn copies_note(&self) -> Option<NoteKind> {
-        let copy_sizes = self
-            .children
-            .values()
-            .filter_map(|child| match &child.report {
-                Some((Activity::Worker(worker), _)) => {
-                    Some(worker.copies_bytes).filter(|bytes| *bytes > 0)
-                }
-                Some((Activity::Sites(_), _)) | None => None,
-            });
-        let (workers, bytes) = copy_sizes.fold((0, 0_u64), |(workers, sum), bytes| {
-            (workers + 1, sum.saturating_add(bytes))
+        let copy_sizes = self.children.values().filter_map(|child| match &child.report {
+            Some((Activity::Worker(worker), _)) => {
+                Some(worker.copies_bytes).filter(|bytes| *bytes > 0)
+            }
+            Some((Activity::Sites(_), _)) | None => None,
         });
+        let (workers, bytes) = copy_sizes
+            .fold((0, 0_u64), |(workers, sum), bytes| (workers + 1, sum.saturating_add(bytes)));
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }
 
     /// Returns notes about the stalled disks of the first few workers.
     pub fn stall_notes(&self, now: Time) -> impl Iterator<Item = NoteKind> {
-        let reports = self
-            .children
-            .values()
-            .filter_map(|child| match &child.report {
-                Some((Activity::Worker(worker), reported_at)) => {
-                    Some((&child.peer, worker, *reported_at))
-                }
-                Some((Activity::Sites(_), _)) | None => None,
-            });
+        let reports = self.children.values().filter_map(|child| match &child.report {
+            Some((Activity::Worker(worker), reported_at)) => {
+                Some((&child.peer, worker, *reported_at))
+            }
+            Some((Activity::Sites(_), _)) | None => None,
+        });
         let notes = reports.flat_map(move |(peer, worker, reported_at)| {
-            worker
-                .stalled_disks
-                .iter()
-                .map(move |disk| NoteKind::DiskStalled {
-                    worker: Some(peer.clone()),
-                    disk: disk.after(now.since(reported_at)),
-                })
+            worker.stalled_disks.iter().map(move |disk| NoteKind::DiskStalled {
+                worker: Some(peer.clone()),
+                disk: disk.after(now.since(reported_at)),
+            })
         });
         notes.take(muster_proto::limits::STALLED_DISKS_MAX)
     }
@@ -168,13 +152,11 @@ impl ActivityTable {
             let site = self.site_summary(&mut sites, self.site_of(&child.peer));
             if child.peer.role == Role::Worker {
                 site.workers = site.workers.saturating_add(1);
-                site.cores_milli = site
-                    .cores_milli
-                    .saturating_add(child.resources.cores_milli.into());
+                site.cores_milli =
+                    site.cores_milli.saturating_add(child.resources.cores_milli.into());
                 if child.resources.gpus > 0 {
-                    site.gpus_milli = site
-                        .gpus_milli
-                        .saturating_add(u64::from(child.resources.gpus) * 1_000);
+                    site.gpus_milli =
+                        site.gpus_milli.saturating_add(u64::from(child.resources.gpus) * 1_000);
                     let used = sched
                         .running_at(child.child)
                         .into_iter()
@@ -227,23 +209,14 @@ impl ActivityTable {
         let after = after.map(|key| (&*key.site, &*key.name, &*key.foreman));
         let mut workers: Vec<_> = (self.children.values())
             .filter(|child| child.peer.role == Role::Worker)
-            .map(|child| {
-                (
-                    (self.site_of(&child.peer), &*child.peer.name, foreman),
-                    child,
-                )
-            })
+            .map(|child| ((self.site_of(&child.peer), &*child.peer.name, foreman), child))
             .filter(|(key, _)| Some(*key) > after)
             .collect();
         workers.sort_unstable_by_key(|(key, _)| *key);
         let mut page = WorkerPage::of(workers.into_iter().map(|((site, name, foreman), child)| {
             let [site, name, foreman] = [site, name, foreman].map(str::to_owned);
             WorkerInfo {
-                key: WorkerKey {
-                    site,
-                    name,
-                    foreman,
-                },
+                key: WorkerKey { site, name, foreman },
                 ..child.describe(now, master, sched)
             }
         }));
@@ -258,10 +231,7 @@ impl ActivityTable {
             let master_leases = leases.filter(|key| after.is_none() && Some(key.master) == master);
             (*link, master_leases.map(|key| key.task).collect())
         });
-        KnownWorkers {
-            page,
-            foremen: foremen.collect(),
-        }
+        KnownWorkers { page, foremen: foremen.collect() }
     }
 
     fn foremen(&self) -> impl Iterator<Item = (&LinkId, &ChildActivity)> {
@@ -309,13 +279,10 @@ impl ChildActivity {
         };
         let (master_tasks, others): (Vec<&ActiveTask>, Vec<_>) =
             (worker.tasks.iter()).partition(|task| Some(task.key.master) == master);
-        let tasks = master_tasks
-            .into_iter()
-            .take(ACTIVE_TASKS_MAX)
-            .map(|task| WorkerTask {
-                task: task.key.task,
-                run_time: task.run_time.map(|time| Span(time.0.saturating_add(age.0))),
-            });
+        let tasks = master_tasks.into_iter().take(ACTIVE_TASKS_MAX).map(|task| WorkerTask {
+            task: task.key.task,
+            run_time: task.run_time.map(|time| Span(time.0.saturating_add(age.0))),
+        });
         WorkerInfo {
             key: WorkerKey::default(),
             host: self.host.clone(),
@@ -341,17 +308,12 @@ impl ChildActivity {
             run_time: Some(Span::ZERO),
             cores_milli: sched.cores_milli_of(key),
         });
-        WorkerActivity {
-            tasks: tasks.collect(),
-            ..WorkerActivity::default()
-        }
+        WorkerActivity { tasks: tasks.collect(), ..WorkerActivity::default() }
     }
 }
 
 fn add_worker(site: &mut SiteActivity, worker: &WorkerActivity) {
-    site.cores_milli = site
-        .cores_milli
-        .saturating_add(u64::from(worker.unoffered_cores) * 1_000);
+    site.cores_milli = site.cores_milli.saturating_add(u64::from(worker.unoffered_cores) * 1_000);
     for task in &worker.tasks {
         let load = site.load_mut(task.key.master);
         if task.run_time.is_some() {
@@ -382,13 +344,9 @@ fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
     }
     site.workers = site.workers.saturating_add(reported.workers);
     site.cores_milli = site.cores_milli.saturating_add(reported.cores_milli);
-    site.used_cores_milli = site
-        .used_cores_milli
-        .saturating_add(reported.used_cores_milli);
+    site.used_cores_milli = site.used_cores_milli.saturating_add(reported.used_cores_milli);
     site.gpus_milli = site.gpus_milli.saturating_add(reported.gpus_milli);
-    site.used_gpus_milli = site
-        .used_gpus_milli
-        .saturating_add(reported.used_gpus_milli);
+    site.used_gpus_milli = site.used_gpus_milli.saturating_add(reported.used_gpus_milli);
     site.is_silent |= reported.is_silent;
     site.is_estimate |= reported.is_estimate;
     add_paused(site, &reported.paused_pools);
@@ -399,6 +357,5 @@ fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
 
 fn add_paused(site: &mut SiteActivity, pools: &[String]) {
     let remaining = PAUSED_POOLS_MAX.saturating_sub(site.paused_pools.len());
-    site.paused_pools
-        .extend(pools.iter().take(remaining).cloned());
+    site.paused_pools.extend(pools.iter().take(remaining).cloned());
 }

@@ -23,10 +23,7 @@ pub struct Admission<K> {
 
 impl<K> Default for Admission<K> {
     fn default() -> Self {
-        Self {
-            bytes_max: u64::MAX,
-            parked: BTreeSet::new(),
-        }
+        Self { bytes_max: u64::MAX, parked: BTreeSet::new() }
     }
 }
 

@@ -103,12 +103,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
     ) {
         let FileRef { digest, bytes } = file;
         let fetch = self.fetches.entry((link, digest)).or_insert_with(|| {
-            out.push(Output::Fetch {
-                link,
-                digest,
-                bytes,
-                urgency,
-            });
+            out.push(Output::Fetch { link, digest, bytes, urgency });
             ResultFetch {
                 bytes,
                 urgency,
@@ -156,12 +151,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         if fetch_result == FetchResult::DiskFull {
             self.out_of_space.insert((link, digest));
         }
-        out.push(Output::Fetch {
-            link,
-            digest,
-            bytes,
-            urgency: fetch.urgency,
-        });
+        out.push(Output::Fetch { link, digest, bytes, urgency: fetch.urgency });
         self.fetches.insert((link, digest), fetch);
         ResultFetchEnd::Retried
     }
@@ -182,10 +172,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
     /// deleted.
     pub fn is_stuck(&self) -> bool {
         !self.fetches.is_empty()
-            && self
-                .fetches
-                .values()
-                .all(|fetch| fetch.disk_full_count >= DISK_FULL_ATTEMPTS_MAX)
+            && self.fetches.values().all(|fetch| fetch.disk_full_count >= DISK_FULL_ATTEMPTS_MAX)
     }
 
     /// Defers all results except the one with the fewest missing bytes, and returns the deferred
@@ -201,19 +188,14 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 *sum = sum.saturating_add(fetch.bytes);
             }
         }
-        let smallest = missing_bytes
-            .iter()
-            .min_by_key(|(_, bytes)| **bytes)
-            .map(|(key, _)| *key);
+        let smallest = missing_bytes.iter().min_by_key(|(_, bytes)| **bytes).map(|(key, _)| *key);
         let continuing = smallest.filter(|_| missing_bytes.len() > 1 || self.deferred.is_empty());
         for fetch in self.fetches.values_mut() {
             fetch.waiting.retain(|key| Some(*key) == continuing);
             fetch.disk_full_count = 0;
         }
-        let newly_deferred: Vec<K> = missing_bytes
-            .into_keys()
-            .filter(|key| Some(*key) != continuing)
-            .collect();
+        let newly_deferred: Vec<K> =
+            missing_bytes.into_keys().filter(|key| Some(*key) != continuing).collect();
         self.deferred.extend(&newly_deferred);
         self.active_group = continuing.into_iter().collect();
         newly_deferred
@@ -223,10 +205,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
     /// files.
     pub fn take_resumed(&mut self) -> Vec<K> {
         if self.deferred.is_empty()
-            || self
-                .fetches
-                .values()
-                .any(|fetch| !fetch.waiting.is_disjoint(&self.active_group))
+            || self.fetches.values().any(|fetch| !fetch.waiting.is_disjoint(&self.active_group))
         {
             return Vec::new();
         }

@@ -62,19 +62,10 @@ impl ChildRegistry {
         let Some(link) = self.link_of(child) else {
             return;
         };
-        let Assignment {
-            master,
-            epoch,
-            tasks,
-            scarce,
-            usage_elsewhere,
-        } = assignment;
+        let Assignment { master, epoch, tasks, scarce, usage_elsewhere } = assignment;
         let mut templates = Vec::new();
         for task in &tasks {
-            let key = TaskKey {
-                master,
-                task: task.task,
-            };
+            let key = TaskKey { master, task: task.task };
             self.mark_held(child, key);
             if self.add_template(child, master, task.template) {
                 templates.extend(template_of(task).map(|template| (task.template, template)));

@@ -145,11 +145,7 @@ mod tests {
     const FILE_DIGEST: Digest = Digest([7; 32]);
 
     fn worker(number: usize) -> Peer {
-        Peer {
-            role: Role::Worker,
-            site: "campus".to_owned(),
-            name: format!("w{number}"),
-        }
+        Peer { role: Role::Worker, site: "campus".to_owned(), name: format!("w{number}") }
     }
 
     fn address(number: usize) -> SocketAddr {
@@ -174,10 +170,7 @@ mod tests {
             };
             // "w12" is worker 12.
             let other: usize = first.name[1..].parse().expect("a number");
-            assert!(
-                other < number,
-                "a worker downloads only from an earlier worker"
-            );
+            assert!(other < number, "a worker downloads only from an earlier worker");
             assert_eq!(first.address, address(other));
             served[other] += 1;
             hops[number] = hops[other] + 1;
@@ -203,10 +196,7 @@ mod tests {
             from_source += usize::from(peers.is_empty());
         }
         // Allow two copies for each complete turnover of the workers.
-        assert!(
-            from_source <= 2 * 5_000 / CONNECTED_COUNT,
-            "{from_source} copies"
-        );
+        assert!(from_source <= 2 * 5_000 / CONNECTED_COUNT, "{from_source} copies");
     }
 
     #[test]
@@ -214,11 +204,7 @@ mod tests {
         let mut trees = BroadcastTrees::default();
         let non_serving = SocketAddr::new(address(0).ip(), 0);
         for number in 0..14 {
-            let address = if number == 2 {
-                non_serving
-            } else {
-                address(number)
-            };
+            let address = if number == 2 { non_serving } else { address(number) };
             trees.join(FILE_DIGEST, &worker(number), address, |_| true);
         }
         let mut peers_for = |number: usize, address, departed_number: usize| {
@@ -243,14 +229,8 @@ mod tests {
             let peers = trees.join(FILE_DIGEST, &worker(number), address(number), |_| true);
             assert_eq!(peers.is_empty(), number < 2, "w{number}");
         }
-        let elsewhere = Peer {
-            site: "cloud".to_owned(),
-            ..worker(3)
-        };
-        assert_eq!(
-            trees.join(FILE_DIGEST, &elsewhere, address(3), |_| true),
-            []
-        );
+        let elsewhere = Peer { site: "cloud".to_owned(), ..worker(3) };
+        assert_eq!(trees.join(FILE_DIGEST, &elsewhere, address(3), |_| true), []);
         // Requests for many different files do not let the number of trees grow without limit.
         for number in 0..2 * TREES_MAX {
             let mut digest = FILE_DIGEST;

@@ -42,9 +42,7 @@ pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest
 
 /// Returns the total size of a task's distinct input files.
 pub fn input_bytes(template: &Template, body: &TaskBody) -> u64 {
-    inputs(template, body)
-        .values()
-        .fold(0, |sum, input| sum.saturating_add(input.file.bytes))
+    inputs(template, body).values().fold(0, |sum, input| sum.saturating_add(input.file.bytes))
 }
 
 /// The maximum number of attempts to fetch a file before its tasks are told that it is unavailable.
@@ -251,11 +249,7 @@ impl Cache {
                 self.counts.joined += 1;
                 InputState::Available
             }
-            FileState::Fetching(PendingFetch {
-                waiting,
-                link: source,
-                ..
-            }) => {
+            FileState::Fetching(PendingFetch { waiting, link: source, .. }) => {
                 waiting.insert(task);
                 // `joined` counts the requests that share a fetch with an earlier request.
                 self.counts.joined += u64::from(!is_first_pin || source.is_some());
@@ -281,11 +275,7 @@ impl Cache {
             self.pinned_bytes += entry.bytes;
             self.idle.remove(&(entry.last_used, file.digest));
         }
-        let FileState::Fetching(PendingFetch {
-            link: source @ None,
-            ..
-        }) = &mut entry.state
-        else {
+        let FileState::Fetching(PendingFetch { link: source @ None, .. }) = &mut entry.state else {
             return false;
         };
         *source = Some(link);
@@ -319,10 +309,8 @@ impl Cache {
 
     /// Undoes one call of [`Cache::request`].
     pub fn release(&mut self, task: TaskKey, digest: Digest) {
-        if let Some(CachedFile {
-            state: FileState::Fetching(fetch),
-            ..
-        }) = self.files.get_mut(&digest)
+        if let Some(CachedFile { state: FileState::Fetching(fetch), .. }) =
+            self.files.get_mut(&digest)
         {
             fetch.waiting.remove(&task);
             fetch.streamed_to.remove(&task);
@@ -435,20 +423,14 @@ impl Cache {
     pub fn reconnect(&mut self, link: LinkId, uses_link: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
         let mut to_fetch = Vec::new();
         for (digest, entry) in &mut self.files {
-            if let FileState::Fetching(PendingFetch {
-                link: source @ None,
-                waiting,
-                ..
-            }) = &mut entry.state
+            if let FileState::Fetching(PendingFetch { link: source @ None, waiting, .. }) =
+                &mut entry.state
                 && waiting.iter().any(|task| uses_link(*task))
             {
                 *source = Some(link);
                 entry.fetches += 1;
                 self.counts.fetches += 1;
-                to_fetch.push(FileRef {
-                    digest: *digest,
-                    bytes: entry.bytes,
-                });
+                to_fetch.push(FileRef { digest: *digest, bytes: entry.bytes });
             }
         }
         to_fetch
@@ -472,10 +454,7 @@ impl Cache {
         let RetentionCount { count, .. } =
             self.retentions.entry(file.digest).or_insert_with(|| {
                 self.retained_bytes += file.bytes;
-                RetentionCount {
-                    count: 0,
-                    bytes: file.bytes,
-                }
+                RetentionCount { count: 0, bytes: file.bytes }
             });
         *count += 1;
         let last_used = self.entry(file).last_used;
@@ -523,10 +502,7 @@ impl Cache {
             self.files.remove(&digest);
             return None;
         }
-        entry.state = FileState::Fetching(PendingFetch {
-            link,
-            ..PendingFetch::default()
-        });
+        entry.state = FileState::Fetching(PendingFetch { link, ..PendingFetch::default() });
         link?;
         entry.fetches += 1;
         self.counts.fetches += 1;
@@ -570,10 +546,7 @@ impl Cache {
         while self.stored.disk_bytes > bytes_max
             || self.idle.len() > CACHE_FILES_MAX
             || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX
-            || self
-                .idle
-                .first()
-                .is_some_and(|(last_used, _)| *last_used == OBSOLETE)
+            || self.idle.first().is_some_and(|(last_used, _)| *last_used == OBSOLETE)
         {
             let Some((_, digest)) = self.idle.pop_first() else {
                 break;
@@ -650,13 +623,7 @@ impl Cache {
     }
 
     pub fn is_stored(&self, digest: Digest) -> bool {
-        matches!(
-            self.files.get(&digest),
-            Some(CachedFile {
-                state: FileState::Stored,
-                ..
-            })
-        )
+        matches!(self.files.get(&digest), Some(CachedFile { state: FileState::Stored, .. }))
     }
 
     /// The number of pinned files: 0 when all work is done.
@@ -679,11 +646,7 @@ impl Cache {
     /// Returns the files with the most bytes requested by tasks, in descending order.
     fn busiest(&self) -> Vec<FileStatistics> {
         let mut busiest = BTreeMap::new();
-        for (digest, entry) in self
-            .files
-            .iter()
-            .filter(|(_, entry)| entry.request_count > 0)
-        {
+        for (digest, entry) in self.files.iter().filter(|(_, entry)| entry.request_count > 0) {
             let statistics = FileStatistics {
                 digest: *digest,
                 bytes: entry.bytes,
@@ -713,10 +676,7 @@ impl Cache {
             wanted: entry.request_count,
             fetches: entry.fetches,
         });
-        Explanation::FileAtForeman {
-            foreman: None,
-            cached,
-        }
+        Explanation::FileAtForeman { foreman: None, cached }
     }
 
     /// Checks the invariants.
@@ -724,10 +684,7 @@ impl Cache {
     /// # Panics
     /// Panics if an invariant is violated.
     pub fn check(&self) {
-        let stored = self
-            .files
-            .values()
-            .filter(|entry| matches!(entry.state, FileState::Stored));
+        let stored = self.files.values().filter(|entry| matches!(entry.state, FileState::Stored));
         assert_eq!(
             stored.map(|entry| entry.bytes).sum::<u64>(),
             self.stored.bytes,
@@ -760,11 +717,7 @@ impl Cache {
         if let Some(entry) = self.files.get_mut(&digest)
             && !self.retentions.contains_key(&digest)
         {
-            entry.last_used = if entry.is_obsolete {
-                OBSOLETE
-            } else {
-                self.clock
-            };
+            entry.last_used = if entry.is_obsolete { OBSOLETE } else { self.clock };
             self.idle.insert((entry.last_used, digest));
         }
     }

@@ -128,20 +128,12 @@ impl ChildRegistry {
         };
         sched.pause(child);
         let old_entry = self.children.remove(&child);
-        if let Some(KnownChild {
-            link: LinkState::Disconnected { until, .. },
-            ..
-        }) = &old_entry
-        {
+        if let Some(KnownChild { link: LinkState::Disconnected { until, .. }, .. }) = &old_entry {
             self.disconnected.remove(&(*until, child));
         }
         self.inventories.insert(child, InventoryProgress::default());
         // Start with no known templates, because the child may have restarted and lost them.
-        let state = LinkState::Connected {
-            link,
-            templates: BTreeSet::new(),
-            last_template: None,
-        };
+        let state = LinkState::Connected { link, templates: BTreeSet::new(), last_template: None };
         self.children.insert(
             child,
             KnownChild {
@@ -202,10 +194,7 @@ impl ChildRegistry {
         if sched.lease_count(child) == 0 && entry.slotless_tasks.is_empty() {
             until = now;
         }
-        entry.link = LinkState::Disconnected {
-            until,
-            extended_ends,
-        };
+        entry.link = LinkState::Disconnected { until, extended_ends };
         self.disconnected.insert((until, child));
         sched.pause(child);
         sched.end_speculative_copies_at(child);
@@ -214,8 +203,7 @@ impl ChildRegistry {
 
     /// Returns the child at a link, if it is a worker.
     pub fn worker_at(&self, link: LinkId) -> Option<&Peer> {
-        self.peer_of(self.child_at(link)?)
-            .filter(|peer| peer.role == Role::Worker)
+        self.peer_of(self.child_at(link)?).filter(|peer| peer.role == Role::Worker)
     }
 
     /// Passes a child's offer, which describes its workers, to the scheduler.
@@ -259,10 +247,7 @@ impl ChildRegistry {
     pub fn featured_workers(&self) -> impl Iterator<Item = (ChildId, &FeaturedWorker)> {
         let children = self.children.iter();
         children.flat_map(|(id, child)| {
-            child
-                .workers_with_features
-                .iter()
-                .map(move |worker| (id, worker))
+            child.workers_with_features.iter().map(move |worker| (id, worker))
         })
     }
 
@@ -274,22 +259,15 @@ impl ChildRegistry {
     /// Returns all sites below this process, each with the link that leads there. The sites of
     /// directly connected foremen come first.
     pub fn sites(&self) -> impl Iterator<Item = (&String, LinkId)> {
-        let foremen = || {
-            self.linked()
-                .filter(|(_, child)| child.peer.role == Role::Foreman)
-        };
+        let foremen = || self.linked().filter(|(_, child)| child.peer.role == Role::Foreman);
         let nested_sites =
             foremen().flat_map(|(link, child)| child.sites.iter().map(move |site| (site, link)));
-        foremen()
-            .map(|(link, child)| (&child.peer.site, link))
-            .chain(nested_sites)
+        foremen().map(|(link, child)| (&child.peer.site, link)).chain(nested_sites)
     }
 
     /// Returns the link that leads to a foreman of `site`.
     pub fn link_to_site(&self, site: &str) -> Option<LinkId> {
-        self.sites()
-            .find(|(name, _)| *name == site)
-            .map(|(_, link)| link)
+        self.sites().find(|(name, _)| *name == site).map(|(_, link)| link)
     }
 
     fn linked(&self) -> impl Iterator<Item = (LinkId, &KnownChild)> {
@@ -354,16 +332,12 @@ impl ChildRegistry {
             }
             return Vec::new();
         }
-        let Some(InventoryProgress {
-            confirmed_tasks: confirmed,
-            ..
-        }) = self.inventories.remove(&child)
+        let Some(InventoryProgress { confirmed_tasks: confirmed, .. }) =
+            self.inventories.remove(&child)
         else {
             return Vec::new();
         };
-        let held = sched
-            .leases_of(child)
-            .chain(entry.slotless_tasks.iter().copied());
+        let held = sched.leases_of(child).chain(entry.slotless_tasks.iter().copied());
         let missing: Vec<TaskKey> = held.filter(|key| !confirmed.contains(key)).collect();
         for key in &missing {
             entry.slotless_tasks.remove(key);
@@ -390,11 +364,8 @@ impl ChildRegistry {
     /// the registry and the scheduler.
     pub fn expire(&mut self, now: Time, sched: &mut Scheduler) -> Vec<ExpiredChild> {
         let mut expired = Vec::new();
-        while let Some((until, child)) = self
-            .disconnected
-            .first()
-            .copied()
-            .filter(|(until, _)| *until <= now)
+        while let Some((until, child)) =
+            self.disconnected.first().copied().filter(|(until, _)| *until <= now)
         {
             self.disconnected.remove(&(until, child));
             if let Some(partial) = self.expire_some_tasks(now, child, sched) {
@@ -405,12 +376,7 @@ impl ChildRegistry {
             if let Some(entry) = self.children.remove(&child) {
                 self.by_peer.remove(&entry.peer);
                 held.extend(entry.slotless_tasks);
-                expired.push(ExpiredChild {
-                    child,
-                    peer: entry.peer,
-                    held,
-                    is_removed: true,
-                });
+                expired.push(ExpiredChild { child, peer: entry.peer, held, is_removed: true });
             }
         }
         expired
@@ -427,42 +393,27 @@ impl ChildRegistry {
         sched: &Scheduler,
     ) -> Option<ExpiredChild> {
         let entry = self.children.get_mut(&child)?;
-        let LinkState::Disconnected {
-            until,
-            extended_ends,
-        } = &mut entry.link
-        else {
+        let LinkState::Disconnected { until, extended_ends } = &mut entry.link else {
             return None;
         };
         extended_ends.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
         // Check at most once per second, because a site may have thousands of tasks.
         *until = (*extended_ends.values().min()?).max(now + Span::secs(1));
         self.disconnected.insert((*until, child));
-        let mut held: Vec<TaskKey> = sched
-            .leases_of(child)
-            .filter(|key| !extended_ends.contains_key(key))
-            .collect();
+        let mut held: Vec<TaskKey> =
+            sched.leases_of(child).filter(|key| !extended_ends.contains_key(key)).collect();
         held.extend(std::mem::take(&mut entry.slotless_tasks));
-        Some(ExpiredChild {
-            child,
-            peer: entry.peer.clone(),
-            held,
-            is_removed: false,
-        })
+        Some(ExpiredChild { child, peer: entry.peer.clone(), held, is_removed: false })
     }
 
     /// Gives all disconnected children more time to reconnect.
     pub fn extend_graces(&mut self, extension: Span) {
         for (_, child) in std::mem::take(&mut self.disconnected) {
-            if let Some(LinkState::Disconnected {
-                until,
-                extended_ends,
-            }) = self.children.get_mut(&child).map(|entry| &mut entry.link)
+            if let Some(LinkState::Disconnected { until, extended_ends }) =
+                self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
                 *until = *until + extension;
-                extended_ends
-                    .values_mut()
-                    .for_each(|end| *end = *end + extension);
+                extended_ends.values_mut().for_each(|end| *end = *end + extension);
                 self.disconnected.insert((*until, child));
             }
         }
@@ -470,10 +421,9 @@ impl ChildRegistry {
 
     /// Returns the time at which the first grace period ends.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.disconnected.first().map(|(at, _)| Deadline {
-            at: *at,
-            why: "a lost child's grace ends",
-        })
+        self.disconnected
+            .first()
+            .map(|(at, _)| Deadline { at: *at, why: "a lost child's grace ends" })
     }
 
     /// The link of a connected child.
@@ -507,9 +457,7 @@ impl ChildRegistry {
 
     /// The site of a child; empty if the child is not known.
     pub fn site_of(&self, child: ChildId) -> Arc<str> {
-        self.children
-            .get(&child)
-            .map_or_else(Arc::default, |entry| Arc::clone(&entry.site))
+        self.children.get(&child).map_or_else(Arc::default, |entry| Arc::clone(&entry.site))
     }
 
     /// Records that a task with this template is assigned to `child`. Returns `true` if the
@@ -517,11 +465,9 @@ impl ChildRegistry {
     pub fn add_template(&mut self, child: ChildId, master: MasterId, template: TemplateId) -> bool {
         let template = (master, template);
         match self.children.get_mut(&child).map(|entry| &mut entry.link) {
-            Some(LinkState::Connected {
-                templates,
-                last_template,
-                ..
-            }) => last_template.replace(template) != Some(template) && templates.insert(template),
+            Some(LinkState::Connected { templates, last_template, .. }) => {
+                last_template.replace(template) != Some(template) && templates.insert(template)
+            }
             Some(LinkState::Disconnected { .. }) | None => false,
         }
     }
@@ -537,49 +483,34 @@ impl ChildRegistry {
     /// Forgets a template that is no longer in use. Returns the links that it was sent over.
     pub fn retire_template(&mut self, master: MasterId, template: TemplateId) -> Vec<LinkId> {
         let template = (master, template);
-        let links = self
-            .children
-            .values_mut()
-            .filter_map(|entry| match &mut entry.link {
-                LinkState::Connected {
-                    link,
-                    templates,
-                    last_template,
-                } => {
-                    last_template.take_if(|last_template| *last_template == template);
-                    templates.remove(&template).then_some(*link)
-                }
-                LinkState::Disconnected { .. } => None,
-            });
+        let links = self.children.values_mut().filter_map(|entry| match &mut entry.link {
+            LinkState::Connected { link, templates, last_template } => {
+                last_template.take_if(|last_template| *last_template == template);
+                templates.remove(&template).then_some(*link)
+            }
+            LinkState::Disconnected { .. } => None,
+        });
         links.collect()
     }
 
     /// Every connected child with its link, in order.
     pub fn connected(&self) -> impl Iterator<Item = ConnectedChild<'_>> {
-        self.children
-            .iter()
-            .filter_map(|(child, entry)| match entry.link {
-                LinkState::Connected { link, .. } => Some(ConnectedChild {
-                    id: child,
-                    link,
-                    peer: &entry.peer,
-                }),
-                LinkState::Disconnected { .. } => None,
-            })
+        self.children.iter().filter_map(|(child, entry)| match entry.link {
+            LinkState::Connected { link, .. } => {
+                Some(ConnectedChild { id: child, link, peer: &entry.peer })
+            }
+            LinkState::Disconnected { .. } => None,
+        })
     }
 
     /// Returns each disconnected child with the end of its grace period, earliest first.
     pub fn disconnected(&self) -> impl Iterator<Item = (ChildId, Time)> {
-        self.disconnected
-            .iter()
-            .map(|(until, child)| (*child, *until))
+        self.disconnected.iter().map(|(until, child)| (*child, *until))
     }
 
     /// The links of the connected foremen.
     pub fn foreman_links(&self) -> BTreeSet<LinkId> {
-        let foremen = self
-            .connected()
-            .filter(|child| child.peer.role == Role::Foreman);
+        let foremen = self.connected().filter(|child| child.peer.role == Role::Foreman);
         foremen.map(|child| child.link).collect()
     }
 

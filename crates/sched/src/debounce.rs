@@ -25,9 +25,6 @@ impl Debounce {
 
     /// Returns the time at which the report is due.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
-            at,
-            why: "the activity may have changed",
-        })
+        self.due.map(|at| Deadline { at, why: "the activity may have changed" })
     }
 }

@@ -40,11 +40,7 @@ pub(crate) struct Replies<T> {
 
 impl<T> Default for FanOut<T> {
     fn default() -> Self {
-        Self {
-            open: Vec::new(),
-            unanswered: BTreeMap::new(),
-            last_number: 0,
-        }
+        Self { open: Vec::new(), unanswered: BTreeMap::new(), last_number: 0 }
     }
 }
 
@@ -68,10 +64,7 @@ impl<T> FanOut<T> {
         recipients.retain(|link| self.open.len() < FAN_OUT_REQUESTS_MAX && !is_busy(link));
         self.last_number += 1;
         for link in &recipients {
-            self.unanswered
-                .entry(*link)
-                .or_default()
-                .push_back(self.last_number);
+            self.unanswered.entry(*link).or_default().push_back(self.last_number);
         }
         let links = recipients.iter().copied().collect();
         self.open.push(OpenRequest {
@@ -101,8 +94,7 @@ impl<T> FanOut<T> {
 
     /// Drops the requests that came from a lost link, and stops waiting for replies from it.
     pub fn disconnect(&mut self, link: LinkId) {
-        self.open
-            .retain(|request| request.replies.requester != link);
+        self.open.retain(|request| request.replies.requester != link);
         for number in self.unanswered.remove(&link).unwrap_or_default() {
             if let Some(request) = self.open_mut(number) {
                 request.replies.missing.remove(&link);
@@ -119,16 +111,13 @@ impl<T> FanOut<T> {
     /// Returns when [`FanOut::take_finished`] should next be called.
     pub fn deadline(&self) -> Option<Deadline> {
         let due_times = self.open.iter().map(OpenRequest::due);
-        due_times.min().map(|at| Deadline {
-            at,
-            why: "a request to the foremen below is to be answered",
-        })
+        due_times
+            .min()
+            .map(|at| Deadline { at, why: "a request to the foremen below is to be answered" })
     }
 
     fn open_mut(&mut self, number: u64) -> Option<&mut OpenRequest<T>> {
-        self.open
-            .iter_mut()
-            .find(|request| request.number == number)
+        self.open.iter_mut().find(|request| request.number == number)
     }
 }
 
@@ -136,11 +125,7 @@ impl<T> OpenRequest<T> {
     /// Returns when to answer the requester: immediately if all children have replied, and
     /// otherwise at the timeout.
     fn due(&self) -> Time {
-        if self.replies.missing.is_empty() {
-            Time(0)
-        } else {
-            self.until
-        }
+        if self.replies.missing.is_empty() { Time(0) } else { self.until }
     }
 }
 
@@ -167,12 +152,8 @@ mod tests {
         fan_out.add_reply(LinkId(2), [20]);
         assert_eq!(fan_out.take_finished(Time(0)), []);
         let until = fan_out.deadline().expect("the request is still open").at;
-        let replies = Replies {
-            requester: REQUESTER,
-            rows: vec![0, 20],
-            missing: links([3]),
-            skipped: 0,
-        };
+        let replies =
+            Replies { requester: REQUESTER, rows: vec![0, 20], missing: links([3]), skipped: 0 };
         assert_eq!(fan_out.take_finished(until), [replies]);
         assert_eq!(fan_out.deadline(), None);
     }

@@ -38,8 +38,7 @@ impl ForwardedRequests {
             return None;
         }
         self.last_number += 1;
-        self.open
-            .insert(self.last_number, ForwardedRequest { requester, child });
+        self.open.insert(self.last_number, ForwardedRequest { requester, child });
         Some(self.last_number)
     }
 
@@ -78,18 +77,14 @@ mod tests {
     const CHILD: LinkId = LinkId(2);
 
     fn requester(link: u32, request: u64) -> Requester {
-        Requester {
-            link: LinkId(link),
-            request,
-        }
+        Requester { link: LinkId(link), request }
     }
 
     #[test]
     fn duplicate_replies_and_replies_from_other_children_are_ignored() {
         let mut requests = ForwardedRequests::default();
-        let number = requests
-            .add(requester(1, 7), CHILD)
-            .expect("the request limit is not reached");
+        let number =
+            requests.add(requester(1, 7), CHILD).expect("the request limit is not reached");
         assert_eq!(requests.complete(LinkId(3), number), None);
         assert_eq!(requests.complete(CHILD, number + 1), None);
         assert_eq!(requests.complete(CHILD, number), Some(requester(1, 7)));

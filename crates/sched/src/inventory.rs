@@ -32,14 +32,11 @@ pub fn send_results<'a, E, C>(
 ) {
     let mut by_master: BTreeMap<MasterId, Vec<AttemptReport>> = BTreeMap::new();
     for (AttemptId { key, attempt_no }, ran) in results {
-        by_master
-            .entry(key.master)
-            .or_default()
-            .push(AttemptReport {
-                task: key.task,
-                attempt_no: *attempt_no,
-                end: AttemptEnd::Ran(Arc::clone(ran)),
-            });
+        by_master.entry(key.master).or_default().push(AttemptReport {
+            task: key.task,
+            attempt_no: *attempt_no,
+            end: AttemptEnd::Ran(Arc::clone(ran)),
+        });
     }
     for (master, reports) in by_master {
         for reports in cut(reports, AttemptReport::weight) {
@@ -86,10 +83,7 @@ pub struct AwaitedInventories {
 impl AwaitedInventories {
     /// Waits for `peers` until the timeout.
     pub fn new(peers: impl IntoIterator<Item = Peer>, until: Time) -> Self {
-        Self {
-            peers: peers.into_iter().collect(),
-            until,
-        }
+        Self { peers: peers.into_iter().collect(), until }
     }
 
     /// Extends the timeout.
@@ -124,11 +118,7 @@ impl AwaitedInventories {
     /// Returns when the wait ends. `why` labels the deadline in logs.
     pub fn deadline(&self, why: &'static str) -> Deadline {
         // If no child is left, return a deadline in the past to get an immediate tick.
-        let at = if self.peers.is_empty() {
-            Time(0)
-        } else {
-            self.until
-        };
+        let at = if self.peers.is_empty() { Time(0) } else { self.until };
         Deadline { at, why }
     }
 
@@ -155,13 +145,8 @@ mod tests {
         });
         let awaited = AwaitedInventories::new(peers, Time(0) + Span::secs(46));
 
-        let note = awaited
-            .to_restart_status(Time(0) + Span::secs(6))
-            .to_string();
+        let note = awaited.to_restart_status(Time(0) + Span::secs(6)).to_string();
 
-        assert!(
-            note.contains("at most 40 s for a/head and 1 more"),
-            "{note}"
-        );
+        assert!(note.contains("at most 40 s for a/head and 1 more"), "{note}");
     }
 }

@@ -61,15 +61,10 @@ impl JobEnds {
         };
         // A departed worker that reconnects had only lost its link, so drop its departure and keep
         // its original start time.
-        let departed_index = self
-            .awaiting_cause
-            .iter()
-            .position(|departed| departed.name == name);
+        let departed_index = self.awaiting_cause.iter().position(|departed| departed.name == name);
         let departed = departed_index.and_then(|index| self.awaiting_cause.remove(index));
         let since = departed.map_or(now, |departed| departed.connected_at);
-        self.connected_workers
-            .entry(child)
-            .or_insert((since, shape.memory_bytes));
+        self.connected_workers.entry(child).or_insert((since, shape.memory_bytes));
     }
 
     /// Records that the child at `link` is leaving. Call this before the child's leases end. For
@@ -145,10 +140,7 @@ impl JobEnds {
     fn queue_reports(&mut self, departed: &DepartedWorker, cause_from_pool: Option<JobEndCause>) {
         let cause = cause_from_pool.unwrap_or(JobEndCause::TimeLimit);
         let pool_name = pool_of_worker(&departed.name);
-        let pool = self
-            .growable_pools
-            .iter()
-            .find(|growable| Some(&*growable.name) == pool_name);
+        let pool = self.growable_pools.iter().find(|growable| Some(&*growable.name) == pool_name);
         // Whether the pool's next job may request more of the resource that ran out.
         let may_grow = pool.is_some_and(|pool| match cause {
             JobEndCause::TimeLimit => pool.time,
@@ -161,21 +153,20 @@ impl JobEnds {
         }
         for (master, attempts) in by_master {
             // `cut` splits the list into frames. With a size of 0 per entry, it splits by count.
-            self.ready_reports
-                .extend(cut(attempts, |_| 0).into_iter().map(|attempts| JobEnded {
-                    master,
-                    end: JobEnd {
-                        cause,
-                        // Round the microseconds up to whole seconds, because users see this value.
-                        time: Span::secs(departed.job_duration.0.div_ceil(1_000_000)),
-                        memory_bytes: departed.memory_bytes,
-                    },
-                    was_announced: departed.departure == Departure::Announced,
-                    was_foreseen: cause_from_pool.is_none(),
-                    may_grow,
-                    running: u32::try_from(departed.attempts.len()).unwrap_or(u32::MAX),
-                    attempts,
-                }));
+            self.ready_reports.extend(cut(attempts, |_| 0).into_iter().map(|attempts| JobEnded {
+                master,
+                end: JobEnd {
+                    cause,
+                    // Round the microseconds up to whole seconds, because users see this value.
+                    time: Span::secs(departed.job_duration.0.div_ceil(1_000_000)),
+                    memory_bytes: departed.memory_bytes,
+                },
+                was_announced: departed.departure == Departure::Announced,
+                was_foreseen: cause_from_pool.is_none(),
+                may_grow,
+                running: u32::try_from(departed.attempts.len()).unwrap_or(u32::MAX),
+                attempts,
+            }));
         }
     }
 }

@@ -16,10 +16,7 @@ pub struct JournalPosition {
 impl JournalPosition {
     /// Creates the position after the replayed records, which are already durable.
     pub fn new(last: Lsn) -> JournalPosition {
-        JournalPosition {
-            last,
-            assign_after: Lsn(0),
-        }
+        JournalPosition { last, assign_after: Lsn(0) }
     }
 
     /// Returns the sequence number of the last appended record.
@@ -45,9 +42,6 @@ impl JournalPosition {
 
     /// Returns the records that must be durable before the currently queued messages are sent.
     pub fn gates(&self) -> Gates {
-        Gates {
-            recorded: self.last,
-            assigned: self.assign_after,
-        }
+        Gates { recorded: self.last, assigned: self.assign_after }
     }
 }

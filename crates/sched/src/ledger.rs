@@ -28,11 +28,7 @@ pub struct Ledger {
 impl Ledger {
     /// Creates the ledger of a foreman, or of a master if the name is empty.
     pub fn new(foreman: String, link_timeout: Span) -> Ledger {
-        Ledger {
-            meter: Meter::new(link_timeout),
-            foreman,
-            ..Ledger::default()
-        }
+        Ledger { meter: Meter::new(link_timeout), foreman, ..Ledger::default() }
     }
 
     /// Returns the account to which an attempt is charged. An account is the key under which usage
@@ -51,11 +47,7 @@ impl Ledger {
     /// Charges an attempt. Short attempts are collected into one journal record, but a long attempt
     /// is journaled immediately, so that a crash loses little usage.
     pub fn add_attempt(&mut self, now: Time, attempt: &SiteTask) {
-        let due = if attempt.wall >= JOURNAL_DELAY {
-            now
-        } else {
-            now + JOURNAL_DELAY
-        };
+        let due = if attempt.wall >= JOURNAL_DELAY { now } else { now + JOURNAL_DELAY };
         self.add(due, self.account_of(attempt), attempt.usage());
     }
 
@@ -93,9 +85,7 @@ impl Ledger {
 
     /// Returns the charges that have not been journaled yet.
     pub fn pending(&self) -> impl Iterator<Item = (&UsageAccount, Usage)> {
-        self.pending
-            .iter()
-            .map(|(account, usage)| (account, *usage))
+        self.pending.iter().map(|(account, usage)| (account, *usage))
     }
 
     /// Removes the pending charges if they are due by `due_by`, and returns the rows to journal.
@@ -110,18 +100,12 @@ impl Ledger {
             account,
             hour,
         };
-        std::mem::take(&mut self.pending)
-            .into_iter()
-            .map(to_row)
-            .collect()
+        std::mem::take(&mut self.pending).into_iter().map(to_row).collect()
     }
 
     /// Returns when the pending charges are due.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
-            at,
-            why: "usage is recorded",
-        })
+        self.due.map(|at| Deadline { at, why: "usage is recorded" })
     }
 
     fn add(&mut self, due: Time, account: UsageAccount, usage: Usage) {

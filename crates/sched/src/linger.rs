@@ -28,10 +28,7 @@ impl Linger {
 
     /// Like [`Linger::is_over`], but waits at least for `min_delay`, which may change between calls.
     pub fn is_over_after(&mut self, now: Time, message_count: usize, min_delay: Span) -> bool {
-        let delay = self.delay.get_or_insert(Delay {
-            since: now,
-            until: now + LINGER,
-        });
+        let delay = self.delay.get_or_insert(Delay { since: now, until: now + LINGER });
         let is_high_rate = now >= delay.since + LINGER && message_count >= LINGER_BATCH_MIN;
         delay.until = delay.since + min_delay.max(if is_high_rate { LINGER_MAX } else { LINGER });
         now >= delay.until
@@ -44,10 +41,7 @@ impl Linger {
 
     /// Returns when to call [`Linger::is_over`] again.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.delay.map(|delay| Deadline {
-            at: delay.until,
-            why: LINGER_DEADLINE,
-        })
+        self.delay.map(|delay| Deadline { at: delay.until, why: LINGER_DEADLINE })
     }
 }
 
@@ -63,19 +57,13 @@ mod tests {
         let start = Time(1_000);
         let mut small_batch = Linger::default();
         assert!(!small_batch.is_over(start, 1));
-        assert_eq!(
-            small_batch.deadline().map(|deadline| deadline.at),
-            Some(start + LINGER)
-        );
+        assert_eq!(small_batch.deadline().map(|deadline| deadline.at), Some(start + LINGER));
         assert!(small_batch.is_over(start + LINGER, LINGER_BATCH_MIN - 1));
 
         let mut large_batch = Linger::default();
         assert!(!large_batch.is_over(start, 1));
         assert!(!large_batch.is_over(start + LINGER, LINGER_BATCH_MIN));
-        assert_eq!(
-            large_batch.deadline().map(|deadline| deadline.at),
-            Some(start + LINGER_MAX)
-        );
+        assert_eq!(large_batch.deadline().map(|deadline| deadline.at), Some(start + LINGER_MAX));
         assert!(large_batch.is_over(start + LINGER_MAX, LINGER_BATCH_MIN));
         large_batch.end();
         assert_eq!(large_batch.deadline(), None);

@@ -62,10 +62,7 @@ pub struct UnchargedRun<'a> {
 impl Meter {
     /// Creates a meter for links that time out after `link_timeout`.
     pub fn new(link_timeout: Span) -> Meter {
-        Meter {
-            link_timeout,
-            ..Meter::default()
-        }
+        Meter { link_timeout, ..Meter::default() }
     }
 
     /// Applies a worker's activity report, and charges the attempts that are no longer listed.
@@ -92,13 +89,7 @@ impl Meter {
             let mut metered = MeteredAttempt {
                 state: RunState::Running,
                 run_time,
-                ..MeteredAttempt::ended(
-                    now,
-                    RunCost {
-                        cores_milli: task.cores_milli,
-                        ..cost
-                    },
-                )
+                ..MeteredAttempt::ended(now, RunCost { cores_milli: task.cores_milli, ..cost })
             };
             // If the task was running before and its run time has not gone backwards, this is still
             // the same attempt. Carry over the time that is already charged.
@@ -125,9 +116,7 @@ impl Meter {
         }
         // The remaining costs belong to attempts that are not running. Keep them for `note_end`.
         for (key, cost) in costs {
-            attempts
-                .entry(key)
-                .or_insert_with(|| MeteredAttempt::ended(now, cost));
+            attempts.entry(key).or_insert_with(|| MeteredAttempt::ended(now, cost));
         }
         charges
     }
@@ -149,10 +138,8 @@ impl Meter {
         {
             return None;
         }
-        let metered = self
-            .workers
-            .get_mut(worker)
-            .and_then(|attempts| attempts.remove(&attempt.key));
+        let metered =
+            self.workers.get_mut(worker).and_then(|attempts| attempts.remove(&attempt.key));
         let mut metered = metered.or_else(|| Some(MeteredAttempt::ended(now, lease_cost?)))?;
         let AttemptEnd::Ran(ran) = end else {
             return metered.charge_interrupted(now, Span::ZERO, attempt.key, worker);
@@ -184,8 +171,7 @@ impl Meter {
         let may_report = |metered: &MeteredAttempt| {
             metered.state == RunState::Running || now.since(metered.reported_at) < RESERVE_LIFETIME
         };
-        self.workers
-            .retain(|_, attempts| attempts.values().any(may_report));
+        self.workers.retain(|_, attempts| attempts.values().any(may_report));
         charges
     }
 

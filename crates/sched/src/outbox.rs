@@ -15,20 +15,12 @@ use muster_proto::{AttemptId, AttemptNo, Digest, LinkId, Lsn, MasterId, TaskId, 
 
 /// Returns an output that sends `frame` immediately.
 pub fn send_now<E, C>(link: LinkId, frame: impl Into<Frame>) -> Output<E, C> {
-    Output::Send {
-        link,
-        frame: frame.into(),
-        gate: Gate::Now,
-    }
+    Output::Send { link, frame: frame.into(), gate: Gate::Now }
 }
 
 /// Returns an output that sends `frame` once the journal record `lsn` is durable.
 pub fn send_after<E, C>(lsn: Lsn, link: LinkId, frame: impl Into<Frame>) -> Output<E, C> {
-    Output::Send {
-        link,
-        frame: frame.into(),
-        gate: Gate::Durable(lsn),
-    }
+    Output::Send { link, frame: frame.into(), gate: Gate::Durable(lsn) }
 }
 
 /// Messages that are sent at the end of the turn, by link and master.
@@ -66,10 +58,7 @@ impl Outbox {
     /// not started. A running attempt gets its time limit extended instead.
     pub fn revise(&mut self, link: LinkId, attempt: AttemptId, time_limit: Option<Span>) {
         let by_limit = self.revised.entry((link, attempt.key.master)).or_default();
-        by_limit
-            .entry(time_limit)
-            .or_default()
-            .push((attempt.key.task, attempt.attempt_no));
+        by_limit.entry(time_limit).or_default().push((attempt.key.task, attempt.attempt_no));
     }
 
     /// Reports the end of an attempt to a parent.
@@ -118,20 +107,14 @@ impl Outbox {
     /// Asks a parent for permission to start a speculative copy of an attempt, or grants a child
     /// that permission.
     pub fn speculate(&mut self, link: LinkId, attempt: AttemptId) {
-        let attempts = self
-            .speculated
-            .entry((link, attempt.key.master))
-            .or_default();
+        let attempts = self.speculated.entry((link, attempt.key.master)).or_default();
         attempts.push((attempt.key.task, attempt.attempt_no));
     }
 
     /// Tells a child that it can forget a template (settings shared by many tasks), because no task
     /// refers to it any more.
     pub fn retire_template(&mut self, link: LinkId, master: MasterId, template: TemplateId) {
-        self.retired_templates
-            .entry((link, master))
-            .or_default()
-            .push(template);
+        self.retired_templates.entry((link, master)).or_default().push(template);
     }
 
     /// Tells a child to keep or release a result file. The message is sent before this turn's
@@ -185,11 +168,7 @@ impl Outbox {
             // `cut` splits a list into frame-sized batches. Its closure gives an item's size, so
             // `|_| 0` limits only the number of items.
             for attempts in cut(attempts, |_| 0) {
-                out.push(send_after(
-                    gates.assigned,
-                    link,
-                    Cancel { master, attempts },
-                ));
+                out.push(send_after(gates.assigned, link, Cancel { master, attempts }));
             }
         }
     }
@@ -245,15 +224,7 @@ impl Outbox {
         for ((link, master), by_limit) in std::mem::take(&mut self.revised) {
             for (time_limit, attempts) in by_limit {
                 for attempts in cut(attempts, |_| 0) {
-                    send(
-                        link,
-                        Frame::from(Revise {
-                            master,
-                            attempts,
-                            time_limit,
-                        }),
-                        assigned,
-                    );
+                    send(link, Frame::from(Revise { master, attempts, time_limit }), assigned);
                 }
             }
         }

@@ -42,8 +42,7 @@ impl PoolCapacities {
     pub fn notes(&self) -> Vec<PoolNote> {
         let has_no_alternative = |note: &&PoolNote| {
             note.tasks.iter().all(|tasks| {
-                self.capacities_for(tasks)
-                    .all(|(_, spare_workers)| spare_workers == 0)
+                self.capacities_for(tasks).all(|(_, spare_workers)| spare_workers == 0)
             })
         };
         self.notes
@@ -62,9 +61,7 @@ impl PoolCapacities {
 
     /// Returns whether the pools behind a link can start a worker.
     pub fn has_spare_capacity(&self, link: LinkId) -> bool {
-        self.spare_by_link
-            .get(&link)
-            .is_some_and(|spare_workers| *spare_workers > 0)
+        self.spare_by_link.get(&link).is_some_and(|spare_workers| *spare_workers > 0)
     }
 
     /// Removes a lost link. Returns whether it had pools.
@@ -75,11 +72,8 @@ impl PoolCapacities {
 
     /// Returns the total number of workers that all pools can still start.
     pub fn total(&self) -> u32 {
-        let sum: u64 = self
-            .spare_by_link
-            .values()
-            .map(|spare_workers| u64::from(*spare_workers))
-            .sum();
+        let sum: u64 =
+            self.spare_by_link.values().map(|spare_workers| u64::from(*spare_workers)).sum();
         u32::try_from(sum).unwrap_or(u32::MAX)
     }
 
@@ -110,15 +104,10 @@ mod tests {
         let mut capacities = PoolCapacities::default();
         capacities.set_spare_capacity(LinkId(1), 1);
         capacities.set_spare_capacity(LinkId(2), 50);
-        let tasks = WaitingTasks {
-            resources: Resources::cores(1),
-            ..WaitingTasks::default()
-        };
+        let tasks = WaitingTasks { resources: Resources::cores(1), ..WaitingTasks::default() };
         let note = PoolNote::new(
             Some(&tasks),
-            muster_proto::reason::NoteKind::SubmitterExcluded {
-                foreman: "head".to_owned(),
-            },
+            muster_proto::reason::NoteKind::SubmitterExcluded { foreman: "head".to_owned() },
         );
 
         capacities.set_notes(LinkId(2), vec![note.clone()]);

@@ -41,9 +41,7 @@ struct PoolWorkers {
 impl PoolTable {
     /// Adds or updates the worker at `link` with the resources that it offers. Ignores foremen.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, children: &ChildRegistry) {
-        let peer = children
-            .child_at(link)
-            .and_then(|child| children.peer_of(child));
+        let peer = children.child_at(link).and_then(|child| children.peer_of(child));
         let Some(peer) = peer.filter(|peer| peer.role == Role::Worker) else {
             return;
         };
@@ -72,9 +70,7 @@ impl PoolTable {
     /// replaced with the foreman's site. The process that submits a pool's batch jobs also sends
     /// reports. It has no workers below it, so its worker counts are set to zero.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
-        let foreman = children
-            .child_at(link)
-            .and_then(|child| children.peer_of(child));
+        let foreman = children.child_at(link).and_then(|child| children.peer_of(child));
         for pool in &mut frame.pools {
             match foreman {
                 Some(_) if children.link_to_site(&pool.site) == Some(link) => {}
@@ -93,10 +89,8 @@ impl PoolTable {
             return;
         };
         self.has_changed = true;
-        let pool = self
-            .pools
-            .get_mut(&worker.pool)
-            .expect("every known worker's pool is in the table");
+        let pool =
+            self.pools.get_mut(&worker.pool).expect("every known worker's pool is in the table");
         pool.count -= 1;
         pool.slots -= u64::from(worker.slots);
         // Keep the host's entry only if another worker remains on the host.
@@ -128,9 +122,7 @@ impl PoolTable {
         let mut merged: BTreeMap<PoolKey, PoolSummary> = BTreeMap::new();
         for pool in local.chain(self.reported.values().flatten().cloned()) {
             let entry = merged.entry((pool.site.clone(), pool.name.clone()));
-            entry
-                .and_modify(|existing| existing.merge(&pool))
-                .or_insert(pool);
+            entry.and_modify(|existing| existing.merge(&pool)).or_insert(pool);
         }
         merged.into_values().take(POOLS_MAX).collect()
     }
@@ -176,16 +168,9 @@ mod tests {
         let sizes = |table: &PoolTable| -> Vec<String> {
             let pools = table.summaries().into_iter();
             pools
-                .map(
-                    |PoolSummary {
-                         site, name, size, ..
-                     }| {
-                        format!(
-                            "{site}/{name} {} {} {}",
-                            size.workers, size.hosts, size.slots
-                        )
-                    },
-                )
+                .map(|PoolSummary { site, name, size, .. }| {
+                    format!("{site}/{name} {} {} {}", size.workers, size.hosts, size.slots)
+                })
                 .collect()
         };
         // The columns are site/pool, workers, hosts and slots.
@@ -194,14 +179,7 @@ mod tests {
         // The foreman of site `a` reports two `big-gpu` workers under another site's name.
         let mut pools = table.summaries().split_off(1);
         pools[0].site = "another".to_owned();
-        table.set_reported(
-            LinkId(4),
-            Pools {
-                pools,
-                ..Pools::default()
-            },
-            &children,
-        );
+        table.set_reported(LinkId(4), Pools { pools, ..Pools::default() }, &children);
         table.disconnect(LinkId(1));
         table.disconnect(LinkId(3));
         // The foreman's two workers count for site `a`, as does the one that is still connected.

@@ -91,9 +91,7 @@ impl PoolTracker {
         if !is_local_pool && waiting.is_empty() {
             self.idle_foremen.insert(link);
         }
-        let foreman = children
-            .child_at(link)
-            .and_then(|child| children.peer_of(child));
+        let foreman = children.child_at(link).and_then(|child| children.peer_of(child));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
                 && self.capacities.has_spare_capacity(link)
@@ -114,11 +112,7 @@ impl PoolTracker {
         Demand {
             tasks,
             drained,
-            samples: if is_local_pool {
-                self.samples.collect(sched)
-            } else {
-                Vec::new()
-            },
+            samples: if is_local_pool { self.samples.collect(sched) } else { Vec::new() },
         }
     }
 
@@ -165,11 +159,9 @@ impl PoolTracker {
     ) {
         if self.operator_links.contains(&link) {
             sched.set_retiring_jobs(&frame.retiring);
-            self.pending_jobs
-                .insert(link, std::mem::take(&mut frame.pending));
+            self.pending_jobs.insert(link, std::mem::take(&mut frame.pending));
         }
-        self.capacities
-            .set_notes(link, std::mem::take(&mut frame.notes));
+        self.capacities.set_notes(link, std::mem::take(&mut frame.notes));
         let old_limits = self.size_limits.insert(link, frame.limits.clone());
         self.has_changed |= old_limits.unwrap_or_default() != frame.limits;
         self.update_notes();
@@ -183,10 +175,7 @@ impl PoolTracker {
         self.idle_foremen.remove(&link);
         self.operator_links.remove(&link);
         self.pending_jobs.remove(&link);
-        self.has_changed |= self
-            .size_limits
-            .remove(&link)
-            .is_some_and(|limits| !limits.is_empty());
+        self.has_changed |= self.size_limits.remove(&link).is_some_and(|limits| !limits.is_empty());
         if let Some(table) = &mut self.table {
             table.disconnect(link);
         }
@@ -199,12 +188,7 @@ impl PoolTracker {
 
     /// Returns the size that each running pool may reach.
     pub fn limits(&self) -> Vec<PoolLimit> {
-        self.size_limits
-            .values()
-            .flatten()
-            .copied()
-            .take(POOLS_MAX)
-            .collect()
+        self.size_limits.values().flatten().copied().take(POOLS_MAX).collect()
     }
 
     /// Whether the pools behind a link have said that they cannot run these tasks.
@@ -219,11 +203,7 @@ impl PoolTracker {
 
     /// Returns a note for each of this process's own pools whose jobs have been pending for a while.
     pub fn pending_notes(&self) -> impl Iterator<Item = NoteKind> {
-        self.pending_jobs
-            .values()
-            .flatten()
-            .cloned()
-            .map(NoteKind::JobsPending)
+        self.pending_jobs.values().flatten().cloned().map(NoteKind::JobsPending)
     }
 
     /// Whether the pools at a link belong to the site's operator.
@@ -239,10 +219,7 @@ impl PoolTracker {
 
     /// Returns the state of each pool.
     pub fn summaries(&self) -> Vec<PoolSummary> {
-        self.table
-            .iter()
-            .flat_map(|table| table.summaries())
-            .collect()
+        self.table.iter().flat_map(|table| table.summaries()).collect()
     }
 
     /// Returns whether jobs and workers are counted by pool.
@@ -252,9 +229,7 @@ impl PoolTracker {
 
     /// Returns whether the summaries or notes have changed since the last call.
     pub fn take_changed(&mut self) -> bool {
-        self.table
-            .as_mut()
-            .is_some_and(|table| table.take_changed())
+        self.table.as_mut().is_some_and(|table| table.take_changed())
             | std::mem::take(&mut self.has_changed)
     }
 }

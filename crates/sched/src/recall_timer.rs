@@ -37,10 +37,7 @@ pub struct RecallTimer {
 impl RecallTimer {
     /// Returns the time of the next search for tasks to recall.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
-            at,
-            why: "children may return what they have not begun",
-        })
+        self.due.map(|at| Deadline { at, why: "children may return what they have not begun" })
     }
 
     /// Returns the tasks to recall now, each with the child that holds it. Called in each event
@@ -75,9 +72,7 @@ impl RecallTimer {
             Span(INTERVAL_MIN.0 * (1 + sched.open_child_count() / CHILDREN_PER_STEP));
         self.next_search = now + min_interval;
         let to_recall = sched.find_recall_candidates(RECALLED_MAX);
-        let is_repeat = to_recall
-            .iter()
-            .all(|placement| self.last_recall.contains(placement));
+        let is_repeat = to_recall.iter().all(|placement| self.last_recall.contains(placement));
         if is_repeat && now < self.next_repeat {
             self.due = Some(self.next_repeat.max(self.next_search));
             return Vec::new();
@@ -85,11 +80,7 @@ impl RecallTimer {
         // Keep repeating the recall with back-off, because a child may only be able to return a
         // task later, once its inputs arrive or a worker gives it back.
         let doubled = (self.backoff + self.backoff).min(INTERVAL_MAX);
-        self.backoff = if is_repeat {
-            doubled.max(min_interval)
-        } else {
-            min_interval
-        };
+        self.backoff = if is_repeat { doubled.max(min_interval) } else { min_interval };
         self.next_repeat = now + self.backoff;
         self.due = Some(self.next_repeat);
         self.second_last_recall =
@@ -107,13 +98,10 @@ impl RecallTimer {
         sched: &Scheduler,
     ) -> bool {
         let returned = Placement { key, child };
-        let was_recalled = [
-            &mut self.last_recall,
-            &mut self.second_last_recall,
-            &mut self.other_recalls,
-        ]
-        .map(|recalled| recalled.remove(&returned))
-        .contains(&true);
+        let was_recalled =
+            [&mut self.last_recall, &mut self.second_last_recall, &mut self.other_recalls]
+                .map(|recalled| recalled.remove(&returned))
+                .contains(&true);
         // If a second (speculative) copy of the task is on another child, the task continues there
         // instead of returning to its queue.
         was_recalled

@@ -14,19 +14,11 @@ pub struct RunClock {
 impl RunClock {
     /// Starts the clock of an attempt that has already run for `initial_run_time`.
     pub fn start(now: Time, initial_run_time: Span) -> RunClock {
-        RunClock {
-            initial_run_time,
-            started_at: now,
-        }
+        RunClock { initial_run_time, started_at: now }
     }
 
     /// Returns the run time, but at least one microsecond, because zero means "not started".
     pub fn read(self, now: Time) -> Span {
-        Span(
-            self.initial_run_time
-                .0
-                .saturating_add(now.since(self.started_at).0)
-                .max(1),
-        )
+        Span(self.initial_run_time.0.saturating_add(now.since(self.started_at).0).max(1))
     }
 }

@@ -254,8 +254,7 @@ impl Scheduler {
             let category = self.categories.acquire(&spec.category);
             let supply = self.census.supply_for(&spec.request.resources);
             let number = self.classes.insert(spec, category, supply);
-            self.limits
-                .add_class(number, &self.classes.get(number).spec);
+            self.limits.add_class(number, &self.classes.get(number).spec);
             self.apply_excluded_names(number);
             number
         });
@@ -292,9 +291,7 @@ impl Scheduler {
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offer_period_id);
         let position = default_position(key);
-        let task = self
-            .tasks
-            .insert(key, class.0, SchedulingState::Ready { position, avoid });
+        let task = self.tasks.insert(key, class.0, SchedulingState::Ready { position, avoid });
         self.enter_queue(task);
     }
 
@@ -321,16 +318,10 @@ impl Scheduler {
         let ranks = [from, to].map(|class| self.rank(class.0));
         while self.classes.get(from.0).queue.length > 0 {
             let task = self.classes.get(from.0).queue.first;
-            self.classes
-                .get_mut(from.0)
-                .queue
-                .remove(&mut self.tasks, task);
+            self.classes.get_mut(from.0).queue.remove(&mut self.tasks, task);
             self.tasks.get_mut(task).class = to.0;
             self.reserved.note_departure(task, self.tasks.get(task).key);
-            self.classes
-                .get_mut(to.0)
-                .queue
-                .insert(&mut self.tasks, task);
+            self.classes.get_mut(to.0).queue.insert(&mut self.tasks, task);
         }
         for (class, rank) in [from, to].into_iter().zip(ranks) {
             self.update_rank(class.0, rank);
@@ -350,16 +341,11 @@ impl Scheduler {
     /// # Panics
     /// Panics if the child is unknown or `class` has been released.
     pub fn adopt(&mut self, key: TaskKey, class: ClassId, child: ChildId) {
-        let child_number = self
-            .children
-            .find(child)
-            .expect("a child is added before it lists tasks");
+        let child_number =
+            self.children.find(child).expect("a child is added before it lists tasks");
         match self.tasks.find(key) {
             None => {
-                let state = SchedulingState::Leased {
-                    child: child_number,
-                    since: self.now,
-                };
+                let state = SchedulingState::Leased { child: child_number, since: self.now };
                 let task = self.tasks.insert(key, class.0, state);
                 self.begin_lease(task, child_number);
             }
@@ -412,8 +398,7 @@ impl Scheduler {
         // A recall stops the prefetching of a class. Resume it, now that there is a fresh run time
         // measurement.
         self.classes.get_mut(class_number).was_recalled = false;
-        self.classes
-            .change_shares(class_number, |share, _| share.run_times.add(run_time));
+        self.classes.change_shares(class_number, |share, _| share.run_times.add(run_time));
         self.categories.get_mut(category).run_times.add(run_time);
         if let Some(child) = self.tasks.get(task).state.child() {
             // Also record the run time for the site and the child. `Algorithm::FastestTime`
@@ -421,14 +406,10 @@ impl Scheduler {
             let holder = self.children.get_mut(child);
             if self.estimates.site_count > 1 || self.foreman_count > 1 {
                 let estimate = &mut self.categories.get_mut(category).estimate;
-                self.estimates
-                    .add_run(self.now, key, holder.site_number, estimate, run_time);
+                self.estimates.add_run(self.now, key, holder.site_number, estimate, run_time);
             }
             holder.end_probe(class_number, task, self.now, Some(run_time));
-            holder
-                .run_times
-                .or_insert_with(category, RunTimes::default)
-                .add(run_time);
+            holder.run_times.or_insert_with(category, RunTimes::default).add(run_time);
         }
         if !self.straggler_aborts.is_empty() {
             self.straggler_aborts.remove(&key);
@@ -465,9 +446,7 @@ impl Scheduler {
     /// Returns the actual and the fair share of each master, in percent of the total usage.
     /// Returns nothing if there is only one master.
     pub fn shares(&self) -> Vec<SharePercentages<MasterId>> {
-        self.classes
-            .projects
-            .share_percentages(&self.total_resources)
+        self.classes.projects.share_percentages(&self.total_resources)
     }
 
     /// Returns the numbers of waiting and of leased tasks.
@@ -481,16 +460,12 @@ impl Scheduler {
 
     /// Returns the number of tasks that a child holds.
     pub fn lease_count(&self, child: ChildId) -> u32 {
-        self.children
-            .find(child)
-            .map_or(0, |number| self.children.get(number).leases.length)
+        self.children.find(child).map_or(0, |number| self.children.get(number).leases.length)
     }
 
     /// Returns the number of one-core tasks that a child can run at once.
     pub fn slot_count(&self, child: ChildId) -> u32 {
-        self.children
-            .find(child)
-            .map_or(0, |number| self.children.get(number).core_slots)
+        self.children.find(child).map_or(0, |number| self.children.get(number).core_slots)
     }
 
     /// Returns the shapes that a child offers, each with its number of workers.
@@ -501,10 +476,7 @@ impl Scheduler {
 
     /// Returns the tasks that a child holds, excluding speculative copies. Sorts them on each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
-        let leases = self
-            .children
-            .find(child)
-            .map(|number| &self.children.get(number).leases);
+        let leases = self.children.find(child).map(|number| &self.children.get(number).leases);
         let tasks = leases.into_iter().flat_map(|list| self.tasks.iter(list));
         let originals = tasks.filter(|task| !self.is_speculative_copy(*task));
         let mut keys: Vec<TaskKey> = originals.map(|task| self.tasks.get(task).key).collect();
@@ -514,10 +486,7 @@ impl Scheduler {
 
     /// Leases a task to `child`. The task must not be in a queue or in another child's lease list.
     fn begin_lease(&mut self, task: u32, child: u32) {
-        self.tasks.get_mut(task).state = SchedulingState::Leased {
-            child,
-            since: self.now,
-        };
+        self.tasks.get_mut(task).state = SchedulingState::Leased { child, since: self.now };
         if !self.affinities.is_empty() {
             self.affinities.remove(&self.tasks.get(task).key);
         }
@@ -558,8 +527,7 @@ impl Scheduler {
         self.touch_work(class_number, child).leased -= 1;
         // Some masters send their next task only after they get a result. Record when the lease
         // ended, so that the slot can be kept free briefly for that task. See `awaited_master`.
-        self.classes
-            .change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
+        self.classes.change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
         self.classes.get_mut(class_number).leased -= 1;
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
@@ -569,8 +537,7 @@ impl Scheduler {
             holder.note_ended_task_input(group.file);
         }
         let request = self.classes.get(class_number).spec.request.clone();
-        self.project_resources
-            .release(&self.classes.get(class_number).spec.project_resources);
+        self.project_resources.release(&self.classes.get(class_number).spec.project_resources);
         if let Some(site) = &mut holder.report {
             site.end_lease(class_number, &request);
         }
@@ -583,10 +550,7 @@ impl Scheduler {
 
     /// Returns the recent mean run time of a class's category.
     fn typical_run_time(&self, class: u32) -> Option<Span> {
-        self.categories
-            .get(self.classes.get(class).category)
-            .run_times
-            .recent()
+        self.categories.get(self.classes.get(class).category).run_times.recent()
     }
 
     /// Returns how long a task of this class may be expected to run at most: its time limit, or
@@ -624,10 +588,7 @@ impl Scheduler {
     /// must update.
     fn leave_queue(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
-        self.classes
-            .get_mut(class)
-            .queue
-            .remove(&mut self.tasks, task);
+        self.classes.get_mut(class).queue.remove(&mut self.tasks, task);
         self.file_groups.leave_queue(task);
         self.reserved.note_departure(task, self.tasks.get(task).key);
         self.counts.ready -= 1;
@@ -654,8 +615,7 @@ impl Scheduler {
         };
         self.order.unpark(number, None, spec.size());
         self.pass.blocked.retain(|blocked| *blocked != number);
-        self.reservations
-            .trim(|class| if class == number { 0 } else { u32::MAX });
+        self.reservations.trim(|class| if class == number { 0 } else { u32::MAX });
         self.classes_with_exclusions.remove(&number);
         self.limits.remove_class(self.now, number, &spec);
         let removed_category = self.categories.release(category);
@@ -687,11 +647,9 @@ impl Scheduler {
         if new == old_rank {
             return;
         }
-        self.order
-            .replace(old_rank, new, self.classes.get(number).spec.size());
+        self.order.replace(old_rank, new, self.classes.get(number).spec.size());
         if new.is_some() != old_rank.is_some() {
-            self.classes
-                .change_queued(number, new.is_some().into(), old_rank.is_some().into());
+            self.classes.change_queued(number, new.is_some().into(), old_rank.is_some().into());
         }
     }
 }

@@ -44,22 +44,14 @@ struct Page<V> {
 
 impl<V> Page<V> {
     fn empty() -> Box<Self> {
-        Box::new(Self {
-            slots: [const { None }; PAGE_SLOTS as usize],
-            used: 0,
-        })
+        Box::new(Self { slots: [const { None }; PAGE_SLOTS as usize], used: 0 })
     }
 }
 
 impl<K: Numbered, V> SeqMap<K, V> {
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        Self {
-            pages: VecDeque::new(),
-            base: 0,
-            len: 0,
-            keys: PhantomData,
-        }
+        Self { pages: VecDeque::new(), base: 0, len: 0, keys: PhantomData }
     }
 
     pub fn len(&self) -> usize {
@@ -157,8 +149,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
                 Some(page) if is_whole => page.used as usize,
                 Some(_) => {
                     let keys = self.entries_in_pages(index..index + 1);
-                    keys.filter(|(key, _)| numbers.contains(&key.number()))
-                        .count()
+                    keys.filter(|(key, _)| numbers.contains(&key.number())).count()
                 }
                 None => 0,
             }
@@ -172,10 +163,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
             let page = (number / PAGE_SLOTS).saturating_sub(self.base);
             usize::try_from(page).map_or(self.pages.len(), |page| page.min(self.pages.len()))
         };
-        clamp(*numbers.start())
-            ..clamp(*numbers.end())
-                .saturating_add(1)
-                .min(self.pages.len())
+        clamp(*numbers.start())..clamp(*numbers.end()).saturating_add(1).min(self.pages.len())
     }
 
     fn entries_in_pages(&self, pages: Range<usize>) -> impl DoubleEndedIterator<Item = (K, &V)> {
@@ -309,10 +297,7 @@ mod tests {
 
     fn assert_matches_model(map: &SeqMap<TaskId, u64>, model: &BTreeMap<TaskId, u64>) {
         assert_eq!(map.len(), model.len());
-        assert!(
-            map.iter()
-                .eq(model.iter().map(|(key, value)| (*key, value)))
-        );
+        assert!(map.iter().eq(model.iter().map(|(key, value)| (*key, value))));
         assert!(map.keys().rev().eq(model.keys().rev().copied()));
     }
 
@@ -345,18 +330,12 @@ mod tests {
         }
         assert_matches_model(&map, &model);
         map.values_mut().for_each(|value| *value += 1);
-        assert_eq!(
-            map.values().sum::<u64>(),
-            model.values().sum::<u64>() + model.len() as u64
-        );
+        assert_eq!(map.values().sum::<u64>(), model.values().sum::<u64>() + model.len() as u64);
         let all: Vec<TaskId> = model.keys().copied().collect();
         for key in all {
             assert!(map.remove(&key).is_some());
         }
-        assert!(
-            map.is_empty() && map.pages.is_empty(),
-            "an empty map has no pages"
-        );
+        assert!(map.is_empty() && map.pages.is_empty(), "an empty map has no pages");
     }
 
     #[test]

@@ -15,9 +15,7 @@ pub struct SmallMap<K, V> {
 impl<K: Ord + Copy, V> SmallMap<K, V> {
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        Self {
-            entries: SmallVec::new_const(),
-        }
+        Self { entries: SmallVec::new_const() }
     }
 
     pub fn len(&self) -> usize {

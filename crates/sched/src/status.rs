@@ -15,9 +15,7 @@ impl ChildRegistry {
         sched: &Scheduler,
         is_listed: fn(Role) -> bool,
     ) -> impl Iterator<Item = LinkStatus> {
-        let listed = self
-            .connected()
-            .filter(move |child| is_listed(child.peer.role));
+        let listed = self.connected().filter(move |child| is_listed(child.peer.role));
         listed.map(|ConnectedChild { id, peer, .. }| LinkStatus {
             is_below: true,
             slots: sched.slot_count(id),
@@ -40,10 +38,7 @@ impl ChildRegistry {
                 })
             })
             .collect();
-        notes.extend(NoteKind::omitted(
-            disconnected.count(),
-            OmittedItems::SilentChildren,
-        ));
+        notes.extend(NoteKind::omitted(disconnected.count(), OmittedItems::SilentChildren));
         let mut quarantined = sched.quarantined();
         let listed = quarantined.by_ref().take(NAMED_MAX);
         notes.extend(listed.filter_map(|quarantine| {
@@ -53,10 +48,7 @@ impl ChildRegistry {
                 cause: quarantine.cause,
             })
         }));
-        notes.extend(NoteKind::omitted(
-            quarantined.count(),
-            OmittedItems::QuarantinedChildren,
-        ));
+        notes.extend(NoteKind::omitted(quarantined.count(), OmittedItems::QuarantinedChildren));
         notes
     }
 }
@@ -69,10 +61,7 @@ pub fn host_notes(
     is_visible: impl Fn(MasterId) -> bool,
 ) -> Vec<NoteKind> {
     let mut failures: Vec<&HostFailure> = Vec::new();
-    for (_, failure) in sched
-        .failing_hosts(now)
-        .filter(|(master, _)| is_visible(*master))
-    {
+    for (_, failure) in sched.failing_hosts(now).filter(|(master, _)| is_visible(*master)) {
         // Deduplicate, so that several workers on one host produce one note.
         let is_duplicate = failures.iter().any(|existing| {
             (&existing.site, &existing.host, &existing.program)

@@ -86,14 +86,8 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let recipients = self
-            .status
-            .open(timeout_start(now, children), link, Vec::new(), foremen);
-        out.extend(
-            recipients
-                .into_iter()
-                .map(|foreman| send_now(foreman, Status {})),
-        );
+        let recipients = self.status.open(timeout_start(now, children), link, Vec::new(), foremen);
+        out.extend(recipients.into_iter().map(|foreman| send_now(foreman, Status {})));
     }
 
     /// Asks the foremen below about a file, for the user at `link`. `local_answer` is this
@@ -108,18 +102,10 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let recipients = self.files.open(
-            timeout_start(now, children),
-            link,
-            vec![local_answer.into()],
-            foremen,
-        );
+        let recipients =
+            self.files.open(timeout_start(now, children), link, vec![local_answer.into()], foremen);
         let subject = ExplainSubject::File(digest);
-        out.extend(
-            recipients
-                .into_iter()
-                .map(|foreman| send_now(foreman, Explain { subject })),
-        );
+        out.extend(recipients.into_iter().map(|foreman| send_now(foreman, Explain { subject })));
     }
 
     /// Forwards a worker query to the foremen below, for the user at `link`.
@@ -134,26 +120,14 @@ impl UserQueries {
     ) {
         let foremen = workers.foremen.keys().copied().collect();
         let rows = vec![(inspect.ask, workers)];
-        let recipients = self
-            .workers
-            .open(timeout_start(now, children), link, rows, foremen);
-        out.extend(
-            recipients
-                .into_iter()
-                .map(|foreman| send_now(foreman, inspect.clone())),
-        );
+        let recipients = self.workers.open(timeout_start(now, children), link, rows, foremen);
+        out.extend(recipients.into_iter().map(|foreman| send_now(foreman, inspect.clone())));
     }
 
     /// Adds a foreman's reply about its workers.
     pub fn add_workers(&mut self, link: LinkId, reply: InspectReply) {
         let row = if let Answer::Workers(page) = reply.answer {
-            Some((
-                reply.ask,
-                KnownWorkers {
-                    page: *page,
-                    foremen: BTreeMap::new(),
-                },
-            ))
+            Some((reply.ask, KnownWorkers { page: *page, foremen: BTreeMap::new() }))
         } else {
             None
         };
@@ -165,17 +139,12 @@ impl UserQueries {
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
             let foreman_site = reply.site(peer.clone());
-            let (problems, others): (Vec<_>, Vec<_>) = reply
-                .notes
-                .into_iter()
-                .partition(|note| note.problem().is_some());
+            let (problems, others): (Vec<_>, Vec<_>) =
+                reply.notes.into_iter().partition(|note| note.problem().is_some());
             let notes = problems.into_iter().chain(others).take(NOTES_PER_SITE_MAX);
             let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
             let nested_sites = reply.sites.into_iter().map(StatusRow::Site);
-            let rows = [StatusRow::Site(foreman_site)]
-                .into_iter()
-                .chain(notes)
-                .chain(nested_sites);
+            let rows = [StatusRow::Site(foreman_site)].into_iter().chain(notes).chain(nested_sites);
             let rows = rows.chain(reply.certificates_left.map(StatusRow::CertificatesLeft));
             self.status.add_reply(link, rows);
         }
@@ -200,10 +169,7 @@ impl UserQueries {
         child: Result<LinkId, OutputUnavailable>,
         out: &mut Vec<Output<E, C>>,
     ) {
-        let requester = Requester {
-            link,
-            request: read.ask,
-        };
+        let requester = Requester { link, request: read.ask };
         let forwarded = child.and_then(|child| match self.output_reads.add(requester, child) {
             Some(ask) => Ok((child, ask)),
             None => Err(OutputUnavailable::Waiting),
@@ -256,10 +222,7 @@ impl UserQueries {
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
-            let tasks_by_foreman = replies
-                .rows
-                .iter()
-                .flat_map(|(_, workers)| &workers.foremen);
+            let tasks_by_foreman = replies.rows.iter().flat_map(|(_, workers)| &workers.foremen);
             let silent_foremen =
                 tasks_by_foreman.filter(|(link, _)| replies.missing.contains(link));
             let unreachable_tasks = silent_foremen.flat_map(|(_, tasks)| tasks);
@@ -269,9 +232,7 @@ impl UserQueries {
                     .chain(disconnected_foreman_notes(children))
                     .map(Sentence::from)
                     .collect(),
-                tasks_at_sites: unreachable_tasks
-                    .map(|task| (*task, Phase::Unreachable))
-                    .collect(),
+                tasks_at_sites: unreachable_tasks.map(|task| (*task, Phase::Unreachable)).collect(),
                 ..WorkerPage::default()
             };
             let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
@@ -290,11 +251,7 @@ impl UserQueries {
 
     /// Returns when the next answer is due.
     pub fn deadline(&self) -> Option<Deadline> {
-        let deadlines = [
-            self.status.deadline(),
-            self.files.deadline(),
-            self.workers.deadline(),
-        ];
+        let deadlines = [self.status.deadline(), self.files.deadline(), self.workers.deadline()];
         deadlines.into_iter().flatten().min()
     }
 }
@@ -326,9 +283,7 @@ fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> Sit
             StatusRow::Note(note) => summary.notes.push(note),
             StatusRow::CertificatesLeft(time_left) => {
                 summary.certificates_left = Some(
-                    summary
-                        .certificates_left
-                        .map_or(time_left, |earliest| earliest.min(time_left)),
+                    summary.certificates_left.map_or(time_left, |earliest| earliest.min(time_left)),
                 );
             }
         }
@@ -336,9 +291,7 @@ fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> Sit
     let excess = summary.notes.len().saturating_sub(NOTES_MAX);
     summary.notes.truncate(NOTES_MAX);
     let omitted = NoteKind::omitted(excess, OmittedItems::SiteNotes);
-    summary
-        .notes
-        .extend(omitted.into_iter().chain(missing).map(Sentence::from));
+    summary.notes.extend(omitted.into_iter().chain(missing).map(Sentence::from));
     summary
 }
 
@@ -352,15 +305,9 @@ fn output_reply(
 
 /// Returns notes about disconnected foremen, whose tasks may still be running.
 fn disconnected_foreman_notes(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
-    let lost = children
-        .disconnected()
-        .filter_map(|(child, _)| children.peer_of(child));
-    let foremen = lost
-        .filter(|peer| peer.role == Role::Foreman)
-        .take(NAMED_MAX);
-    foremen.map(|peer| NoteKind::LinkLost {
-        foreman: peer.clone(),
-    })
+    let lost = children.disconnected().filter_map(|(child, _)| children.peer_of(child));
+    let foremen = lost.filter(|peer| peer.role == Role::Foreman).take(NAMED_MAX);
+    foremen.map(|peer| NoteKind::LinkLost { foreman: peer.clone() })
 }
 
 /// Returns notes about the foremen that have not replied.
@@ -369,13 +316,8 @@ fn missing_reply_notes<T>(replies: &Replies<T>, children: &ChildRegistry) -> Vec
     let mut notes: Vec<NoteKind> = (replies.missing.iter())
         .filter_map(|link| children.peer_of(children.child_at(*link)?))
         .take(NAMED_MAX)
-        .map(|peer| NoteKind::NoAnswer {
-            foreman: peer.clone(),
-        })
+        .map(|peer| NoteKind::NoAnswer { foreman: peer.clone() })
         .collect();
-    notes.extend(NoteKind::omitted(
-        count - notes.len(),
-        OmittedItems::SilentForemen,
-    ));
+    notes.extend(NoteKind::omitted(count - notes.len(), OmittedItems::SilentForemen));
     notes
 }

@@ -31,9 +31,8 @@ impl WorkerSamples {
         children: &ChildRegistry,
         sched: &Scheduler,
     ) {
-        let child = children
-            .child_at(link)
-            .and_then(|child| Some((child, children.peer_of(child)?)));
+        let child =
+            children.child_at(link).and_then(|child| Some((child, children.peer_of(child)?)));
         let (Some((worker, peer)), Some((shape, _))) = (child, offer.shapes.first()) else {
             return;
         };
@@ -44,10 +43,7 @@ impl WorkerSamples {
         {
             return;
         }
-        let features = offer
-            .featured
-            .iter()
-            .flat_map(|featured| &featured.features);
+        let features = offer.featured.iter().flat_map(|featured| &featured.features);
         let mut limits = WorkerLimits {
             shape: *shape,
             counted: offer
@@ -59,24 +55,14 @@ impl WorkerSamples {
             ..WorkerLimits::default()
         };
         // Each encoded name has 3 bytes of overhead.
-        if limits
-            .features
-            .iter()
-            .map(|name| name.len() + 3)
-            .sum::<usize>()
-            > FEATURES_BYTES_MAX
-        {
+        if limits.features.iter().map(|name| name.len() + 3).sum::<usize>() > FEATURES_BYTES_MAX {
             return;
         }
         sched.complete_limits(worker, &mut limits);
         if self.0.len() == WORKER_SAMPLES_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(Sample {
-            job: job.to_owned(),
-            worker,
-            limits,
-        });
+        self.0.push_back(Sample { job: job.to_owned(), worker, limits });
     }
 
     /// Refreshes the samples from the scheduler, and returns each job's name with its worker's

@@ -57,10 +57,7 @@ pub struct WorkerShare {
 impl RunStatistics {
     /// Computes the statistics of a run.
     pub fn of(run: &JournaledRun) -> RunStatistics {
-        let mut statistics = RunStatistics {
-            starts: run.start_count,
-            ..RunStatistics::default()
-        };
+        let mut statistics = RunStatistics { starts: run.start_count, ..RunStatistics::default() };
         // For each category, the sum of the run times and the sum of their squares.
         let mut sums: BTreeMap<&str, (f64, f64)> = BTreeMap::new();
         for (_, outcome) in run.tasks() {
@@ -79,10 +76,7 @@ impl RunStatistics {
             let category = category.or_default();
             category.runs += 1;
             category.longest_s = category.longest_s.max(seconds);
-            let site = statistics
-                .sites
-                .entry(outcome.site.to_string())
-                .or_default();
+            let site = statistics.sites.entry(outcome.site.to_string()).or_default();
             let share = site.entry(ran.worker.clone()).or_default();
             share.runs += 1;
             share.core_s += seconds * f64::from(template.resources.cores_milli) / 1e3;
@@ -125,12 +119,7 @@ impl RunStatistics {
 
     /// Returns the statistics as tables for a terminal.
     pub fn text(&self) -> String {
-        let tables = [
-            self.outcomes(),
-            self.by_category(),
-            self.by_worker(),
-            self.by_failure(),
-        ];
+        let tables = [self.outcomes(), self.by_category(), self.by_worker(), self.by_failure()];
         let tables = tables.iter().filter(|table| !table.rows.is_empty());
         tables.map(|table| table.plain() + "\n").collect()
     }
@@ -171,10 +160,7 @@ impl RunStatistics {
             table.push([name, amounts::count(share.runs), core_time]);
         };
         for (site, workers) in &self.sites {
-            push(
-                format!("{site}, workers: {}", workers.len()),
-                sum(workers.values()),
-            );
+            push(format!("{site}, workers: {}", workers.len()), sum(workers.values()));
             for (worker, share) in workers.iter().take(WORKERS_SHOWN) {
                 push(format!("  {worker}"), *share);
             }
@@ -199,9 +185,8 @@ impl RunStatistics {
 /// Tabulates simulations of the same tasks under different policies. The first report uses the
 /// policy of the recorded run.
 pub fn policy_table(reports: &[RunReport]) -> Table {
-    let columns = [
-        "policy", "makespan", "ratio", "attempts", "results", "failed", "lost", "goodput",
-    ];
+    let columns =
+        ["policy", "makespan", "ratio", "attempts", "results", "failed", "lost", "goodput"];
     let mut table = Table::new("The same tasks, simulated", columns);
     let baseline_s = reports.first().map_or(0.0, |report| report.makespan_s);
     for report in reports {

@@ -49,10 +49,7 @@ impl RunSummary {
         RunSummary {
             makespan_s: report.makespan_s,
             mean_ends_s: mean_completion_times_s(
-                report
-                    .tasks
-                    .iter()
-                    .map(|task| (&*task.category, task.submitted_s..task.ended_s)),
+                report.tasks.iter().map(|task| (&*task.category, task.submitted_s..task.ended_s)),
             ),
             tasks: report.submitted,
             attempts: report.assigned,
@@ -126,12 +123,7 @@ impl ValidationResult {
         let mut row =
             |name: &str, format_value: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
                 let ratio = amounts::ratio(simulated, real);
-                table.push([
-                    name.to_owned(),
-                    format_value(real),
-                    format_value(simulated),
-                    ratio,
-                ]);
+                table.push([name.to_owned(), format_value(real), format_value(simulated), ratio]);
             };
         let time = |seconds: f64| format!("{seconds:.2} s");
         row("makespan", &time, real.makespan_s, simulated.makespan_s);
@@ -142,25 +134,13 @@ impl ValidationResult {
         }
         let count = |count: f64| format!("{count:.0}");
         for (name, count_of) in COUNTS {
-            row(
-                name,
-                &count,
-                count_of(real) as f64,
-                count_of(simulated) as f64,
-            );
+            row(name, &count, count_of(real) as f64, count_of(simulated) as f64);
         }
         for (real, simulated) in real.links.iter().zip(&simulated.links) {
-            let (down, up) = (
-                format!("bytes to {}", real.site),
-                format!("bytes from {}", real.site),
-            );
+            let (down, up) =
+                (format!("bytes to {}", real.site), format!("bytes from {}", real.site));
             let bytes = amounts::bytes;
-            row(
-                &down,
-                &bytes,
-                real.down_bytes as f64,
-                simulated.down_bytes as f64,
-            );
+            row(&down, &bytes, real.down_bytes as f64, simulated.down_bytes as f64);
             row(&up, &bytes, real.up_bytes as f64, simulated.up_bytes as f64);
         }
         table.plain() + &self.verdict_line()
@@ -169,11 +149,7 @@ impl ValidationResult {
     fn verdict_line(&self) -> String {
         let (error_percent, tolerance_percent) =
             ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
-        let check = if self.is_within_tolerance() {
-            "within"
-        } else {
-            "beyond"
-        };
+        let check = if self.is_within_tolerance() { "within" } else { "beyond" };
         format!(
             "  the simulated makespan is off by {error_percent:+.1} %, {check} {tolerance_percent:.0} %; simulating took {:.2} s\n",
             self.simulating_s
@@ -223,11 +199,7 @@ mod tests {
     #[test]
     fn tolerance_is_ten_percent_in_both_directions() {
         for (simulated_s, is_near) in [(9.01, true), (10.99, true), (8.9, false), (11.1, false)] {
-            assert_eq!(
-                result(simulated_s).is_within_tolerance(),
-                is_near,
-                "{simulated_s}"
-            );
+            assert_eq!(result(simulated_s).is_within_tolerance(), is_near, "{simulated_s}");
         }
     }
 

@@ -21,10 +21,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let mut report = ChaosReport::default();
     for seed in first..end {
         let seed_report = run_seeds(seed..seed + 1, &profile);
-        seed_report
-            .failures
-            .iter()
-            .for_each(|failure| println!("{failure}"));
+        seed_report.failures.iter().for_each(|failure| println!("{failure}"));
         report.merge(seed_report);
     }
     let failed: Vec<u64> = report.failures.iter().map(|failure| failure.seed).collect();
@@ -38,22 +35,8 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     }
     let mut missing = Vec::new();
     if args.get(3).is_some_and(|arg| arg == "--all-pairs") {
-        missing.extend(
-            report
-                .coverage
-                .missing(Scope::Task)
-                .iter()
-                .map(ToString::to_string),
-        );
-        println!(
-            "{} pair(s) not reached: {}",
-            missing.len(),
-            missing.join(" ")
-        );
+        missing.extend(report.coverage.missing(Scope::Task).iter().map(ToString::to_string));
+        println!("{} pair(s) not reached: {}", missing.len(), missing.join(" "));
     }
-    Ok(if failed.is_empty() && missing.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if failed.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

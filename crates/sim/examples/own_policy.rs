@@ -30,10 +30,7 @@ work = [{ category = "fit", tasks = 500, run = "10min", jobs = 10, shared_inputs
 fn main() -> Result<(), InvalidScenario> {
     let scenario = Scenario::parse(SCENARIO)?;
     for seed in 0..5 {
-        let mut options = RunOptions {
-            seed,
-            ..RunOptions::default()
-        };
+        let mut options = RunOptions { seed, ..RunOptions::default() };
         let default_s = run(&scenario, &options).makespan_s;
         options.placement = Some(Arc::new(EarliestEnd));
         let custom_s = run(&scenario, &options).makespan_s;

@@ -28,11 +28,7 @@ fn main() {
         Ok(scenario) => scenario,
         Err(bad) => return eprintln!("{name}: {bad}"),
     };
-    let options = RunOptions {
-        name: name.to_owned(),
-        seed,
-        ..RunOptions::default()
-    };
+    let options = RunOptions { name: name.to_owned(), seed, ..RunOptions::default() };
     let mut report = run(&scenario, &options);
     report.timeline.clear();
     report.about.clear();

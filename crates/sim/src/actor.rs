@@ -144,26 +144,14 @@ pub struct SimulatedRun {
 impl SimulatedRun {
     /// Returns all files that must be in the worker's store.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
-        let packs = self
-            .made_inputs
-            .iter()
-            .filter_map(|input| input.pack.as_ref());
-        let checkpoint_files = self
-            .checkpoint
-            .iter()
-            .flat_map(|checkpoint| checkpoint.all_files());
-        self.inputs
-            .iter()
-            .chain(&self.software)
-            .chain(packs)
-            .chain(checkpoint_files)
+        let packs = self.made_inputs.iter().filter_map(|input| input.pack.as_ref());
+        let checkpoint_files = self.checkpoint.iter().flat_map(|checkpoint| checkpoint.all_files());
+        self.inputs.iter().chain(&self.software).chain(packs).chain(checkpoint_files)
     }
 
     /// Returns the run time saved in the attempt's checkpoint.
     pub fn saved_time(&self) -> Span {
-        self.checkpoint
-            .as_ref()
-            .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+        self.checkpoint.as_ref().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
     }
 }
 
@@ -260,16 +248,9 @@ pub enum Observation<'a> {
     /// Contents were deleted from a store.
     ContentDeleted { actor: ActorId, digest: Digest },
     /// A run started.
-    RunStarted {
-        actor: ActorId,
-        run: &'a SimulatedRun,
-    },
+    RunStarted { actor: ActorId, run: &'a SimulatedRun },
     /// A run ended by itself.
-    RunEnded {
-        actor: ActorId,
-        attempt: AttemptId,
-        result: &'a RunResult,
-    },
+    RunEnded { actor: ActorId, attempt: AttemptId, result: &'a RunResult },
     /// A run ended without a result: its worker killed it, died, or could not run it.
     RunKilled {
         actor: ActorId,
@@ -278,10 +259,7 @@ pub enum Observation<'a> {
         loss: Option<Loss>,
     },
     /// An operator acts.
-    Operated {
-        actor: ActorId,
-        action: &'a OperatorAction,
-    },
+    Operated { actor: ActorId, action: &'a OperatorAction },
     /// The simulator itself found a broken invariant.
     InvariantBroken {
         /// The name of the violated check.

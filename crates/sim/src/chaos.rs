@@ -63,10 +63,8 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     }
     let outcome = run_seed(seed, profile, None);
     let failure = outcome.violation.map(|violation| {
-        let transcript = Transcript::for_tasks(
-            &violation.tasks,
-            &generate_world(seed, profile).actors_by_role,
-        );
+        let transcript =
+            Transcript::for_tasks(&violation.tasks, &generate_world(seed, profile).actors_by_role);
         FailedSeed {
             seed,
             profile: profile.name,
@@ -123,10 +121,8 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     }
     let mut checkers = Checkers::new(generated.actors_by_role.clone());
     if profile.topology == Topology::SharedForeman {
-        checkers.fairness = Some(FairnessChecker::new(
-            &generated.actors_by_role,
-            generated.longest_run,
-        ));
+        checkers.fairness =
+            Some(FairnessChecker::new(&generated.actors_by_role, generated.longest_run));
     }
     // Some checks apply only from `fault_free_since`, when the faults have worn off. Small cache
     // disks (`cache_disk_bytes`) are a fault that never heals, so a world that has them skips these
@@ -136,11 +132,7 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
         checkers.fault_free_since = Time(0) + generated.fault_plan.duration + FAULT_AFTERMATH;
     }
-    let chaos_observer = ChaosObserver {
-        event_hash: EventHash::new(),
-        checkers,
-        transcript,
-    };
+    let chaos_observer = ChaosObserver { event_hash: EventHash::new(), checkers, transcript };
     let mut rng = Rng::new(seed).fork(2);
     let mut world = World::new(rng.next(), generated.config.clone(), chaos_observer);
     for (actor_spec, clock) in generated.actors.iter().zip(&generated.clocks) {
@@ -154,25 +146,16 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     if let Some(operator) = &mut operator {
         operator.sets_budgets = profile.has_updates;
     }
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        run_phases(&mut world, &generated, faults, operator)
-    }));
+    let result =
+        catch_unwind(AssertUnwindSafe(|| run_phases(&mut world, &generated, faults, operator)));
     let panic_violation = result.err().map(|panic| Violation {
         checker: "panic",
         at: world.now(),
         description: panic_message(&*panic),
         tasks: Vec::new(),
     });
-    let ChaosObserver {
-        event_hash,
-        checkers,
-        transcript,
-    } = world.observer;
-    let Totals {
-        tasks,
-        runs,
-        recomputed,
-    } = checkers.totals();
+    let ChaosObserver { event_hash, checkers, transcript } = world.observer;
+    let Totals { tasks, runs, recomputed } = checkers.totals();
     ChaosOutcome {
         violation: checkers.violations.first().cloned().or(panic_violation),
         event_hash,
@@ -223,10 +206,7 @@ fn run_phases(
     let end = Time(0) + generated.fault_plan.duration;
     let mut next_check = Time(0);
     while world.now() < end {
-        let until = faults
-            .next_at()
-            .min(operator.as_ref().map_or(end, Operator::next_at))
-            .min(end);
+        let until = faults.next_at().min(operator.as_ref().map_or(end, Operator::next_at)).min(end);
         if !advance(world, until) {
             return;
         }
@@ -248,9 +228,7 @@ fn run_phases(
     while !is_finished(world) {
         let run_count = world.observer.checkers.totals().runs;
         if std::mem::replace(&mut previous_run_count, run_count) < run_count
-            || world
-                .actors()
-                .any(|actor| world.running(actor).next().is_some())
+            || world.actors().any(|actor| world.running(actor).next().is_some())
         {
             last_run_at = world.now();
         }
@@ -305,18 +283,10 @@ fn check_actors(world: &mut ChaosWorld) {
 
 /// Checks that each master can name a reason for every waiting task (guarantee M14).
 fn check_wait_reasons(world: &mut ChaosWorld) {
-    let unexplained = |actor| {
-        world
-            .state_machine(actor)?
-            .find_unexplained_wait(world.local_time(actor))
-    };
+    let unexplained =
+        |actor| world.state_machine(actor)?.find_unexplained_wait(world.local_time(actor));
     if let Some(key) = world.actors().find_map(unexplained) {
-        add_violation(
-            world,
-            "reasons",
-            format!("{key} waits without a reason"),
-            vec![key],
-        );
+        add_violation(world, "reasons", format!("{key} waits without a reason"), vec![key]);
     }
 }
 
@@ -349,11 +319,7 @@ fn is_finished(world: &ChaosWorld) -> bool {
 /// Reports the tasks without outcome and the processes that are not idle.
 fn report_unfinished(world: &mut ChaosWorld) {
     let unfinished_tasks = world.observer.checkers.unfinished();
-    let busy = |actor: &ActorId| {
-        !world
-            .state_machine(*actor)
-            .is_some_and(RoleMachine::is_idle)
-    };
+    let busy = |actor: &ActorId| !world.state_machine(*actor).is_some_and(RoleMachine::is_idle);
     let busy: Vec<String> = world
         .actors()
         .filter(busy)
@@ -364,17 +330,12 @@ fn report_unfinished(world: &mut ChaosWorld) {
             } else {
                 None
             };
-            awaited.map_or_else(
-                || name.to_string(),
-                |awaited| format!("{name} (waits for {awaited})"),
-            )
+            awaited
+                .map_or_else(|| name.to_string(), |awaited| format!("{name} (waits for {awaited})"))
         })
         .collect();
     let (checker, description) = if unfinished_tasks.is_empty() {
-        (
-            "nothing_left",
-            format!("held long after the end, by {}", busy.join(", ")),
-        )
+        ("nothing_left", format!("held long after the end, by {}", busy.join(", ")))
     } else {
         (
             "liveness",
@@ -386,20 +347,11 @@ fn report_unfinished(world: &mut ChaosWorld) {
             ),
         )
     };
-    let held_tasks = world
-        .actors()
-        .flat_map(|actor| match world.state_machine(actor) {
-            Some(RoleMachine::Foreman(foreman)) if unfinished_tasks.is_empty() => {
-                foreman.held_tasks()
-            }
-            _ => Vec::new(),
-        });
-    let tasks = unfinished_tasks
-        .iter()
-        .copied()
-        .chain(held_tasks)
-        .take(3)
-        .collect();
+    let held_tasks = world.actors().flat_map(|actor| match world.state_machine(actor) {
+        Some(RoleMachine::Foreman(foreman)) if unfinished_tasks.is_empty() => foreman.held_tasks(),
+        _ => Vec::new(),
+    });
+    let tasks = unfinished_tasks.iter().copied().chain(held_tasks).take(3).collect();
     add_violation(world, checker, description, tasks);
 }
 
@@ -462,12 +414,7 @@ fn add_violation(
     tasks: Vec<TaskKey>,
 ) {
     let at = world.now();
-    world.observer.checkers.violations.push(Violation {
-        checker,
-        at,
-        description,
-        tasks,
-    });
+    world.observer.checkers.violations.push(Violation { checker, at, description, tasks });
 }
 
 /// The time allowed for recovery after all faults have ended, in addition to the work itself. It

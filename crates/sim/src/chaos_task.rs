@@ -84,12 +84,8 @@ impl OnSignal {
 
 impl Quirk {
     /// All variants, in discriminant order.
-    pub const ALL: [Quirk; 4] = [
-        Quirk::None,
-        Quirk::NeedsCorrection,
-        Quirk::NeedsLateProcessor,
-        Quirk::NeedsProgram,
-    ];
+    pub const ALL: [Quirk; 4] =
+        [Quirk::None, Quirk::NeedsCorrection, Quirk::NeedsLateProcessor, Quirk::NeedsProgram];
 }
 
 impl ChaosTask {
@@ -133,9 +129,8 @@ impl ChaosTask {
             self.quirk as u64,
             self.has_other_bytes.into(),
         ];
-        let args: Vec<String> = std::iter::once("play".to_owned())
-            .chain(numbers.map(|n| n.to_string()))
-            .collect();
+        let args: Vec<String> =
+            std::iter::once("play".to_owned()).chain(numbers.map(|n| n.to_string())).collect();
         Argv::new(&args)
     }
 

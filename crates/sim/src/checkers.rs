@@ -110,19 +110,13 @@ pub struct ActorsByRole {
 impl ActorsByRole {
     /// Returns the `MasterId` of `actor`, or `None` if it is not a master.
     pub fn master_id_of(&self, actor: ActorId) -> Option<MasterId> {
-        self.masters
-            .iter()
-            .find(|(master, _)| *master == actor)
-            .map(|(_, master_id)| *master_id)
+        self.masters.iter().find(|(master, _)| *master == actor).map(|(_, master_id)| *master_id)
     }
 
     /// Returns the foremen and workers directly below an actor.
     pub fn children(&self, parent: ActorId) -> impl Iterator<Item = ActorId> {
-        let all = self
-            .foremen
-            .iter()
-            .copied()
-            .chain(self.workers.iter().map(|(worker, _)| *worker));
+        let all =
+            self.foremen.iter().copied().chain(self.workers.iter().map(|(worker, _)| *worker));
         all.filter(move |child| self.parents[child.0].contains(&parent))
     }
 
@@ -182,8 +176,7 @@ impl ActorsByRole {
 
     /// Returns the key of a master's task.
     pub fn task_key(&self, actor: ActorId, task: TaskId) -> Option<TaskKey> {
-        self.master_id_of(actor)
-            .map(|master| TaskKey { master, task })
+        self.master_id_of(actor).map(|master| TaskKey { master, task })
     }
 }
 
@@ -299,17 +292,11 @@ impl Checkers {
     pub fn kept_for_retries(&self, state: &DurableState) -> BTreeSet<muster_proto::Digest> {
         let mut kept = BTreeSet::new();
         for (_, failed) in state.failed.iter() {
-            let saved = failed
-                .body
-                .checkpoint()
-                .into_iter()
-                .flat_map(|checkpoint| checkpoint.all_files());
+            let saved =
+                failed.body.checkpoint().into_iter().flat_map(|checkpoint| checkpoint.all_files());
             kept.extend(saved.map(|input| input.file.digest));
-            let awaited = failed
-                .body
-                .dependencies
-                .iter()
-                .filter(|dependency| dependency.output().is_some());
+            let awaited =
+                failed.body.dependencies.iter().filter(|dependency| dependency.output().is_some());
             // The `family` of a task includes its retries and recomputations.
             for predecessor in
                 awaited.flat_map(|dependency| self.book.family(state.master, dependency.last))
@@ -326,18 +313,13 @@ impl Checkers {
 
     /// Returns the task and run counts so far.
     pub fn totals(&self) -> Totals {
-        let tasks = || {
-            self.actors
-                .masters
-                .iter()
-                .flat_map(|(_, master)| self.book.tasks_of(*master))
-        };
+        let tasks =
+            || self.actors.masters.iter().flat_map(|(_, master)| self.book.tasks_of(*master));
         Totals {
             tasks: tasks().count() as u64,
             runs: self.runs.started,
-            recomputed: tasks()
-                .filter(|(_, task)| task.origin == Origin::Recomputation)
-                .count() as u64,
+            recomputed: tasks().filter(|(_, task)| task.origin == Origin::Recomputation).count()
+                as u64,
         }
     }
 
@@ -351,23 +333,15 @@ impl Checkers {
         if now < self.fault_free_since {
             return;
         }
-        let facts = Facts {
-            actors: &self.actors,
-            book: &self.book,
-            runs: &self.runs,
-        };
+        let facts = Facts { actors: &self.actors, book: &self.book, runs: &self.runs };
         let violations = &mut self.violations;
         let findings = &mut Findings { now, violations };
-        self.idle_fit
-            .check(now, self.fault_free_since, facts, findings);
+        self.idle_fit.check(now, self.fault_free_since, facts, findings);
     }
 
     /// Checks a journal record that a master has made durable.
     fn check_record(&mut self, now: Time, actor: ActorId, master: MasterId, record: &[u8]) {
-        let findings = &mut Findings {
-            now,
-            violations: &mut self.violations,
-        };
+        let findings = &mut Findings { now, violations: &mut self.violations };
         let event = match MasterEvent::decode(record) {
             Ok(event) => event,
             Err(error) => {
@@ -380,24 +354,16 @@ impl Checkers {
         };
         self.book.record(master, &event, findings);
         self.rules.record(actor, &event);
-        let facts = Facts {
-            actors: &self.actors,
-            book: &self.book,
-            runs: &self.runs,
-        };
+        let facts = Facts { actors: &self.actors, book: &self.book, runs: &self.runs };
         self.features.record(facts, master, &event);
         let MasterEvent::Accounted(outcomes) = &event else {
             return;
         };
         for outcome in outcomes {
-            let key = TaskKey {
-                master,
-                task: outcome.task,
-            };
+            let key = TaskKey { master, task: outcome.task };
             ledger::check_run(facts, key, outcome, findings);
             self.failures.check(facts, key, outcome, findings);
-            self.host_faults
-                .check(self.fault_free_since, facts, key, outcome, findings);
+            self.host_faults.check(self.fault_free_since, facts, key, outcome, findings);
             self.storage.check(facts, key, outcome, findings);
             self.order.check(facts.book, key, outcome, findings);
             self.reference.check(facts.book, key, outcome, findings);
@@ -412,24 +378,13 @@ impl Observer for Checkers {
         {
             self.check_record(now, *actor, master, record);
         }
-        let findings = &mut Findings {
-            now,
-            violations: &mut self.violations,
-        };
-        if let Observation::InvariantBroken {
-            checker,
-            description,
-        } = observation
-        {
+        let findings = &mut Findings { now, violations: &mut self.violations };
+        if let Observation::InvariantBroken { checker, description } = observation {
             findings.add(checker, description.clone(), Vec::new());
         }
         self.book.observe(&self.actors, observation);
         self.failures.observe(&self.actors, observation);
-        let facts = Facts {
-            actors: &self.actors,
-            book: &self.book,
-            runs: &self.runs,
-        };
+        let facts = Facts { actors: &self.actors, book: &self.book, runs: &self.runs };
         self.durable.observe(facts, observation, findings);
         self.outcomes.observe(facts, observation, findings);
         self.identity.observe(facts, observation, findings);
@@ -443,8 +398,7 @@ impl Observer for Checkers {
         self.capacity.observe(observation, findings);
         self.leases.observe(observation, findings);
         self.limits.observe(facts, observation, findings);
-        self.progress
-            .observe(facts, &self.failures, observation, findings);
+        self.progress.observe(facts, &self.failures, observation, findings);
         self.order.observe(facts, observation, findings);
         self.rules.observe(facts, observation, findings);
         self.reserves.observe(facts, observation, findings);
@@ -469,12 +423,7 @@ impl Findings<'_> {
     /// first.
     pub fn add(&mut self, checker: &'static str, description: String, tasks: Vec<TaskKey>) {
         if self.violations.len() < VIOLATIONS_MAX {
-            self.violations.push(Violation {
-                checker,
-                at: self.now,
-                description,
-                tasks,
-            });
+            self.violations.push(Violation { checker, at: self.now, description, tasks });
         }
     }
 }

@@ -64,22 +64,12 @@ impl Machine for DemandReader {
         match input {
             Input::Tick => {
                 self.next_poll_at = now + self.interval;
-                self.send(
-                    &PoolCapacity {
-                        workers: self.remaining_capacity,
-                    }
-                    .into(),
-                    out,
-                );
+                self.send(&PoolCapacity { workers: self.remaining_capacity }.into(), out);
                 if self.had_retiring || !self.retiring.is_empty() || self.limit.is_some() {
                     let retiring = self.retiring.clone();
                     self.send(
-                        &Pools {
-                            retiring,
-                            limits: Vec::from_iter(self.limit),
-                            ..Pools::default()
-                        }
-                        .into(),
+                        &Pools { retiring, limits: Vec::from_iter(self.limit), ..Pools::default() }
+                            .into(),
                         out,
                     );
                 }
@@ -108,10 +98,7 @@ impl Machine for DemandReader {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        Some(Deadline {
-            at: self.next_poll_at,
-            why: "the next question",
-        })
+        Some(Deadline { at: self.next_poll_at, why: "the next question" })
     }
 
     fn check(&self) {}

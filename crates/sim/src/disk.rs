@@ -35,11 +35,7 @@ pub struct Backup {
 impl SimulatedJournal {
     /// Creates a journal with these durable records.
     pub fn of(records: Vec<Vec<u8>>) -> SimulatedJournal {
-        SimulatedJournal {
-            durable: records.len(),
-            records,
-            ..SimulatedJournal::default()
-        }
+        SimulatedJournal { durable: records.len(), records, ..SimulatedJournal::default() }
     }
 
     /// Returns the durable records.
@@ -164,26 +160,16 @@ mod tests {
             assert!(journal.begin_fsync());
             journal.append(vec![2]);
             assert!(!journal.begin_fsync(), "one fsync at a time");
-            assert_eq!(
-                journal.end_fsync(),
-                [vec![1]],
-                "the later record is not covered"
-            );
+            assert_eq!(journal.end_fsync(), [vec![1]], "the later record is not covered");
             journal.append(vec![3]);
             journal.append(vec![4]);
             journal.crash(&mut Rng::new(seed));
             let records: Vec<u8> = journal.replay().concat();
-            assert!(
-                [1, 2, 3, 4].starts_with(&records) && !records.is_empty(),
-                "{records:?}"
-            );
+            assert!([1, 2, 3, 4].starts_with(&records) && !records.is_empty(), "{records:?}");
             kept[records.len() - 1] += 1;
             assert!(!journal.has_unsynced());
         }
-        assert!(
-            kept.iter().all(|&n| n > 20),
-            "each number of surviving records occurs: {kept:?}"
-        );
+        assert!(kept.iter().all(|&n| n > 20), "each number of surviving records occurs: {kept:?}");
     }
 
     #[test]

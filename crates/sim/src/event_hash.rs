@@ -38,10 +38,7 @@ impl EventHash {
 
     /// Creates a hash over the kinds and lengths of frames and records, which is much faster.
     pub fn without_contents() -> Self {
-        Self {
-            hashed_content: HashedContent::KindsAndLengths,
-            ..Self::new()
-        }
+        Self { hashed_content: HashedContent::KindsAndLengths, ..Self::new() }
     }
 
     pub fn value(&self) -> u64 {
@@ -120,13 +117,7 @@ impl Observer for EventHash {
             Observation::ProcessKilled { actor } => self.add_event(2, *actor, 0),
             Observation::LinkUp { actor, peer } => self.add_event(3, *actor, peer.0 as u64),
             Observation::LinkDown { actor, peer } => self.add_event(4, *actor, peer.0 as u64),
-            Observation::FrameSent {
-                from,
-                to,
-                frame,
-                bytes,
-                ..
-            } => {
+            Observation::FrameSent { from, to, frame, bytes, .. } => {
                 self.add_event(5, *from, to.0 as u64);
                 match self.hashed_content {
                     HashedContent::Everything => self.add_frame(frame),
@@ -135,9 +126,7 @@ impl Observer for EventHash {
                     }
                 }
             }
-            Observation::FrameReceived {
-                from, to, frame, ..
-            } => {
+            Observation::FrameReceived { from, to, frame, .. } => {
                 self.add_event(6, *from, to.0 as u64);
                 self.add_word(frame.kind() as u64);
             }
@@ -145,12 +134,7 @@ impl Observer for EventHash {
                 self.add_event(7, *actor, 0);
                 self.add_bytes(record);
             }
-            Observation::FetchEnded {
-                actor,
-                digest,
-                result,
-                ..
-            } => {
+            Observation::FetchEnded { actor, digest, result, .. } => {
                 self.add_event(8, *actor, *result as u64);
                 self.add_digest(*digest);
             }
@@ -162,21 +146,16 @@ impl Observer for EventHash {
             Observation::RunStarted { actor, run } => {
                 self.add_attempt_event(10, *actor, 0, run.attempt);
             }
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result,
-            } => self.add_attempt_event(11, *actor, u64::from(result.result.is_ok()), *attempt),
+            Observation::RunEnded { actor, attempt, result } => {
+                self.add_attempt_event(11, *actor, u64::from(result.result.is_ok()), *attempt)
+            }
             Observation::RunKilled { actor, attempt, .. } => {
                 self.add_attempt_event(12, *actor, 0, *attempt);
             }
             Observation::Operated { actor, .. } => self.add_event(15, *actor, 0),
             Observation::DiskStalled { actor } => self.add_event(16, *actor, 0),
             Observation::DiskLost { actor } => self.add_event(13, *actor, 0),
-            Observation::InvariantBroken {
-                checker,
-                description,
-            } => {
+            Observation::InvariantBroken { checker, description } => {
                 self.add_bytes(checker.as_bytes());
                 self.add_bytes(description.as_bytes());
             }

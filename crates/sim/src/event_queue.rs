@@ -46,10 +46,7 @@ impl<E> EventQueue<E> {
 
     pub fn schedule(&mut self, at: Time, event: E) {
         self.scheduled_count += 1;
-        let entry = Reverse(Entry {
-            due: (at, self.scheduled_count),
-            event,
-        });
+        let entry = Reverse(Entry { due: (at, self.scheduled_count), event });
         let second = at.0 >> BUCKET_SECOND_BITS;
         let minute = second >> BUCKET_MINUTE_BITS;
         if self.current.is_empty() {
@@ -141,9 +138,7 @@ mod tests {
             queue.schedule(Time(at), name);
         }
         assert_eq!(queue.next_at(), Some(Time(1)));
-        let order: Vec<_> = std::iter::from_fn(|| queue.pop())
-            .map(|(_, name)| name)
-            .collect();
+        let order: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(_, name)| name).collect();
         assert_eq!(order, ["first", "second", "late", "later"]);
     }
 

@@ -140,10 +140,7 @@ impl<T> ShortQueue<T> {
 
 impl<T> Default for ShortQueue<T> {
     fn default() -> Self {
-        Self {
-            head: None,
-            others: VecDeque::new(),
-        }
+        Self { head: None, others: VecDeque::new() }
     }
 }
 
@@ -171,11 +168,7 @@ impl Direction {
     /// Drops the undelivered packets of a dead sender. If the direction is not cut, a random prefix
     /// still arrives.
     pub fn drop_undelivered(&mut self, is_cut: bool, rng: &mut Rng) {
-        let len = if is_cut {
-            0
-        } else {
-            rng.below(self.packets.len() as u64 + 1) as usize
-        };
+        let len = if is_cut { 0 } else { rng.below(self.packets.len() as u64 + 1) as usize };
         self.packets.truncate(len);
     }
 }
@@ -200,11 +193,7 @@ pub struct Network {
 impl Network {
     /// Creates a network without connections or cuts.
     pub fn new(loss_permille: u64, jitter_percent: u64) -> Self {
-        Self {
-            loss_permille,
-            jitter_percent,
-            ..Self::default()
-        }
+        Self { loss_permille, jitter_percent, ..Self::default() }
     }
 
     /// Opens a connection that is already established for its dialer.
@@ -216,22 +205,11 @@ impl Network {
         route: Route,
     ) -> ConnId {
         let id = ConnId(self.connections.len() as u32);
-        let end = |actor, state| Endpoint {
-            actor,
-            state,
-            silence_generation: 0,
-            is_silent: false,
-        };
-        let endpoints = [
-            end(dialer, EndpointState::Open(link)),
-            end(listener, EndpointState::Opening),
-        ];
+        let end = |actor, state| Endpoint { actor, state, silence_generation: 0, is_silent: false };
+        let endpoints =
+            [end(dialer, EndpointState::Open(link)), end(listener, EndpointState::Opening)];
         let directions = [Direction::default(), Direction::default()];
-        self.connections.push(Some(Connection {
-            route,
-            endpoints,
-            directions,
-        }));
+        self.connections.push(Some(Connection { route, endpoints, directions }));
         for actor in [dialer, listener] {
             if self.by_actor.len() <= actor.0 {
                 self.by_actor.resize_with(actor.0 + 1, SmallMap::new);
@@ -276,11 +254,7 @@ impl Network {
 
     /// Returns the open connections of `actor` and its side of each.
     pub fn connections_of(&self, actor: ActorId) -> Vec<(ConnId, ConnectionSide)> {
-        let open_ids = self
-            .by_actor
-            .get(actor.0)
-            .into_iter()
-            .flat_map(SmallMap::keys);
+        let open_ids = self.by_actor.get(actor.0).into_iter().flat_map(SmallMap::keys);
         open_ids
             .filter_map(|id| {
                 let ends = &self.connections.get(id.0 as usize)?.as_ref()?.endpoints;

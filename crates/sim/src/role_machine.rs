@@ -101,12 +101,8 @@ impl RoleConfig {
     /// Returns the cache's size limit. It applies to the files that no task currently needs.
     pub fn cache_bytes_max(&self) -> u64 {
         match self {
-            RoleConfig::Foreman {
-                cache_bytes_max, ..
-            }
-            | RoleConfig::Worker {
-                cache_bytes_max, ..
-            } => *cache_bytes_max,
+            RoleConfig::Foreman { cache_bytes_max, .. }
+            | RoleConfig::Worker { cache_bytes_max, .. } => *cache_bytes_max,
             RoleConfig::Master { settings, .. } => settings.output_cache_bytes,
             RoleConfig::User(_) | RoleConfig::DemandReader(_) => 0,
         }
@@ -157,10 +153,7 @@ impl RoleMachine {
         let mut open = master.state().open.keys().filter(|_| no_tick_due);
         let unexplained = CurrentState::Waiting(WaitCause::Unknown.into());
         let task = open.find(|task| master.current_state(now, *task) == unexplained)?;
-        Some(TaskKey {
-            master: master.state().master,
-            task,
-        })
+        Some(TaskKey { master: master.state().master, task })
     }
 
     /// Checks that replaying the journal reproduces the live state. Describes the difference, if
@@ -176,18 +169,16 @@ impl RoleMachine {
                 state.take_unused_templates();
                 state.lineage.take_unneeded();
                 let after_compaction = compacted(&state);
-                let mismatched_state = [&state, &after_compaction]
-                    .into_iter()
-                    .find(|state| *state != master.state());
+                let mismatched_state =
+                    [&state, &after_compaction].into_iter().find(|state| *state != master.state());
                 mismatched_state.map(|state| describe_difference(state, master.state()))
             }
             RoleMachine::Foreman(foreman) => {
                 let mut spool = muster_foreman::Spool::default();
                 decode_records(records).for_each(|event| spool.apply(&event));
                 let after_compaction = compacted(&spool);
-                let mismatched_state = [&spool, &after_compaction]
-                    .into_iter()
-                    .find(|spool| *spool != foreman.spool());
+                let mismatched_state =
+                    [&spool, &after_compaction].into_iter().find(|spool| *spool != foreman.spool());
                 mismatched_state.map(|spool| describe_difference(spool, foreman.spool()))
             }
             RoleMachine::Worker(_) | RoleMachine::User(_) | RoleMachine::DemandReader(_) => None,
@@ -216,9 +207,7 @@ fn describe_difference(replayed: &impl std::fmt::Debug, live: &impl std::fmt::De
 }
 
 fn decode_records<E: Record>(records: &[Vec<u8>]) -> impl Iterator<Item = E> {
-    records
-        .iter()
-        .map(|record| E::decode(record).expect("state machines write valid records"))
+    records.iter().map(|record| E::decode(record).expect("state machines write valid records"))
 }
 
 impl RoleStateMachine for RoleMachine {
@@ -239,25 +228,12 @@ impl RoleStateMachine for RoleMachine {
         records: &[Vec<u8>],
         contents: &BTreeMap<Digest, u64>,
     ) -> Self {
-        let files = contents
-            .iter()
-            .map(|(&digest, &bytes)| FileRef { digest, bytes });
+        let files = contents.iter().map(|(&digest, &bytes)| FileRef { digest, bytes });
         match role_config.clone() {
-            RoleConfig::Master {
-                seed,
-                queue,
-                settings,
-            } => RoleMachine::Master(Box::new(start_master(
-                now, seed, queue, settings, files, records,
-            ))),
-            RoleConfig::Foreman {
-                rules,
-                site_grace,
-                site,
-                name,
-                seed,
-                cache_bytes_max,
-            } => {
+            RoleConfig::Master { seed, queue, settings } => RoleMachine::Master(Box::new(
+                start_master(now, seed, queue, settings, files, records),
+            )),
+            RoleConfig::Foreman { rules, site_grace, site, name, seed, cache_bytes_max } => {
                 let config = muster_foreman::ForemanConfig {
                     name,
                     seed,
@@ -355,18 +331,13 @@ fn start_master(
         take_over: settings.take_over.filter(|_| !has_started_here),
         location,
         // Leave the queue unlimited, because scenarios have their own size limits.
-        open_max: QueueSize {
-            tasks: u64::MAX,
-            bytes: u64::MAX,
-        },
+        open_max: QueueSize { tasks: u64::MAX, bytes: u64::MAX },
     };
     let master = Master::new(now, config, files, events)
         .with_site_grace(now, settings.site_grace)
         .with_output_cache(settings.output_cache_bytes)
         .with_unsent_streams(
-            settings
-                .unsent_stream_bytes
-                .unwrap_or(muster_proto::limits::UNSENT_STREAM_BYTES_MAX),
+            settings.unsent_stream_bytes.unwrap_or(muster_proto::limits::UNSENT_STREAM_BYTES_MAX),
         )
         .with_resources(settings.resources.clone());
     match settings.project {
@@ -386,14 +357,9 @@ impl Machine for RoleMachine {
             RoleMachine::Master(master) => {
                 pass_input(&mut **master, now, input, |_| None, |_| None, out)
             }
-            RoleMachine::Foreman(foreman) => pass_input(
-                &mut **foreman,
-                now,
-                input,
-                foreman_input,
-                foreman_effect,
-                out,
-            ),
+            RoleMachine::Foreman(foreman) => {
+                pass_input(&mut **foreman, now, input, foreman_input, foreman_effect, out)
+            }
             RoleMachine::Worker(worker) => {
                 let level = worker.processor_level();
                 let effect_of = |command| Some(worker_effect(command, level));
@@ -445,15 +411,7 @@ fn pass_input<M, L, E, C>(
             None => return,
         },
         Input::Tick => Input::Tick,
-        Input::LinkUp {
-            link,
-            peer,
-            relation,
-        } => Input::LinkUp {
-            link,
-            peer,
-            relation,
-        },
+        Input::LinkUp { link, peer, relation } => Input::LinkUp { link, peer, relation },
         Input::LinkDown { link } => Input::LinkDown { link },
         Input::Frame { link, frame } => Input::Frame { link, frame },
         Input::Fetched { link, digest, end } => Input::Fetched { link, digest, end },
@@ -465,11 +423,7 @@ fn pass_input<M, L, E, C>(
     };
     let mut outputs = Vec::new();
     state_machine.handle(now, input, &mut outputs);
-    out.extend(
-        outputs
-            .into_iter()
-            .filter_map(|output| convert_output(output, &effect_of)),
-    );
+    out.extend(outputs.into_iter().filter_map(|output| convert_output(output, &effect_of)));
 }
 
 /// Initial buffer capacity for encoding a record, large enough for most outcomes.
@@ -488,17 +442,9 @@ fn convert_output<E: Record, C>(
             Output::Record(bytes)
         }
         Output::Send { link, frame, gate } => Output::Send { link, frame, gate },
-        Output::Fetch {
-            link,
-            digest,
-            bytes,
-            urgency,
-        } => Output::Fetch {
-            link,
-            digest,
-            bytes,
-            urgency,
-        },
+        Output::Fetch { link, digest, bytes, urgency } => {
+            Output::Fetch { link, digest, bytes, urgency }
+        }
         Output::Hurry { digest, urgency } => Output::Hurry { digest, urgency },
         Output::Forget { digest, gate } => Output::Forget { digest, gate },
         Output::Close { link, code } => Output::Close { link, code },

@@ -65,12 +65,7 @@ pub fn run_recorded(scenario: &Scenario, work: &[RecordedWork], options: &RunOpt
 }
 
 fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -> RunReport {
-    let BuiltScenario {
-        mut world,
-        mut pools,
-        actors_by_name,
-        task_count,
-    } = built;
+    let BuiltScenario { mut world, mut pools, actors_by_name, task_count } = built;
     let deadline = scenario.span.map(|span| Time(0) + span.0);
     let last_event_at = Time(0) + scenario.last_action_at().0;
     for (n, event) in scenario.events.iter().enumerate() {
@@ -84,9 +79,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
             world.reset_processor_times();
         }
         let next = [world.next_at(), pools.next_at()].into_iter().flatten();
-        let Some(at) = next
-            .min()
-            .filter(|at| deadline.is_none_or(|deadline| *at <= deadline))
+        let Some(at) = next.min().filter(|at| deadline.is_none_or(|deadline| *at <= deadline))
         else {
             break;
         };
@@ -116,14 +109,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         world.run_until(deadline);
     }
     let (job_time, exhausted_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
-    metrics::make_report(
-        scenario,
-        options,
-        world,
-        job_time,
-        exhausted_pools,
-        task_count,
-    )
+    metrics::make_report(scenario, options, world, job_time, exhausted_pools, task_count)
 }
 
 /// The simulation gives up after this long without a running task or a submit.
@@ -168,10 +154,7 @@ fn perform_event(
                 world.observer.kill_cause = LossCause::Crash;
                 world.kill_process(*actor, Some(duration.0));
             }
-            format!(
-                "{name} dies, and is back after {} h",
-                span_in_hours(duration.0)
-            )
+            format!("{name} dies, and is back after {} h", span_in_hours(duration.0))
         }
         EventAction::Suspend { name, duration } => {
             if let Some(actor) = actors_by_name.get(name) {

@@ -88,9 +88,7 @@ impl Scenario {
     /// # Errors
     /// Fails if the scenario is invalid.
     pub fn parse(text: &str) -> Result<Self, InvalidScenario> {
-        Self::load(text, &[], &mut |_| {
-            Err("there are no files at hand".to_owned())
-        })
+        Self::load(text, &[], &mut |_| Err("there are no files at hand".to_owned()))
     }
 
     /// Parses a scenario and applies overrides, of which later ones take precedence. `read` is
@@ -127,9 +125,7 @@ impl Scenario {
     /// Returns messages for the user that describe how the job lists were parsed.
     pub fn describe_lists(&self) -> Vec<String> {
         let lists = self.work.iter().filter_map(|work| work.jobs.as_deref());
-        lists
-            .flat_map(|list| list.description.iter().cloned())
-            .collect()
+        lists.flat_map(|list| list.description.iter().cloned()).collect()
     }
 
     /// Returns a scenario's variants, in order. A variant is a named set of overrides.
@@ -494,11 +490,7 @@ impl DiskSpec {
 impl Default for LinkSpec {
     /// A campus's share of a national research network: 20 ms, 1 Gbit/s.
     fn default() -> Self {
-        Self {
-            latency: Duration(Span::millis(20)),
-            bandwidth: Rate(125_000_000),
-            loss: 0.0,
-        }
+        Self { latency: Duration(Span::millis(20)), bandwidth: Rate(125_000_000), loss: 0.0 }
     }
 }
 
@@ -510,11 +502,7 @@ impl LinkSpec {
 
     /// A data-centre network: 0.1 ms, 10 Gbit/s.
     pub(crate) fn lan() -> Self {
-        Self {
-            latency: Duration(Span(100)),
-            bandwidth: Rate(1_250_000_000),
-            loss: 0.0,
-        }
+        Self { latency: Duration(Span(100)), bandwidth: Rate(1_250_000_000), loss: 0.0 }
     }
 }
 

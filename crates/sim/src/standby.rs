@@ -86,21 +86,10 @@ pub fn describe_seed(seed: u64) -> String {
 
 /// Runs one seed and converts the result to the report type that all chaos tests share.
 pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
-    let report = ChaosReport {
-        seeds: 1,
-        ..ChaosReport::default()
-    };
+    let report = ChaosReport { seeds: 1, ..ChaosReport::default() };
     match run_seed(seed, None) {
-        Ok(counts) => ChaosReport {
-            events: counts.events,
-            tasks: counts.acknowledged,
-            ..report
-        },
-        Err(BrokenGuarantee {
-            checker,
-            at,
-            description,
-        }) => {
+        Ok(counts) => ChaosReport { events: counts.events, tasks: counts.acknowledged, ..report },
+        Err(BrokenGuarantee { checker, at, description }) => {
             let world = describe_seed(seed);
             let failure = FailedSeed {
                 seed,
@@ -111,10 +100,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
                 world,
                 transcript: Vec::new(),
             };
-            ChaosReport {
-                failures: vec![failure],
-                ..report
-            }
+            ChaosReport { failures: vec![failure], ..report }
         }
     }
 }
@@ -147,26 +133,15 @@ mod tests {
     fn each_mutant_of_the_standby_is_found() {
         for (mutant, checkers) in [
             (StandbyMutant::AcknowledgeBeforeMirror, &["in_sync"][..]),
-            (
-                StandbyMutant::PromoteStaleStandby,
-                &["nothing_lost", "one_primary"],
-            ),
-            (
-                StandbyMutant::AloneWithoutCatalog,
-                &["in_sync", "one_primary"],
-            ),
+            (StandbyMutant::PromoteStaleStandby, &["nothing_lost", "one_primary"]),
+            (StandbyMutant::AloneWithoutCatalog, &["in_sync", "one_primary"]),
             (StandbyMutant::RecordBeforeFile, &["files"]),
-            (
-                StandbyMutant::RestartWithoutCatalog,
-                &["in_sync", "nothing_lost", "one_primary"],
-            ),
+            (StandbyMutant::RestartWithoutCatalog, &["in_sync", "nothing_lost", "one_primary"]),
         ] {
             let violation = (0..200).find_map(|seed| run_seed(seed, Some(mutant)).err());
 
             assert!(
-                violation
-                    .as_ref()
-                    .is_some_and(|violation| checkers.contains(&violation.checker)),
+                violation.as_ref().is_some_and(|violation| checkers.contains(&violation.checker)),
                 "{mutant:?}: {violation:?}"
             );
         }

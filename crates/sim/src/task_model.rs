@@ -77,9 +77,7 @@ impl TaskModel {
     /// Returns the task model that a command line refers to, if any.
     pub fn index_from_argv(args: &Argv) -> Option<usize> {
         let mut args = args.iter();
-        (args.next()? == ARGV_TAG)
-            .then(|| args.next()?.parse().ok())
-            .flatten()
+        (args.next()? == ARGV_TAG).then(|| args.next()?.parse().ok()).flatten()
     }
 
     /// Returns the index of the task model that a template refers to, if any. A template holds the
@@ -117,11 +115,8 @@ impl TaskModel {
     /// Returns the time until a run reaches its task's time limit. Recorded tasks ignore the limit,
     /// so that their result stays the same.
     fn time_to_limit(&self, run: &SimulatedRun) -> Option<Span> {
-        let limit = run
-            .template
-            .policy
-            .wall_max
-            .filter(|_| !matches!(self, TaskModel::Recorded(_)))?;
+        let limit =
+            run.template.policy.wall_max.filter(|_| !matches!(self, TaskModel::Recorded(_)))?;
         Some((limit - run.saved_time()).max(Span(1)))
     }
 
@@ -138,15 +133,10 @@ impl TaskModel {
             TaskModel::Recorded(recorded) => recorded.run_result(run.attempt).measured.wall,
             TaskModel::Listed(random_tasks, jobs) => {
                 let job = listed_job(jobs, &run.argv).filter(|job| !job.is_untimed);
-                job.map_or_else(
-                    || random_tasks.draw_run_time(run.attempt),
-                    |job| job.run_time,
-                )
+                job.map_or_else(|| random_tasks.draw_run_time(run.attempt), |job| job.run_time)
             }
         };
-        Some(Span(
-            ((total.0.saturating_sub(saved_work_us(run)) as f64 / speed) as u64).max(1),
-        ))
+        Some(Span(((total.0.saturating_sub(saved_work_us(run)) as f64 / speed) as u64).max(1)))
     }
 
     /// Returns the result of an attempt whose run time has elapsed. The worker's name in the result
@@ -240,10 +230,7 @@ impl RandomTasks {
         let output = || {
             ReturnedFile::new(
                 output_name(0),
-                FileRef {
-                    digest: digest_from_seed(random),
-                    bytes: output_bytes,
-                },
+                FileRef { digest: digest_from_seed(random), bytes: output_bytes },
                 OutputLocation::Master,
             )
         };
@@ -258,11 +245,7 @@ impl RandomTasks {
             return RunResult::without_run(String::new(), Err(Failure::Exit(1)));
         }
         let named_outputs = job.links.as_ref().map_or(&[][..], |links| &links.outputs);
-        let default_bytes = if named_outputs.is_empty() {
-            self.output_bytes
-        } else {
-            0
-        };
+        let default_bytes = if named_outputs.is_empty() { self.output_bytes } else { 0 };
         let mut run_result = self.run_result(attempt, job.output_bytes.unwrap_or(default_bytes));
         // Derive digests from the task instead of the attempt, so that recomputing a lost output
         // gives the same contents.
@@ -272,10 +255,7 @@ impl RandomTasks {
         for output in named_outputs.iter().filter(|_| run_result.result.is_ok()) {
             let digest =
                 digest_from_seed(mix(task_seed ^ mix(self.list_index << 32 | output.number)));
-            let file = FileRef {
-                digest,
-                bytes: output.bytes.unwrap_or(self.output_bytes),
-            };
+            let file = FileRef { digest, bytes: output.bytes.unwrap_or(self.output_bytes) };
             run_result.outputs.push(ReturnedFile::new(
                 output.name.clone(),
                 file,
@@ -292,10 +272,7 @@ impl RandomTasks {
         digest.0[24..].copy_from_slice(&(saved_work_us(run) + work_us).to_le_bytes());
         let checkpoint_file = InputFile {
             name: path("checkpoint"),
-            file: FileRef {
-                digest,
-                bytes: self.checkpoint_bytes,
-            },
+            file: FileRef { digest, bytes: self.checkpoint_bytes },
             kind: InputKind::Data,
         };
         let checkpoint = (work_us > 0).then(|| Checkpoint {
@@ -312,11 +289,7 @@ impl RandomTasks {
     fn hangs(&self, run: &SimulatedRun) -> bool {
         // With speculation, a slow attempt gets a duplicate run with the same attempt number. Mix
         // in the start time, so that the duplicate does not hang just because the original does.
-        let start = if run.template.speculation {
-            run.started.0
-        } else {
-            0
-        };
+        let start = if run.template.speculation { run.started.0 } else { 0 };
         let random = mix(self.attempt_seed(run.attempt) ^ start);
         self.hang_probability > 0.0 && to_unit_interval(random) < self.hang_probability
     }

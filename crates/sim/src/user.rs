@@ -89,10 +89,7 @@ impl GeneratedTasks {
                 kind: InputKind::Data,
             };
             let own_input = (self.input_bytes > 0).then_some(()).map(input);
-            TaskBody {
-                inputs: own_input.into_iter().collect(),
-                ..TaskBody::default()
-            }
+            TaskBody { inputs: own_input.into_iter().collect(), ..TaskBody::default() }
         };
         (0..u64::from(self.count)).map(body).collect()
     }
@@ -217,22 +214,16 @@ impl User {
         if let Some(request) = &self.pending_request {
             return Some(format!("the answer to {:?}", request.kind()));
         }
-        let mut task_ids = self
-            .expected_ranges
-            .iter()
-            .flat_map(|(first, last)| first.0..=last.0)
-            .map(TaskId);
+        let mut task_ids =
+            self.expected_ranges.iter().flat_map(|(first, last)| first.0..=last.0).map(TaskId);
         let task = task_ids.find(|task| !self.delivered.contains(*task));
         task.map(|task| format!("the outcome of {task}"))
     }
 
     /// Returns whether all actions are done and all outcomes received.
     pub fn is_finished(&self) -> bool {
-        let task_count: u64 = self
-            .expected_ranges
-            .iter()
-            .map(|(first, last)| last.0 - first.0 + 1)
-            .sum();
+        let task_count: u64 =
+            self.expected_ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
         let has_no_pending_requests =
             self.pending_request.is_none() && self.output_requests.is_empty();
         // Comparing the counts first avoids most calls of `describe_wait`, which searches all tasks.
@@ -274,11 +265,7 @@ impl User {
             }
         }
         if self.pending_request.is_none() {
-            let tasks = self
-                .deferred_deliveries
-                .as_mut()
-                .map(std::mem::take)
-                .unwrap_or_default();
+            let tasks = self.deferred_deliveries.as_mut().map(std::mem::take).unwrap_or_default();
             for tasks in tasks.chunks(muster_proto::limits::BATCH_MAX).map(Vec::from) {
                 self.send(Delivered { tasks }, out);
             }
@@ -294,10 +281,7 @@ impl User {
 
     /// Requests the live output (the stdout so far) of a pseudo-randomly chosen task.
     fn request_output(&mut self, out: &mut UserOutputs) {
-        let task_ids = self
-            .expected_ranges
-            .iter()
-            .flat_map(|(first, last)| first.0..=last.0);
+        let task_ids = self.expected_ranges.iter().flat_map(|(first, last)| first.0..=last.0);
         self.output_requests_sent += 1;
         let nth = mix(self.output_requests_sent) % task_ids.clone().count().max(1) as u64;
         if let (Some(task), Some(_)) = (task_ids.map(TaskId).nth(nth as usize), self.link) {
@@ -318,11 +302,7 @@ impl User {
     fn check_output(&mut self, reply: &ReadOutputReply) {
         if let (Some(task), Ok(chunk)) = (self.output_requests.remove(&reply.ask), &reply.seen) {
             let output = String::from_utf8_lossy(&chunk.bytes);
-            assert_eq!(
-                output,
-                task.to_string(),
-                "the live output belongs to the requested task"
-            );
+            assert_eq!(output, task.to_string(), "the live output belongs to the requested task");
         }
     }
 
@@ -342,12 +322,8 @@ impl User {
             self.track_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
-                    let at_sites = ran
-                        .outputs
-                        .iter()
-                        .filter(|output| output.location.is_at_site());
-                    self.site_outputs
-                        .extend(at_sites.map(|output| output.file.digest));
+                    let at_sites = ran.outputs.iter().filter(|output| output.location.is_at_site());
+                    self.site_outputs.extend(at_sites.map(|output| output.file.digest));
                     let files = if self.fetches_site_outputs {
                         Vec::from_iter(ran.files())
                     } else {
@@ -371,12 +347,7 @@ impl User {
                     if arriving.any(|files| files.contains_key(&digest)) {
                         continue;
                     }
-                    out.push(Output::Fetch {
-                        link,
-                        digest,
-                        bytes,
-                        urgency: Urgency::default(),
-                    });
+                    out.push(Output::Fetch { link, digest, bytes, urgency: Urgency::default() });
                 }
                 self.pending_downloads.insert(outcome.task, files);
             }
@@ -393,20 +364,14 @@ impl User {
         result: FetchResult,
         out: &mut UserOutputs,
     ) {
-        let bytes = self
-            .pending_downloads
-            .values()
-            .find_map(|files| files.get(&digest).copied());
+        let bytes = self.pending_downloads.values().find_map(|files| files.get(&digest).copied());
         let Some(bytes) = bytes.filter(|_| self.link == Some(link)) else {
             return;
         };
         match result {
-            FetchResult::Failed | FetchResult::DiskFull => out.push(Output::Fetch {
-                link,
-                digest,
-                bytes,
-                urgency: Urgency::default(),
-            }),
+            FetchResult::Failed | FetchResult::DiskFull => {
+                out.push(Output::Fetch { link, digest, bytes, urgency: Urgency::default() })
+            }
             // Only outputs at a site may be absent. Leave the task undelivered, so that the
             // simulation's invariant checkers report the missing file and the missing outcome.
             FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
@@ -415,10 +380,7 @@ impl User {
                 self.pending_downloads.values_mut().for_each(|files| {
                     files.remove(&digest);
                 });
-                let complete = self
-                    .pending_downloads
-                    .iter()
-                    .filter(|(_, files)| files.is_empty());
+                let complete = self.pending_downloads.iter().filter(|(_, files)| files.is_empty());
                 let tasks: Vec<TaskId> = complete.map(|(task, _)| *task).collect();
                 self.pending_downloads.retain(|_, files| !files.is_empty());
                 for task in &tasks {
@@ -484,26 +446,15 @@ impl Machine for User {
             .as_ref()
             .filter(|tasks| ready && !tasks.is_empty())
             .map(|_| Time(0));
-        let at = [
-            action,
-            confirmation,
-            self.resubmit_at,
-            Some(self.next_status_at),
-        ]
-        .into_iter()
-        .flatten()
-        .min()?;
-        Some(Deadline {
-            at,
-            why: "the script",
-        })
+        let at = [action, confirmation, self.resubmit_at, Some(self.next_status_at)]
+            .into_iter()
+            .flatten()
+            .min()?;
+        Some(Deadline { at, why: "the script" })
     }
 
     fn check(&self) {
-        let duplicate = self
-            .pending_downloads
-            .keys()
-            .find(|task| self.delivered.contains(**task));
+        let duplicate = self.pending_downloads.keys().find(|task| self.delivered.contains(**task));
         assert_eq!(duplicate, None, "a delivered task has no pending download");
     }
 }

@@ -259,11 +259,7 @@ struct Process<B> {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all are frames")]
 enum GatedEffect {
-    Frame {
-        link: LinkId,
-        frame: Frame,
-        queued_at: Time,
-    },
+    Frame { link: LinkId, frame: Frame, queued_at: Time },
     DeleteContent(Digest),
 }
 
@@ -336,8 +332,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Adds a host and starts its process after `delay`.
     pub fn add_actor(&mut self, actor_spec: ActorSpec<B::Config>, delay: Span) -> ActorId {
         let actor = self.add_host(actor_spec);
-        self.event_queue
-            .schedule(self.now + delay, ScheduledEvent::Restart { actor });
+        self.event_queue.schedule(self.now + delay, ScheduledEvent::Restart { actor });
         actor
     }
 
@@ -457,74 +452,46 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     fn apply_event(&mut self, event: ScheduledEvent) {
         match event {
             ScheduledEvent::Wake { actor, incarnation } => self.wake(actor, incarnation),
-            ScheduledEvent::Dial {
-                actor,
-                incarnation,
-                dial,
-            } => self.dial_parent(actor, incarnation, dial),
+            ScheduledEvent::Dial { actor, incarnation, dial } => {
+                self.dial_parent(actor, incarnation, dial)
+            }
             ScheduledEvent::PacketArrived { conn, from } => self.packet_arrived(conn, from),
-            ScheduledEvent::IdleTimeout {
-                conn,
-                side,
-                silence_no,
-            } => self.idle_timeout(conn, side, silence_no),
+            ScheduledEvent::IdleTimeout { conn, side, silence_no } => {
+                self.idle_timeout(conn, side, silence_no)
+            }
             ScheduledEvent::FsyncDone { actor, incarnation } => self.fsync_done(actor, incarnation),
-            ScheduledEvent::FetchStarted {
-                actor,
-                incarnation,
-                fetch,
-            } => self.fetch_started(actor, incarnation, fetch),
-            ScheduledEvent::FetchDone {
-                actor,
-                incarnation,
-                fetch,
-            } => self.fetch_done(actor, incarnation, fetch),
-            ScheduledEvent::RunDone {
-                actor,
-                incarnation,
-                run,
-            } => self.run_done(actor, incarnation, run),
-            ScheduledEvent::RunLost {
-                actor,
-                incarnation,
-                run,
-                attempt,
-                loss,
-            } => {
+            ScheduledEvent::FetchStarted { actor, incarnation, fetch } => {
+                self.fetch_started(actor, incarnation, fetch)
+            }
+            ScheduledEvent::FetchDone { actor, incarnation, fetch } => {
+                self.fetch_done(actor, incarnation, fetch)
+            }
+            ScheduledEvent::RunDone { actor, incarnation, run } => {
+                self.run_done(actor, incarnation, run)
+            }
+            ScheduledEvent::RunLost { actor, incarnation, run, attempt, loss } => {
                 if self.process(actor, incarnation).is_some() {
                     self.run_lost(actor, run, attempt, loss);
                 }
             }
-            ScheduledEvent::KillDone {
-                actor,
-                incarnation,
-                run,
-            } => self.kill_done(actor, incarnation, run),
-            ScheduledEvent::RecallDone {
-                actor,
-                incarnation,
-                run,
-            } => self.recall_done(actor, incarnation, run),
-            ScheduledEvent::OutputRead {
-                actor,
-                incarnation,
-                request,
-            } => self.output_read(actor, incarnation, request),
-            ScheduledEvent::StoreAnswered {
-                actor,
-                incarnation,
-                event,
-            } => self.store_answered(actor, incarnation, *event),
-            ScheduledEvent::DataRead {
-                actor,
-                incarnation,
-                request,
-            } => self.finish_data_read(actor, incarnation, *request),
-            ScheduledEvent::DataWritten {
-                actor,
-                incarnation,
-                request,
-            } => self.finish_data_write(actor, incarnation, &request.frame),
+            ScheduledEvent::KillDone { actor, incarnation, run } => {
+                self.kill_done(actor, incarnation, run)
+            }
+            ScheduledEvent::RecallDone { actor, incarnation, run } => {
+                self.recall_done(actor, incarnation, run)
+            }
+            ScheduledEvent::OutputRead { actor, incarnation, request } => {
+                self.output_read(actor, incarnation, request)
+            }
+            ScheduledEvent::StoreAnswered { actor, incarnation, event } => {
+                self.store_answered(actor, incarnation, *event)
+            }
+            ScheduledEvent::DataRead { actor, incarnation, request } => {
+                self.finish_data_read(actor, incarnation, *request)
+            }
+            ScheduledEvent::DataWritten { actor, incarnation, request } => {
+                self.finish_data_write(actor, incarnation, &request.frame)
+            }
             ScheduledEvent::CheckDisk { actor } => self.check_disk(actor),
             ScheduledEvent::Restart { actor } => self.start_process(actor),
             ScheduledEvent::Resume { actor } => self.resume_process(actor),
@@ -583,16 +550,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.inputs_this_instant += 1;
         if self.inputs_this_instant > INPUTS_PER_INSTANT_MAX {
             self.inputs_this_instant = 0;
-            let deadline_reason = process
-                .state_machine
-                .deadline()
-                .map(|deadline| deadline.why);
+            let deadline_reason = process.state_machine.deadline().map(|deadline| deadline.why);
             self.report_violation(
                 "spin",
-                format!(
-                    "the world stands still; actor {} wants {deadline_reason:?}",
-                    actor.0
-                ),
+                format!("the world stands still; actor {} wants {deadline_reason:?}", actor.0),
             );
         }
         self.perform(actor, &mut out);
@@ -626,8 +587,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         if process.wake_at.is_none_or(|planned| at < planned) {
             process.wake_at = Some(at);
-            self.event_queue
-                .schedule(at, ScheduledEvent::Wake { actor, incarnation });
+            self.event_queue.schedule(at, ScheduledEvent::Wake { actor, incarnation });
         }
     }
 
@@ -669,9 +629,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn process(&mut self, actor: ActorId, incarnation: u32) -> Option<&mut Process<B>> {
         let actor = &mut self.actors[actor.0];
-        (actor.incarnation == incarnation)
-            .then_some(actor.process.as_mut())
-            .flatten()
+        (actor.incarnation == incarnation).then_some(actor.process.as_mut()).flatten()
     }
 
     fn observe(&mut self, observation: &Observation<'_>) {
@@ -679,10 +637,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn report_violation(&mut self, checker: &'static str, description: String) {
-        self.observe(&Observation::InvariantBroken {
-            checker,
-            description,
-        });
+        self.observe(&Observation::InvariantBroken { checker, description });
     }
 }
 
@@ -712,10 +667,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns the state machine of a running process.
     pub fn state_machine(&self, actor: ActorId) -> Option<&B> {
-        self.actors[actor.0]
-            .process
-            .as_ref()
-            .map(|process| &process.state_machine)
+        self.actors[actor.0].process.as_ref().map(|process| &process.state_machine)
     }
 
     /// Returns the state machine of a running process, for changes that bypass its inputs.

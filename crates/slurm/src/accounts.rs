@@ -41,11 +41,8 @@ pub struct ShareArgs {
 }
 
 pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
-    let arguments: Vec<String> = args
-        .words
-        .iter()
-        .map(|argument| argument.to_lowercase())
-        .collect();
+    let arguments: Vec<String> =
+        args.words.iter().map(|argument| argument.to_lowercase()).collect();
     let is_list = matches!(&arguments[..], [verb, what, ..] if ["list", "show"].contains(&verb.as_str()) && ["user", "assoc"].iter().any(|known| what.starts_with(known)));
     ensure!(
         is_list,
@@ -56,11 +53,9 @@ pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
         .iter()
         .find_map(|argument| argument.strip_prefix("format="))
         .unwrap_or("User,Account");
-    let names = args.words[2..].iter().map(|argument| {
-        argument
-            .trim_start_matches("name=")
-            .trim_start_matches("user=")
-    });
+    let names = args.words[2..]
+        .iter()
+        .map(|argument| argument.trim_start_matches("name=").trim_start_matches("user="));
     // The user name is the last argument that is neither a `key=value` pair nor a keyword.
     let name = names.rev().find(|argument| {
         !argument.contains('=')

@@ -39,8 +39,7 @@ impl Allocation {
     /// Elements have consecutive job numbers. If `--array=5-7` is job 12, the element with index 7
     /// has position 2 and job number 14.
     pub fn array_number(&self) -> u64 {
-        self.number
-            .saturating_sub(self.element.map_or(0, |element| element.position))
+        self.number.saturating_sub(self.element.map_or(0, |element| element.position))
     }
 
     /// Returns the job ID, for example `12` for a single job, or `12_7` for index 7 of array 12.
@@ -64,11 +63,8 @@ impl Allocation {
         ]);
         // For example, `set("JOB_ID JOBID", ..)` sets both `SLURM_JOB_ID` and `SLURM_JOBID`.
         let mut set = |names: &str, value: &dyn ToString| {
-            variables.extend(
-                names
-                    .split(' ')
-                    .map(|name| (format!("SLURM_{name}"), value.to_string())),
-            );
+            variables
+                .extend(names.split(' ').map(|name| (format!("SLURM_{name}"), value.to_string())));
         };
         set("JOB_ID JOBID", &self.number);
         set("JOB_NAME", &job.name);
@@ -92,9 +88,8 @@ impl Allocation {
             .iter()
             .filter(|(_, amount)| *amount > 0)
             .for_each(|(names, amount)| set(names, amount));
-        for label in ["partition", "account", "qos"]
-            .into_iter()
-            .filter(|label| !job.label(label).is_empty())
+        for label in
+            ["partition", "account", "qos"].into_iter().filter(|label| !job.label(label).is_empty())
         {
             set(&format!("JOB_{}", label.to_uppercase()), &job.label(label));
         }
@@ -108,11 +103,8 @@ impl Allocation {
     /// Returns the paths of the script's standard input, output and error.
     pub fn stream_paths(&self) -> [PathBuf; 3] {
         let job = &self.job;
-        let default_output = if self.element.is_some() {
-            "slurm-%A_%a.out"
-        } else {
-            "slurm-%j.out"
-        };
+        let default_output =
+            if self.element.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
         let output = job.output.as_deref().unwrap_or(default_output);
         let patterns = [
             job.input.as_deref().unwrap_or("none"),
@@ -131,21 +123,11 @@ impl Allocation {
         let (mut name, mut rest) = (String::new(), pattern);
         while let Some((text, after)) = rest.split_once('%') {
             name += text;
-            let mut letters = after
-                .trim_start_matches(|letter: char| letter.is_ascii_digit())
-                .chars();
-            let width = after[..after.len() - letters.as_str().len()]
-                .parse()
-                .unwrap_or(0)
-                .min(10);
-            let value = letters
-                .next()
-                .and_then(|letter| self.placeholder(letter, width, task));
-            rest = if value.is_some() {
-                letters.as_str()
-            } else {
-                after
-            };
+            let mut letters =
+                after.trim_start_matches(|letter: char| letter.is_ascii_digit()).chars();
+            let width = after[..after.len() - letters.as_str().len()].parse().unwrap_or(0).min(10);
+            let value = letters.next().and_then(|letter| self.placeholder(letter, width, task));
+            rest = if value.is_some() { letters.as_str() } else { after };
             name += value.as_deref().unwrap_or("%");
         }
         os_string(name + rest).into()
@@ -158,11 +140,7 @@ impl Allocation {
             ('J', Some(task)) => format!("{}.{}", padded(self.number), task.step),
             ('j' | 'J', _) => padded(self.number),
             ('A', _) => padded(self.array_number()),
-            ('a', _) => padded(
-                self.element
-                    .map_or(NO_INDEX, |element| element.index)
-                    .into(),
-            ),
+            ('a', _) => padded(self.element.map_or(NO_INDEX, |element| element.index).into()),
             ('t', Some(task)) => padded(task.rank.into()),
             ('t' | 'n', _) => padded(0),
             ('s', _) => task.map_or("batch".to_owned(), |task| padded(task.step.into())),
@@ -197,24 +175,13 @@ mod tests {
 
     #[test]
     fn file_name_placeholders_are_expanded_only_once() {
-        let job = Rc::new(SbatchJob {
-            name: "50%j".to_owned(),
-            ..SbatchJob::default()
-        });
-        let allocation = Allocation {
-            number: 14,
-            element: Some(Element {
-                position: 2,
-                index: 7,
-            }),
-            job,
-        };
+        let job = Rc::new(SbatchJob { name: "50%j".to_owned(), ..SbatchJob::default() });
+        let allocation =
+            Allocation { number: 14, element: Some(Element { position: 2, index: 7 }), job };
         // `%x` gives the job name `50%j`, whose `%j` must stay. `%é` and the last `%` are not
         // placeholders.
-        let name = allocation.expand(
-            "%x-%j-%A_%3a-%J-%t-%%j-%é%",
-            Some(StepTask { step: 1, rank: 3 }),
-        );
+        let name =
+            allocation.expand("%x-%j-%A_%3a-%J-%t-%%j-%é%", Some(StepTask { step: 1, rank: 3 }));
         assert_eq!(name, Path::new("50%j-14-12_007-14.1-3-%j-%é%"));
     }
 }

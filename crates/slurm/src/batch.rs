@@ -65,41 +65,25 @@ impl ScriptEnd {
 pub async fn run(arguments: &[String]) -> Result<u8> {
     let job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
     let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
-    let allocation = Allocation {
-        number,
-        element: Element::of_command(arguments),
-        job: job.into(),
-    };
+    let allocation =
+        Allocation { number, element: Element::of_command(arguments), job: job.into() };
     let spooled_job = allocation.files();
-    let restarts = spooled_job
-        .read_attempt()
-        .map_or(0, |previous| previous.restarts + 1);
+    let restarts = spooled_job.read_attempt().map_or(0, |previous| previous.restarts + 1);
     if restarts > 0 && allocation.job.is_never_requeued {
         return ScriptEnd::Interrupted.report();
     }
     spooled_job.clear()?;
-    let run = Run {
-        host: host_name(),
-        start_s: now_s(),
-        restarts,
-        is_running: true,
-    };
+    let run = Run { host: host_name(), start_s: now_s(), restarts, is_running: true };
     spooled_job.write_attempt(&run)?;
     let script = start_script(&allocation, restarts)?;
     match supervise_script(script, &allocation.job, &spooled_job).await? {
         Some(status) => status
             .signal()
-            .map_or(
-                ScriptEnd::Exit(status.code().unwrap_or(1)),
-                ScriptEnd::Signal,
-            )
+            .map_or(ScriptEnd::Exit(status.code().unwrap_or(1)), ScriptEnd::Signal)
             .report(),
         // The user has asked to requeue the job.
         None => {
-            spooled_job.write_attempt(&Run {
-                is_running: false,
-                ..run
-            })?;
+            spooled_job.write_attempt(&Run { is_running: false, ..run })?;
             Ok(EXIT_CODE_RESTART as u8)
         }
     }
@@ -107,24 +91,15 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
 
 fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let spooled_job = allocation.files();
-    let launch = spooled_job
-        .read_launch()
-        .context("cannot read the job's script and settings")?;
+    let launch = spooled_job.read_launch().context("cannot read the job's script and settings")?;
     let [input, output, error] = allocation.stream_paths();
-    let (output, mut error) = (
-        open_output(&output, &allocation.job)?,
-        open_output(&error, &allocation.job)?,
-    );
-    let variables = launch
-        .environment
-        .into_iter()
-        .chain(allocation.variables()?);
+    let (output, mut error) =
+        (open_output(&output, &allocation.job)?, open_output(&error, &allocation.job)?);
+    let variables = launch.environment.into_iter().chain(allocation.variables()?);
     let worker_variables =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     let mut command = Command::new(spooled_job.script());
-    command
-        .args(launch.arguments.iter().map(os_string))
-        .process_group(0);
+    command.args(launch.arguments.iter().map(os_string)).process_group(0);
     command
         .env_clear()
         .envs(variables.map(|(name, value)| (os_string(name), os_string(value))))
@@ -135,10 +110,7 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     command.stdout(output).stderr(error.try_clone()?);
     let input = File::open(&input).with_context(|| format!("cannot read {}", input.display()));
     let started = input.and_then(|input| {
-        command
-            .stdin(input)
-            .spawn()
-            .context("the interpreter of the script cannot be started")
+        command.stdin(input).spawn().context("the interpreter of the script cannot be started")
     });
     started.inspect_err(|cause| drop(writeln!(error, "sbatch: error: {cause:#}")))
 }
@@ -146,10 +118,8 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
 /// Returns whether the script inherits this variable from the worker. Only variables that describe
 /// the attempt or its devices are inherited.
 fn is_inherited(name: &str) -> bool {
-    matches!(
-        name,
-        "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE"
-    ) || name.ends_with("_VISIBLE_DEVICES")
+    matches!(name, "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE")
+        || name.ends_with("_VISIBLE_DEVICES")
 }
 
 /// Waits for the script and forwards requested signals. Returns its exit status, or `None` if the
@@ -161,27 +131,19 @@ async fn supervise_script(
 ) -> Result<Option<ExitStatus>> {
     // Catch SIGTERM, so that the wrapper keeps running during the script's grace period. The worker
     // sends SIGTERM to the script as well.
-    let (_terminate, mut child_ended) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::child())?,
-    );
+    let (_terminate, mut child_ended) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
     let clock = Clock::start();
     // The warning signal that `--signal` requests before the time limit, as (due time, request).
-    let mut time_limit_signal = job
-        .warning
-        .zip(job.limit_minutes)
-        .map(|(warning, minutes)| {
-            let request = if warning.is_for_script {
-                ControlRequest::SignalScript(warning.signal)
-            } else {
-                ControlRequest::SignalSteps(warning.signal, None)
-            };
-            // Wait at least one second, so that the script can install its signal handler.
-            (
-                clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)),
-                request,
-            )
-        });
+    let mut time_limit_signal = job.warning.zip(job.limit_minutes).map(|(warning, minutes)| {
+        let request = if warning.is_for_script {
+            ControlRequest::SignalScript(warning.signal)
+        } else {
+            ControlRequest::SignalSteps(warning.signal, None)
+        };
+        // Wait at least one second, so that the script can install its signal handler.
+        (clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)), request)
+    });
     let (mut handled_count, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, spooled_job.requests());
@@ -206,11 +168,9 @@ async fn supervise_script(
 
 fn send_signal(request: ControlRequest, script_pid: u32, spooled_job: &SpooledJob) {
     match request {
-        ControlRequest::Requeue => send_signal(
-            ControlRequest::SignalAll(libc::SIGTERM),
-            script_pid,
-            spooled_job,
-        ),
+        ControlRequest::Requeue => {
+            send_signal(ControlRequest::SignalAll(libc::SIGTERM), script_pid, spooled_job)
+        }
         ControlRequest::SignalScript(signal) => kill(script_pid.cast_signed(), signal),
         // Each `srun` in the process group forwards the signal to its step.
         ControlRequest::SignalAll(signal) => signal_group(script_pid, signal),
@@ -219,9 +179,7 @@ fn send_signal(request: ControlRequest, script_pid: u32, spooled_job: &SpooledJo
                 step.end.is_none()
                     && selected_step.is_none_or(|selected_step| selected_step == *number)
             });
-            steps
-                .flat_map(|(_, step)| step.groups)
-                .for_each(|group| signal_group(group, signal));
+            steps.flat_map(|(_, step)| step.groups).for_each(|group| signal_group(group, signal));
         }
     }
 }

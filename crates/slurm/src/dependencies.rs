@@ -24,10 +24,7 @@ pub struct Dependencies {
 impl Dependencies {
     /// Parses a dependency list such as `afterok:1:2,afterany:3`, and looks up its jobs.
     pub async fn find(client: &Client, text: &str, job: &SbatchJob) -> Result<Dependencies> {
-        ensure!(
-            !text.contains('?'),
-            "--dependency: Muster does not support alternatives with `?`"
-        );
+        ensure!(!text.contains('?'), "--dependency: Muster does not support alternatives with `?`");
         let (mut dependencies, mut type_name) = (Dependencies::default(), "afterany");
         for part in text.split(',').filter(|part| !part.is_empty()) {
             // `singleton` waits for the user's unfinished jobs that have the same name.
@@ -54,18 +51,13 @@ impl Dependencies {
                      afterany, aftercorr and singleton"
                 ),
             };
-            let (per_element, common): (Vec<_>, Vec<_>) = find_jobs(client, ids)
-                .await?
-                .into_iter()
-                .partition(|predecessor| {
+            let (per_element, common): (Vec<_>, Vec<_>) =
+                find_jobs(client, ids).await?.into_iter().partition(|predecessor| {
                     type_name == "aftercorr" && predecessor.allocation.element.is_some()
                 });
             dependencies.common.extend(dependencies_on(&common, &kind));
             for predecessor in per_element {
-                let index = predecessor
-                    .allocation
-                    .element
-                    .map_or(0, |element| element.index);
+                let index = predecessor.allocation.element.map_or(0, |element| element.index);
                 dependencies
                     .by_index
                     .entry(index)
@@ -80,11 +72,10 @@ impl Dependencies {
     pub fn of_element(&self, element: Option<Element>) -> Result<ThinVec<Dependency>> {
         // A job outside an array waits for every element of an `aftercorr` array.
         let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
-        let all = self.common.iter().chain(
-            self.by_index
-                .range(indexes)
-                .flat_map(|(_, per_element)| per_element),
-        );
+        let all = self
+            .common
+            .iter()
+            .chain(self.by_index.range(indexes).flat_map(|(_, per_element)| per_element));
         let all: ThinVec<Dependency> = all.cloned().collect();
         ensure!(
             all.len() <= FILES_PER_TASK_MAX,
@@ -95,20 +86,14 @@ impl Dependencies {
 }
 
 async fn find_jobs(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
-    let selection = JobSelection {
-        ids: JobIds::parse(&[ids.replace(':', ",")])?,
-        ..JobSelection::default()
-    };
+    let selection =
+        JobSelection { ids: JobIds::parse(&[ids.replace(':', ",")])?, ..JobSelection::default() };
     let jobs = selection.candidates(client).await?;
     let existing: BTreeSet<u64> = jobs
         .iter()
         .flat_map(|job| [job.allocation.number, job.allocation.array_number()])
         .collect();
-    match selection
-        .ids
-        .numbers()
-        .find(|number| !existing.contains(number))
-    {
+    match selection.ids.numbers().find(|number| !existing.contains(number)) {
         Some(unknown) => bail!("Job dependency problem: there is no job {unknown}"),
         None => Ok(jobs),
     }
@@ -118,10 +103,6 @@ fn dependencies_on(jobs: &[JobWithState], kind: &DependencyKind) -> Vec<Dependen
     let tasks: BTreeSet<TaskId> = jobs.iter().map(|job| job.record.task).collect();
     to_ranges(tasks)
         .into_iter()
-        .map(|(first, last)| Dependency {
-            first,
-            last,
-            kind: kind.clone(),
-        })
+        .map(|(first, last)| Dependency { first, last, kind: kind.clone() })
         .collect()
 }

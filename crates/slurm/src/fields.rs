@@ -5,12 +5,7 @@ use crate::job::SbatchJob;
 
 /// Formats a duration like `00:01:05` or `2-03:00:00`.
 pub fn long_time(seconds: u64) -> String {
-    let time = format!(
-        "{:02}:{:02}:{:02}",
-        seconds / 3_600 % 24,
-        seconds / 60 % 60,
-        seconds % 60
-    );
+    let time = format!("{:02}:{:02}:{:02}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
     match seconds / 86_400 {
         0 => time,
         days => format!("{days}-{time}"),
@@ -26,9 +21,7 @@ pub fn short_time(seconds: u64) -> String {
 
 /// Formats a job's time limit with `format`, which takes seconds.
 pub fn time_limit(job: &SbatchJob, format: impl Fn(u64) -> String) -> String {
-    job.limit_minutes.map_or("UNLIMITED".to_owned(), |minutes| {
-        format(minutes.saturating_mul(60))
-    })
+    job.limit_minutes.map_or("UNLIMITED".to_owned(), |minutes| format(minutes.saturating_mul(60)))
 }
 
 pub fn date(at_s: Option<u64>, placeholder: &str) -> String {
@@ -46,12 +39,7 @@ pub fn memory(job: &SbatchJob) -> String {
 /// Formats a job's resources as a Slurm TRES (trackable resources) list: `cpu=4,mem=2G,node=1`.
 pub fn resources(job: &SbatchJob) -> String {
     let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
-    format!(
-        "cpu={},mem={},node=1{}",
-        job.cores(),
-        memory(job),
-        gpus.unwrap_or_default()
-    )
+    format!("cpu={},mem={},node=1{}", job.cores(), memory(job), gpus.unwrap_or_default())
 }
 
 pub fn or_null(text: &str) -> String {

@@ -10,17 +10,10 @@ pub fn harmless_options() -> impl Iterator<Item = Arg> {
             .split_once(',')
             .map_or((None, entry), |(short, rest)| (short.chars().next(), rest));
         let name = rest.trim_end_matches(['=', '?']);
-        let option = Arg::new(name)
-            .long(name)
-            .short(short)
-            .hide(true)
-            .action(ArgAction::Append);
+        let option = Arg::new(name).long(name).short(short).hide(true).action(ArgAction::Append);
         match rest.chars().last() {
             Some('=') => option,
-            Some('?') => option
-                .num_args(0..=1)
-                .require_equals(true)
-                .default_missing_value(""),
+            Some('?') => option.num_args(0..=1).require_equals(true).default_missing_value(""),
             _ => option.num_args(0).default_missing_value(""),
         }
     })

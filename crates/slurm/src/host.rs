@@ -32,10 +32,7 @@ pub fn os_string(text: impl AsRef<str>) -> OsString {
 
 /// Returns this host's name without its domain.
 pub fn host_name() -> String {
-    let name = rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned();
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     name.split('.').next().unwrap_or_default().to_owned()
 }
 
@@ -47,9 +44,7 @@ pub fn user_id() -> u32 {
 pub fn user_name() -> String {
     // SAFETY: no other thread calls `getpwuid`, and the name is copied immediately.
     match unsafe { libc::getpwuid(user_id()).as_ref() } {
-        Some(user) => unsafe { CStr::from_ptr(user.pw_name) }
-            .to_string_lossy()
-            .into_owned(),
+        Some(user) => unsafe { CStr::from_ptr(user.pw_name) }.to_string_lossy().into_owned(),
         None => user_id().to_string(),
     }
 }
@@ -78,35 +73,21 @@ pub fn parse_date(text: &str) -> Result<u64> {
 fn parse_date_at(text: &str, now: &ZonedDateTime) -> Option<u64> {
     let at_s = match text.strip_prefix("now") {
         Some("") => now.timestamp().as_second(),
-        Some(offset) => now
-            .timestamp()
-            .as_second()
-            .saturating_add(parse_offset(offset)?),
+        Some(offset) => now.timestamp().as_second().saturating_add(parse_offset(offset)?),
         None if matches!(text, "today" | "midnight") => parse_with("0:0", "%H:%M", now)?,
-        None => FORMATS
-            .iter()
-            .find_map(|format| parse_with(text, format, now))?,
+        None => FORMATS.iter().find_map(|format| parse_with(text, format, now))?,
     };
     Some(at_s.try_into().unwrap_or(0))
 }
 
-const FORMATS: [&str; 7] = [
-    "%FT%T", "%FT%H:%M", "%F", "%T", "%H:%M", "%m/%d/%y", "%m/%d",
-];
+const FORMATS: [&str; 7] = ["%FT%T", "%FT%H:%M", "%F", "%T", "%H:%M", "%m/%d/%y", "%m/%d"];
 
 /// Parses an offset such as `-2hours` into seconds. The unit may be abbreviated or omitted.
 fn parse_offset(text: &str) -> Option<i64> {
     let number = text.trim_end_matches(char::is_alphabetic);
-    let units = [
-        ("seconds", 1),
-        ("minutes", 60),
-        ("hours", 3_600),
-        ("days", 86_400),
-        ("weeks", 604_800),
-    ];
-    let (_, unit_s) = units
-        .iter()
-        .find(|(name, _)| name.starts_with(&text[number.len()..]))?;
+    let units =
+        [("seconds", 1), ("minutes", 60), ("hours", 3_600), ("days", 86_400), ("weeks", 604_800)];
+    let (_, unit_s) = units.iter().find(|(name, _)| name.starts_with(&text[number.len()..]))?;
     number.parse::<i64>().ok()?.checked_mul(*unit_s)
 }
 
@@ -132,10 +113,9 @@ mod tests {
 
     #[test]
     fn parsed_dates_format_back() {
-        for (text, printed) in [
-            ("2026-07-01", "2026-07-01T00:00:00"),
-            ("2026-01-31T23:59", "2026-01-31T23:59:00"),
-        ] {
+        for (text, printed) in
+            [("2026-07-01", "2026-07-01T00:00:00"), ("2026-01-31T23:59", "2026-01-31T23:59:00")]
+        {
             assert_eq!(format_date(parse_date(text).unwrap()), printed);
         }
     }

@@ -87,20 +87,13 @@ pub struct Element {
 
 impl SbatchJob {
     pub fn cores(&self) -> u32 {
-        self.tasks
-            .unwrap_or(1)
-            .saturating_mul(self.cpus_per_task.unwrap_or(1))
-            .max(self.cores_min)
+        self.tasks.unwrap_or(1).saturating_mul(self.cpus_per_task.unwrap_or(1)).max(self.cores_min)
     }
 
     /// Returns an option from `labels`. A missing option is empty, except that `partition` has a
     /// default.
     pub fn label(&self, name: &str) -> &str {
-        let default = if name == "partition" {
-            crate::CLUSTER
-        } else {
-            ""
-        };
+        let default = if name == "partition" { crate::CLUSTER } else { "" };
         self.labels.get(name).map_or(default, String::as_str)
     }
 
@@ -157,20 +150,14 @@ impl Element {
     /// Parses the element from the last two arguments of its task's command.
     pub fn of_command(arguments: &[String]) -> Option<Element> {
         let [position, index] = arguments.last_chunk()?;
-        Some(Element {
-            position: position.parse().ok()?,
-            index: index.parse().ok()?,
-        })
+        Some(Element { position: position.parse().ok()?, index: index.parse().ok()? })
     }
 }
 
 /// Returns the task command, which runs the `batch` wrapper around the job's script.
 pub fn task_command(element: Option<Element>) -> Result<Argv> {
-    let mut arguments = vec![
-        text_of(env::current_exe()?),
-        INTERNAL.to_owned(),
-        batch::NAME.to_owned(),
-    ];
+    let mut arguments =
+        vec![text_of(env::current_exe()?), INTERNAL.to_owned(), batch::NAME.to_owned()];
     arguments.extend(
         element
             .iter()

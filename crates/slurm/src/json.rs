@@ -20,10 +20,8 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
 /// high byte, and the signal in the low byte.
 pub fn squeue_job(entry: &JobWithState) -> Value {
     let (job, element) = (entry.job(), entry.allocation.element);
-    let [input, output, error] = entry
-        .allocation
-        .stream_paths()
-        .map(|path| path.display().to_string());
+    let [input, output, error] =
+        entry.allocation.stream_paths().map(|path| path.display().to_string());
     let fields = json!({
         "array_job_id": element.map_or(0, |_| entry.allocation.array_number()),
         "array_task_id": element.map(|element| element.index),

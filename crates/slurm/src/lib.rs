@@ -51,16 +51,11 @@ const INTERNAL: &str = "__slurm";
 /// Runs the Slurm command that this process's arguments name, and returns its exit status. Returns
 /// `None` if they do not name a Slurm command.
 pub fn run(mut arguments: Vec<OsString>) -> Option<u8> {
-    let is_internal = arguments
-        .get(1)
-        .is_some_and(|argument| argument == INTERNAL);
+    let is_internal = arguments.get(1).is_some_and(|argument| argument == INTERNAL);
     if is_internal {
         arguments.drain(..2);
     }
-    let name = Path::new(arguments.first()?)
-        .file_name()?
-        .to_str()?
-        .to_owned();
+    let name = Path::new(arguments.first()?).file_name()?.to_str()?.to_owned();
     if !is_internal && !NAMES.contains(&name.as_str()) {
         return None;
     }
@@ -69,10 +64,7 @@ pub fn run(mut arguments: Vec<OsString>) -> Option<u8> {
 }
 
 fn dispatch(name: &str, arguments: &[String]) -> Result<u8> {
-    if arguments
-        .get(1)
-        .is_some_and(|argument| argument == "-V" || argument == "--version")
-    {
+    if arguments.get(1).is_some_and(|argument| argument == "-V" || argument == "--version") {
         return table::print(&format!("slurm {SLURM_VERSION}\n"));
     }
     let runtime = muster_transport::runtime::Runtime::new()?;
@@ -96,10 +88,7 @@ fn dispatch(name: &str, arguments: &[String]) -> Result<u8> {
 /// Parses options as Slurm does: the last occurrence wins, long options may be abbreviated, and
 /// `-h` is not help.
 fn parse<T: Parser>(arguments: &[String]) -> Result<T, clap::Error> {
-    let help = clap::Arg::new("help")
-        .long("help")
-        .action(clap::ArgAction::Help)
-        .help("Print help");
+    let help = clap::Arg::new("help").long("help").action(clap::ArgAction::Help).help("Print help");
     let command = T::command()
         .args_override_self(true)
         .infer_long_args(true)
@@ -124,11 +113,7 @@ fn report(name: &str, error: &anyhow::Error) -> u8 {
         }
         _ => eprint!("{name}: {}", escape_lines(&usage.to_string())),
     }
-    if matches!(name, "sbatch" | "srun") {
-        255
-    } else {
-        1
-    }
+    if matches!(name, "sbatch" | "srun") { 255 } else { 1 }
 }
 
 /// The Slurm release whose output formats are emulated.

@@ -43,9 +43,7 @@ impl State {
 
 /// Returns all jobs from number `first` onwards, in order.
 pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>> {
-    Ok(jobs_from_records(
-        fetch_records(client, first, u64::MAX).await?,
-    ))
+    Ok(jobs_from_records(fetch_records(client, first, u64::MAX).await?))
 }
 
 /// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
@@ -81,8 +79,7 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
         };
         first = last_record.task.0 + 1;
         relevant.extend(
-            page.into_iter()
-                .filter(|record| record.batch_job.is_some() || is_unfinished(record)),
+            page.into_iter().filter(|record| record.batch_job.is_some() || is_unfinished(record)),
         );
     }
     Ok(relevant)
@@ -106,23 +103,10 @@ fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWi
         // A job's number is its task's ID. A job that was requeued after it ended has a new task
         // but keeps its number, so the new record replaces the old one in `jobs`.
         let number = job.number.unwrap_or(record.task.0);
-        let allocation = Allocation {
-            number,
-            element: Element::of_command(&record.command),
-            job,
-        };
-        jobs.insert(
-            number,
-            JobWithState {
-                allocation,
-                record,
-                latest_attempt: OnceCell::new(),
-            },
-        );
+        let allocation = Allocation { number, element: Element::of_command(&record.command), job };
+        jobs.insert(number, JobWithState { allocation, record, latest_attempt: OnceCell::new() });
     }
-    jobs.into_values()
-        .filter(|job| job.end_s().is_none_or(|end_s| end_s >= oldest_s))
-        .collect()
+    jobs.into_values().filter(|job| job.end_s().is_none_or(|end_s| end_s >= oldest_s)).collect()
 }
 
 fn is_unfinished(record: &TaskRecord) -> bool {
@@ -140,9 +124,7 @@ impl JobWithState {
 
     /// Returns the job's latest attempt, if there was one and this user may read it.
     pub fn attempt(&self) -> Option<&Run> {
-        self.latest_attempt
-            .get_or_init(|| self.allocation.files().read_attempt())
-            .as_ref()
+        self.latest_attempt.get_or_init(|| self.allocation.files().read_attempt()).as_ref()
     }
 
     pub fn state(&self) -> State {
@@ -150,10 +132,8 @@ impl JobWithState {
         // the attempt file that a job writes when it starts. If not even the job's script is
         // visible, the job belongs to another user, and we assume that it has started.
         let has_started = || {
-            self.attempt().map_or_else(
-                || !self.allocation.files().script().exists(),
-                |run| run.is_running,
-            )
+            self.attempt()
+                .map_or_else(|| !self.allocation.files().script().exists(), |run| run.is_running)
         };
         match (self.record.state, &self.record.failure) {
             (TaskState::Running, _) if has_started() => State::RUNNING,
@@ -161,13 +141,9 @@ impl JobWithState {
             (TaskState::Done, _) => State::COMPLETED,
             (TaskState::Cancelled, _) | (_, Some(Failure::Dependency(_))) => State::CANCELLED,
             (_, Some(Failure::TimeLimit)) => State::TIMEOUT,
-            (
-                _,
-                Some(Failure::Exhausted {
-                    resource: Resource::Memory,
-                    ..
-                }),
-            ) => State::OUT_OF_MEMORY,
+            (_, Some(Failure::Exhausted { resource: Resource::Memory, .. })) => {
+                State::OUT_OF_MEMORY
+            }
             (_, Some(Failure::LostTooOften)) => State::NODE_FAIL,
             _ if ScriptEnd::of_line(&self.record.stderr) == Some(ScriptEnd::Interrupted) => {
                 State::NODE_FAIL
@@ -224,9 +200,7 @@ impl JobWithState {
         match self.state() {
             State::RUNNING => self.attempt().map(|run| run.start_s),
             _ if self.record.host.is_empty() => None,
-            _ => self
-                .end_s()
-                .map(|end_s| end_s.saturating_sub(self.record.wall.0 / 1_000_000)),
+            _ => self.end_s().map(|end_s| end_s.saturating_sub(self.record.wall.0 / 1_000_000)),
         }
     }
 
@@ -238,9 +212,8 @@ impl JobWithState {
     }
 
     pub fn elapsed_s(&self) -> u64 {
-        self.start_s().map_or(0, |start_s| {
-            self.end_s().unwrap_or_else(now_s).saturating_sub(start_s)
-        })
+        self.start_s()
+            .map_or(0, |start_s| self.end_s().unwrap_or_else(now_s).saturating_sub(start_s))
     }
 
     /// Returns whether `squeue` and `scontrol` list the job even if it is not requested by ID.

@@ -105,13 +105,9 @@ impl JobOptions {
     pub fn job(&self, command: &str) -> Result<SbatchJob> {
         let size = &self.size.0;
         // `--nodes` has the form `MIN[-MAX]`.
-        let min_nodes = self
-            .nodes
-            .as_deref()
-            .and_then(|nodes| nodes.split('-').next());
-        let needs_several_nodes = size
-            .ntasks_per_node
-            .is_some_and(|per_node| size.ntasks > Some(per_node));
+        let min_nodes = self.nodes.as_deref().and_then(|nodes| nodes.split('-').next());
+        let needs_several_nodes =
+            size.ntasks_per_node.is_some_and(|per_node| size.ntasks > Some(per_node));
         ensure!(
             min_nodes.is_none_or(|least| least == "1") && !needs_several_nodes,
             "--nodes: Muster runs each job on one node"
@@ -146,15 +142,10 @@ impl JobOptions {
                 .collect(),
             ..SbatchJob::default()
         };
-        ensure!(
-            job.cores() <= CORES_MAX,
-            "a job can have at most {CORES_MAX} cores"
-        );
-        job.memory_mib = size.mem_mib.unwrap_or(
-            size.mem_per_cpu_mib
-                .unwrap_or(0)
-                .saturating_mul(job.cores().into()),
-        );
+        ensure!(job.cores() <= CORES_MAX, "a job can have at most {CORES_MAX} cores");
+        job.memory_mib = size
+            .mem_mib
+            .unwrap_or(size.mem_per_cpu_mib.unwrap_or(0).saturating_mul(job.cores().into()));
         Ok(job)
     }
 
@@ -182,20 +173,13 @@ impl JobOptions {
         let items = split_unquoted(self.export.as_deref().unwrap_or("ALL"));
         let is_selected = |name: &str| {
             ["PATH", "HOME", "USER", "LOGNAME"].contains(&name)
-                || ["MUSTER_", "XDG_", "SLURM_"]
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix))
-                || items
-                    .iter()
-                    .any(|item| item == name || item.eq_ignore_ascii_case("ALL"))
+                || ["MUSTER_", "XDG_", "SLURM_"].iter().any(|prefix| name.starts_with(prefix))
+                || items.iter().any(|item| item == name || item.eq_ignore_ascii_case("ALL"))
         };
         let inherited = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
         let explicit = items.iter().filter_map(|item| item.split_once('='));
         let explicit = explicit.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        inherited
-            .filter(|(name, _)| is_selected(name))
-            .chain(explicit)
-            .collect()
+        inherited.filter(|(name, _)| is_selected(name)).chain(explicit).collect()
     }
 }
 

@@ -11,18 +11,12 @@ use muster_frontend::queue::catalog_addresses;
 /// Returns `MUSTER_PROJECT`, or else the project of this host's only master. Returns `None` if the
 /// host has no master.
 pub fn find_name() -> Result<Option<String>> {
-    if let Some(name) = env::var("MUSTER_PROJECT")
-        .ok()
-        .filter(|name| !name.is_empty())
-    {
+    if let Some(name) = env::var("MUSTER_PROJECT").ok().filter(|name| !name.is_empty()) {
         return Ok(Some(name));
     }
     let mut names = projects_here().map_err(|error| anyhow!("{error}"))?;
     if names.len() > 1 {
-        bail!(
-            "several masters run: set MUSTER_PROJECT to one of {}",
-            names.join(", ")
-        );
+        bail!("several masters run: set MUSTER_PROJECT to one of {}", names.join(", "));
     }
     Ok(names.pop())
 }
@@ -53,10 +47,7 @@ pub async fn with_reconnect_timeout<T>(
         keys: None,
         includes_runs: false,
     };
-    let client = location
-        .connect(reconnect_timeout)
-        .await
-        .map_err(|error| anyhow!("{error}"))?;
+    let client = location.connect(reconnect_timeout).await.map_err(|error| anyhow!("{error}"))?;
     let result = action(&client).await;
     client.close().await;
     result

@@ -43,10 +43,7 @@ pub async fn submit(
 pub async fn check_not_lost(client: &Client, numbers: impl Iterator<Item = u64>) -> Result<()> {
     let numbering = client.numbering().await?;
     let history = SubmitHistory::read(&project::name()?, &numbering).ok();
-    let recorded_as_lost = history
-        .as_ref()
-        .map(SubmitHistory::lost)
-        .unwrap_or_default();
+    let recorded_as_lost = history.as_ref().map(SubmitHistory::lost).unwrap_or_default();
     // A restored master skips the task IDs that it may have handed out after its backup.
     let is_lost = |task: &TaskId| recorded_as_lost.contains(*task) || numbering.is_skipped(*task);
     let lost = numbers.map(TaskId).filter(is_lost);

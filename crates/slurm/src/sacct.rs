@@ -83,14 +83,9 @@ struct Row {
 }
 
 pub async fn sacct(mut args: Args) -> Result<u8> {
-    args.format
-        .extend(args.brief.then(|| "JobID,State,ExitCode".to_owned()));
+    args.format.extend(args.brief.then(|| "JobID,State,ExitCode".to_owned()));
     let layout = TableFormat::of_list(
-        &if args.format.is_empty() {
-            DEFAULT_FORMAT.to_owned()
-        } else {
-            args.format.join(",")
-        },
+        &if args.format.is_empty() { DEFAULT_FORMAT.to_owned() } else { args.format.join(",") },
         FIELDS,
     )?;
     let selection = JobSelection {
@@ -117,11 +112,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
     }
     let mut rows = Vec::new();
     for job in jobs.into_iter().map(Row::from_job) {
-        let steps = if args.allocations {
-            Vec::new()
-        } else {
-            job.steps()
-        };
+        let steps = if args.allocations { Vec::new() } else { job.steps() };
         let is_selected = |row: &Row| {
             selection.ids.is_empty()
                 || selection
@@ -153,11 +144,8 @@ impl Row {
         if self.start_s.is_none() {
             return Vec::new();
         }
-        let mut script = Row {
-            step: Some(BATCH_STEP.to_owned()),
-            name: BATCH_STEP.to_owned(),
-            ..self.clone()
-        };
+        let mut script =
+            Row { step: Some(BATCH_STEP.to_owned()), name: BATCH_STEP.to_owned(), ..self.clone() };
         if matches!(self.state, State::CANCELLED | State::TIMEOUT) {
             (script.state, script.exit) = (State::CANCELLED, (0, libc::SIGTERM));
         }
@@ -193,11 +181,7 @@ impl Row {
 
     /// Returns `value` for a job row, and an empty string for a step row.
     fn if_job_row(&self, value: impl ToString) -> String {
-        if self.step.is_none() {
-            value.to_string()
-        } else {
-            String::new()
-        }
+        if self.step.is_none() { value.to_string() } else { String::new() }
     }
 
     fn label(&self, name: &str) -> String {
@@ -205,9 +189,7 @@ impl Row {
     }
 
     fn elapsed_s(&self) -> u64 {
-        self.start_s.map_or(0, |start_s| {
-            self.end_s.unwrap_or_else(now_s).saturating_sub(start_s)
-        })
+        self.start_s.map_or(0, |start_s| self.end_s.unwrap_or_else(now_s).saturating_sub(start_s))
     }
 
     /// Returns the peak memory of the whole job, which is shown in the row of its `batch` step.
@@ -229,12 +211,9 @@ impl Row {
         } else {
             0
         } {
-            ms @ 1..3_600_000 => format!(
-                "{:02}:{:02}.{:03}",
-                ms / 60_000,
-                ms / 1_000 % 60,
-                ms % 1_000
-            ),
+            ms @ 1..3_600_000 => {
+                format!("{:02}:{:02}.{:03}", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
+            }
             ms => long_time(ms / 1_000),
         }
     }

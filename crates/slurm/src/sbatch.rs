@@ -77,32 +77,18 @@ struct Args {
 pub async fn sbatch(argv: &[String]) -> Result<u8> {
     let command_line: Args = crate::parse(argv)?;
     let script = read_script(&command_line)?;
-    let directives = if command_line.wrap.is_some() {
-        Vec::new()
-    } else {
-        read_directives(&script)?
-    };
+    let directives =
+        if command_line.wrap.is_some() { Vec::new() } else { read_directives(&script)? };
     // The last option wins: the command line overrides the environment, which overrides `#SBATCH`.
-    let args: Args = crate::parse(
-        &[
-            &argv[..1],
-            &directives,
-            &options_from_environment(),
-            &argv[1..],
-        ]
-        .concat(),
-    )?;
+    let args: Args =
+        crate::parse(&[&argv[..1], &directives, &options_from_environment(), &argv[1..]].concat())?;
     let tasks = with_client(async |client| submit(client, &args, &script).await)
         .await
         .context("Batch job submission failed")?;
     if !args.options.quiet {
         print(&format!(
             "{}{}\n",
-            if args.parsable {
-                ""
-            } else {
-                "Submitted batch job "
-            },
+            if args.parsable { "" } else { "Submitted batch job " },
             tasks.0.0
         ))?;
     }
@@ -115,11 +101,7 @@ pub async fn sbatch(argv: &[String]) -> Result<u8> {
 
 async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange> {
     let environment = environment(args)?;
-    let path = args
-        .script
-        .first()
-        .map(|path| path::absolute(os_string(path)))
-        .transpose()?;
+    let path = args.script.first().map(|path| path::absolute(os_string(path))).transpose()?;
     if let Some(directory) = &args.options.chdir {
         env::set_current_dir(os_string(directory))
             .with_context(|| format!("--chdir {directory}"))?;
@@ -132,18 +114,11 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     let spool_root =
         Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
     remove_expired_spools(client, &spool_root).await?;
-    let launch = Launch {
-        arguments: args.script.iter().skip(1).cloned().collect(),
-        environment,
-        place,
-    };
+    let launch =
+        Launch { arguments: args.script.iter().skip(1).cloned().collect(), environment, place };
     let spool = spool::save(&spool_root, script, &launch)
         .with_context(|| format!("cannot write to {}", spool_root.display()))?;
-    let default_name = if args.wrap.is_some() {
-        "wrap"
-    } else {
-        "sbatch"
-    };
+    let default_name = if args.wrap.is_some() { "wrap" } else { "sbatch" };
     let job = SbatchJob {
         spool: text_of(spool.path()),
         command: path.map(text_of).unwrap_or_default(),
@@ -155,9 +130,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
             .as_ref()
             .map(|text| text.chars().take(DEPENDENCY_SHOWN_MAX).collect()),
         running_max: args.array.as_ref().and_then(|array| array.running_max),
-        ..args
-            .options
-            .job(args.script.first().map_or(default_name, String::as_str))?
+        ..args.options.job(args.script.first().map_or(default_name, String::as_str))?
     };
     let template = job.template(launch.place)?;
     let dependencies =
@@ -204,10 +177,8 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
     records::check_not_lost(client, [tasks.0.0].into_iter()).await?;
     let mut watch = OutcomeWatch::of(client, [tasks]);
     while watch.next_outcomes().await?.is_some() {}
-    let jobs = list_from(client, tasks.0.0)
-        .await?
-        .into_iter()
-        .filter(|job| job.record.task <= tasks.1);
+    let jobs =
+        list_from(client, tasks.0.0).await?.into_iter().filter(|job| job.record.task <= tasks.1);
     // A job that did not complete counts as at least 1, even if it has no exit code.
     let codes = jobs.map(|job| (job.exit().0 as u8).max((job.state() != State::COMPLETED).into()));
     // Also check the task states, because the listing omits jobs that have been dropped from the
@@ -223,10 +194,7 @@ async fn remove_expired_spools(client: &Client, spool_root: &Path) -> Result<()>
     if !old_spools.is_empty() {
         let jobs = list_from(client, 1).await?;
         let spools_in_use: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();
-        for path in old_spools
-            .iter()
-            .filter(|path| !spools_in_use.contains(&text_of(path)))
-        {
+        for path in old_spools.iter().filter(|path| !spools_in_use.contains(&text_of(path))) {
             // A failed removal is retried at the next daily cleanup.
             fs::remove_dir_all(path).ok();
         }
@@ -242,25 +210,13 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
     variables.insert("MUSTER_PROJECT".to_owned(), project::name()?);
     variables.insert("SLURM_SUBMIT_DIR".to_owned(), text_of(env::current_dir()?));
     variables.extend(args.options.variables());
-    let indexes: Vec<u32> = args
-        .array
-        .iter()
-        .flat_map(|array| &array.indexes)
-        .copied()
-        .collect();
+    let indexes: Vec<u32> = args.array.iter().flat_map(|array| &array.indexes).copied().collect();
     if let (Some(&first), Some(&last)) = (indexes.first(), indexes.last()) {
         let steps: BTreeSet<u32> = indexes.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        let step = steps
-            .first()
-            .filter(|_| steps.len() == 1)
-            .copied()
-            .unwrap_or(1);
-        for (name, value) in [
-            ("MIN", first),
-            ("MAX", last),
-            ("STEP", step),
-            ("COUNT", indexes.len() as u32),
-        ] {
+        let step = steps.first().filter(|_| steps.len() == 1).copied().unwrap_or(1);
+        for (name, value) in
+            [("MIN", first), ("MAX", last), ("STEP", step), ("COUNT", indexes.len() as u32)]
+        {
             variables.insert(format!("SLURM_ARRAY_TASK_{name}"), value.to_string());
         }
     }
@@ -329,12 +285,8 @@ pub fn read_directives(script: &[u8]) -> Result<Vec<String>> {
 fn directives(script: &str) -> Result<Vec<String>> {
     // Avoid `str::lines`, because it would keep a carriage return at the end of the last line.
     let lines = script.split('\n').map(|line| line.trim_end_matches('\r'));
-    let head = lines.take_while(|line| {
-        line.trim_start()
-            .chars()
-            .next()
-            .is_none_or(|first| first == '#')
-    });
+    let head =
+        lines.take_while(|line| line.trim_start().chars().next().is_none_or(|first| first == '#'));
     let mut argv = Vec::new();
     for line in head.filter_map(|line| line.strip_prefix("#SBATCH")) {
         argv.extend(
@@ -378,19 +330,11 @@ fn options_from_environment() -> Vec<String> {
         "error",
     ];
     let same_name = same_name.map(|option| (option.to_uppercase().replace('-', "_"), option));
-    let renamed = [
-        ("TIMELIMIT".to_owned(), "time"),
-        ("MEM_PER_NODE".to_owned(), "mem"),
-    ];
-    let options = same_name
-        .into_iter()
-        .chain(renamed)
-        .filter_map(|(name, option)| {
-            let value = env::var(format!("SBATCH_{name}"))
-                .ok()
-                .filter(|value| !value.is_empty())?;
-            Some(format!("--{option}={value}"))
-        });
+    let renamed = [("TIMELIMIT".to_owned(), "time"), ("MEM_PER_NODE".to_owned(), "mem")];
+    let options = same_name.into_iter().chain(renamed).filter_map(|(name, option)| {
+        let value = env::var(format!("SBATCH_{name}")).ok().filter(|value| !value.is_empty())?;
+        Some(format!("--{option}={value}"))
+    });
     options.collect()
 }
 

@@ -58,18 +58,8 @@ pub struct Args {
 
 pub async fn scancel(mut args: Args) -> Result<u8> {
     args.user.extend(args.me.then(user_name));
-    let filters = [
-        &args.jobs,
-        &args.name,
-        &args.state,
-        &args.partition,
-        &args.user,
-        &args.account,
-    ];
-    ensure!(
-        filters.iter().any(|list| !list.is_empty()),
-        "No job identification provided"
-    );
+    let filters = [&args.jobs, &args.name, &args.state, &args.partition, &args.user, &args.account];
+    ensure!(filters.iter().any(|list| !list.is_empty()), "No job identification provided");
     let selection = JobSelection {
         ids: JobIds::parse(&args.jobs)?,
         names: args.name.clone(),
@@ -80,27 +70,16 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
     };
     with_client(async |client| {
         let mut cancelled = BTreeSet::new();
-        for job in selection
-            .candidates(client)
-            .await?
-            .iter()
-            .filter(|job| selection.allows(job))
-        {
-            let steps = selection
-                .ids
-                .selectors_for(&job.allocation)
-                .map(|id| id.step.as_deref());
+        for job in selection.candidates(client).await?.iter().filter(|job| selection.allows(job)) {
+            let steps = selection.ids.selectors_for(&job.allocation).map(|id| id.step.as_deref());
             // `None` stands for the whole job, which is the target if no job IDs were given.
             for step in steps.chain(selection.ids.is_empty().then_some(None)) {
                 match args.request(step)? {
                     None => drop(cancelled.insert(job.record.task)),
                     Some(request) if job.state() == State::RUNNING => {
-                        job.allocation
-                            .files()
-                            .add_request(request)
-                            .with_context(|| {
-                                format!("cannot signal job {}", job.allocation.id())
-                            })?;
+                        job.allocation.files().add_request(request).with_context(|| {
+                            format!("cannot signal job {}", job.allocation.id())
+                        })?;
                     }
                     Some(_) => eprintln!(
                         "scancel: cannot signal job {}: the job is not running",
@@ -112,10 +91,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
         for ranges in to_ranges(cancelled).chunks(RANGES_MAX) {
             // A timeout is not an error, because the master keeps stopping jobs that are slow to
             // exit.
-            timeout(EXIT_TIMEOUT, client.stop(ranges.to_vec()))
-                .await
-                .ok()
-                .transpose()?;
+            timeout(EXIT_TIMEOUT, client.stop(ranges.to_vec())).await.ok().transpose()?;
         }
         Ok(0)
     })

@@ -41,18 +41,10 @@ pub struct Args {
 }
 
 pub async fn scontrol(args: Args) -> Result<u8> {
-    let arguments: Vec<&str> = args
-        .words
-        .iter()
-        .flat_map(|word| word.splitn(2, '='))
-        .collect();
+    let arguments: Vec<&str> = args.words.iter().flat_map(|word| word.splitn(2, '=')).collect();
     let format_block = |lines: Vec<String>| {
         let lines: Vec<String> = lines.iter().map(|line| printable(line)).collect();
-        if args.oneliner {
-            lines.join(" ") + "\n"
-        } else {
-            lines.join("\n   ") + "\n\n"
-        }
+        if args.oneliner { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
     };
     print(&match arguments[..] {
         ["show", "job" | "jobs" | "jobid" | "JobId", ref ids @ ..] => {
@@ -89,16 +81,10 @@ pub async fn scontrol(args: Args) -> Result<u8> {
 
 /// Returns the jobs with these IDs, or all recent jobs if `ids` is empty.
 async fn find_jobs(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
-    let mut jobs = JobSelection {
-        ids: JobIds::parse(ids)?,
-        ..JobSelection::default()
-    }
-    .candidates(client)
-    .await?;
-    ensure!(
-        ids.is_empty() || !jobs.is_empty(),
-        "Invalid job id specified"
-    );
+    let mut jobs = JobSelection { ids: JobIds::parse(ids)?, ..JobSelection::default() }
+        .candidates(client)
+        .await?;
+    ensure!(ids.is_empty() || !jobs.is_empty(), "Invalid job id specified");
     jobs.retain(|job| !ids.is_empty() || job.is_recent());
     Ok(jobs)
 }
@@ -126,22 +112,14 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
         } else if !entry.is_open() {
             files
                 .read_attempt()
-                .map(|run| {
-                    files.write_attempt(&Run {
-                        is_running: false,
-                        ..run
-                    })
-                })
+                .map(|run| files.write_attempt(&Run { is_running: false, ..run }))
                 .transpose()?;
             let job = SbatchJob {
                 number: Some(allocation.number),
                 dependency: None,
                 ..entry.job().clone()
             };
-            let body = TaskBody {
-                argv: task_command(allocation.element)?,
-                ..TaskBody::default()
-            };
+            let body = TaskBody { argv: task_command(allocation.element)?, ..TaskBody::default() };
             records::submit(client, &job.template(launch.place)?, vec![body]).await?;
         }
     }
@@ -151,11 +129,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
 fn describe_job(entry: &JobWithState) -> Vec<String> {
     let (allocation, job) = (&entry.allocation, entry.job());
     let array = allocation.element.map(|element| {
-        format!(
-            " ArrayJobId={} ArrayTaskId={}",
-            allocation.array_number(),
-            element.index
-        )
+        format!(" ArrayJobId={} ArrayTaskId={}", allocation.array_number(), element.index)
     });
     let [account, qos, partition, features, excluded] =
         ["account", "qos", "partition", "constraint", "exclude"]
@@ -164,18 +138,12 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
         [entry.submit_s(), entry.start_s(), entry.end_s()].map(|at_s| date(at_s, "Unknown"));
     let [input, output, error] = allocation.stream_paths();
     let ((code, signal), restarts) = (entry.exit(), entry.attempt().map_or(0, |run| run.restarts));
-    let (state, reason, requeue) = (
-        entry.state().0,
-        entry.reason(),
-        u8::from(!job.is_never_requeued),
-    );
+    let (state, reason, requeue) =
+        (entry.state().0, entry.reason(), u8::from(!job.is_never_requeued));
     let [host, dependency] =
         [entry.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
-    let (cores, tasks, cpus_per_task) = (
-        job.cores(),
-        job.tasks.unwrap_or(1),
-        job.cpus_per_task.unwrap_or(1),
-    );
+    let (cores, tasks, cpus_per_task) =
+        (job.cores(), job.tasks.unwrap_or(1), job.cpus_per_task.unwrap_or(1));
     let (elapsed, limit) = (long_time(entry.elapsed_s()), time_limit(job, long_time));
     let (number, array) = (allocation.number, array.unwrap_or_default());
     let mut lines = vec![
@@ -214,9 +182,7 @@ fn describe_config() -> String {
         ("MinJobAge", format!("{RECENT_S} sec")),
         ("SLURM_VERSION", SLURM_VERSION.to_owned()),
     ];
-    settings
-        .map(|(name, value)| format!("{name:<23} = {value}\n"))
-        .concat()
+    settings.map(|(name, value)| format!("{name:<23} = {value}\n")).concat()
 }
 
 /// Describes Muster's only partition under the requested name.
@@ -227,10 +193,7 @@ async fn describe_partition(name: &str) -> Result<Vec<String>> {
         format!("PartitionName={name}"),
         "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL Default=YES".to_owned(),
         "DefaultTime=NONE MaxNodes=1 MaxTime=UNLIMITED MaxCPUsPerNode=UNLIMITED".to_owned(),
-        format!(
-            "State=UP TotalCPUs={cores} TotalNodes={}",
-            worker_count(&status)
-        ),
+        format!("State=UP TotalCPUs={cores} TotalNodes={}", worker_count(&status)),
         "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
     ])
 }

@@ -40,13 +40,11 @@ impl FromStr for JobSelector {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<JobSelector> {
-        let (job, step) = text
-            .split_once('.')
-            .map_or((text, None), |(job, step)| (job, Some(step.to_owned())));
+        let (job, step) =
+            text.split_once('.').map_or((text, None), |(job, step)| (job, Some(step.to_owned())));
         let (number, indexes) = job.split_once('_').unwrap_or((job, "*"));
-        let indexes = (indexes != "*")
-            .then(|| parse_array(indexes.trim_matches(['[', ']'])))
-            .transpose()?;
+        let indexes =
+            (indexes != "*").then(|| parse_array(indexes.trim_matches(['[', ']']))).transpose()?;
         Ok(JobSelector {
             number: number.parse()?,
             indexes: indexes.map(|array| array.indexes),
@@ -67,17 +65,12 @@ impl JobIds {
                 letter == ',' && !is_in_brackets
             });
             for part in parts.filter(|part| !part.is_empty()) {
-                let id: JobSelector = part
-                    .parse()
-                    .ok()
-                    .with_context(|| format!("Invalid job id {part}"))?;
+                let id: JobSelector =
+                    part.parse().ok().with_context(|| format!("Invalid job id {part}"))?;
                 ids.0.entry(id.number).or_default().push(id);
             }
         }
-        ensure!(
-            arguments.is_empty() || !ids.is_empty(),
-            "Invalid job id: it is empty"
-        );
+        ensure!(arguments.is_empty() || !ids.is_empty(), "Invalid job id: it is empty");
         Ok(ids)
     }
 
@@ -100,16 +93,8 @@ impl JobIds {
                 .as_ref()
                 .is_none_or(|selected| index.is_some_and(|index| selected.contains(&index)))
         });
-        let by_job_number = self
-            .0
-            .get(&job.number)
-            .filter(|_| job.number != job.array_number());
-        by_array.chain(
-            by_job_number
-                .into_iter()
-                .flatten()
-                .filter(|id| id.indexes.is_none()),
-        )
+        let by_job_number = self.0.get(&job.number).filter(|_| job.number != job.array_number());
+        by_array.chain(by_job_number.into_iter().flatten().filter(|id| id.indexes.is_none()))
     }
 }
 
@@ -140,10 +125,7 @@ impl JobSelection {
         let (job, State(state, abbreviation)) = (entry.job(), entry.state());
         passes(&self.names, &[&job.name])
             && passes(&self.users, &[&job.user, &job.uid.to_string()])
-            && passes(
-                &self.partitions,
-                &job.label("partition").split(',').collect::<Vec<_>>(),
-            )
+            && passes(&self.partitions, &job.label("partition").split(',').collect::<Vec<_>>())
             && passes(&self.accounts, &[job.label("account")])
             && passes(&self.states, &[state, abbreviation, "ALL"])
     }
@@ -151,11 +133,7 @@ impl JobSelection {
 
 /// Returns `states`, or the states of unfinished jobs if `states` is empty.
 pub fn or_unfinished_states(states: Vec<String>) -> Vec<String> {
-    if states.is_empty() {
-        vec!["PD".to_owned(), "R".to_owned()]
-    } else {
-        states
-    }
+    if states.is_empty() { vec!["PD".to_owned(), "R".to_owned()] } else { states }
 }
 
 /// Parses a job state. A state that Muster never uses, such as `STAGE_OUT`, is accepted but matches
@@ -163,9 +141,7 @@ pub fn or_unfinished_states(states: Vec<String>) -> Vec<String> {
 pub fn parse_state(text: &str) -> Result<String> {
     ensure!(
         !text.is_empty()
-            && text
-                .chars()
-                .all(|letter| letter.is_ascii_alphabetic() || letter == '_'),
+            && text.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '_'),
         "Invalid job state specified"
     );
     Ok(text.to_uppercase())

@@ -66,31 +66,20 @@ pub async fn sinfo(args: Args) -> Result<u8> {
     } else {
         vec![nodes]
     };
-    let rows = groups.into_iter().map(|nodes| Row {
-        partition: args.partition.clone(),
-        nodes,
-    });
+    let rows = groups.into_iter().map(|nodes| Row { partition: args.partition.clone(), nodes });
     if args.json {
         let nodes: Value = rows.map(|row| json!({ "name": row.names(), "state": row.state().0, "cpus": row.cores().1, "partitions": [row.partition] })).collect();
         return print(&format!("{:#}\n", json!({ "errors": [], "nodes": nodes })));
     }
     let heading = (!args.noheader).then(|| layout.heading());
-    print(
-        &heading
-            .into_iter()
-            .chain(rows.map(|row| layout.row(&row)))
-            .collect::<String>(),
-    )
+    print(&heading.into_iter().chain(rows.map(|row| layout.row(&row))).collect::<String>())
 }
 
 impl Row {
     /// Returns the numbers of busy cores and of all cores.
     fn cores(&self) -> (u64, u64) {
         let sum = |field: fn(&LinkStatus) -> u32| self.nodes.iter().map(field).map(u64::from).sum();
-        (
-            sum(|node| node.leased.min(node.slots)),
-            sum(|node| node.slots),
-        )
+        (sum(|node| node.leased.min(node.slots)), sum(|node| node.slots))
     }
 
     /// Returns the Slurm node state and its abbreviation.
@@ -104,11 +93,7 @@ impl Row {
     }
 
     fn names(&self) -> String {
-        self.nodes
-            .iter()
-            .map(|node| node.peer.name.as_str())
-            .collect::<Vec<_>>()
-            .join(",")
+        self.nodes.iter().map(|node| node.peer.name.as_str()).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -50,9 +50,7 @@ impl FromArgMatches for SizeArgs {
             }
         }
         if self.0.has_other_gres() {
-            return Err(invalid(
-                "--gres: gpu is the only generic resource that Muster supports",
-            ));
+            return Err(invalid("--gres: gpu is the only generic resource that Muster supports"));
         }
         Ok(())
     }

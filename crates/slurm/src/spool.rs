@@ -89,27 +89,20 @@ pub fn save(base: &Path, script: &[u8], launch: &Launch) -> io::Result<TempDir> 
 /// day, and returns nothing in between.
 pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
     let is_newer = |path: &Path, at_s: u64| {
-        path.metadata()
-            .is_ok_and(|file| file.mtime() >= at_s.cast_signed())
+        path.metadata().is_ok_and(|file| file.mtime() >= at_s.cast_signed())
     };
     let last_scan_file = base.join("cleaned");
     if is_newer(&last_scan_file, now_s() - 86_400) || fs::write(&last_scan_file, "\n").is_err() {
         return Vec::new();
     }
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
-    entries
-        .map(|entry| entry.path())
-        .filter(|path| !is_newer(path, since_s))
-        .collect()
+    entries.map(|entry| entry.path()).filter(|path| !is_newer(path, since_s)).collect()
 }
 
 impl SpooledJob {
     pub fn new(spool: &str, number: u64) -> SpooledJob {
         let spool = PathBuf::from(os_string(spool));
-        SpooledJob {
-            job_dir: spool.join(number.to_string()),
-            spool,
-        }
+        SpooledJob { job_dir: spool.join(number.to_string()), spool }
     }
 
     /// Returns the directory that holds the files of the job's current attempt.
@@ -150,10 +143,8 @@ impl SpooledJob {
 
     /// Allocates the next step number, by appending one byte to a counter file.
     pub fn reserve_step(&self) -> io::Result<u32> {
-        let mut counter = File::options()
-            .create(true)
-            .append(true)
-            .open(self.job_dir.join("steps"))?;
+        let mut counter =
+            File::options().create(true).append(true).open(self.job_dir.join("steps"))?;
         counter.write_all(b".")?;
         let number = io::Seek::stream_position(&mut counter)? as u32 - 1;
         File::create(self.step_path(number))?;
@@ -166,19 +157,13 @@ impl SpooledJob {
 
     pub fn add_request(&self, request: ControlRequest) -> io::Result<()> {
         let line = serde_json::to_string(&request)? + "\n";
-        File::options()
-            .append(true)
-            .open(self.job_dir.join(REQUESTS))?
-            .write_all(line.as_bytes())
+        File::options().append(true).open(self.job_dir.join(REQUESTS))?.write_all(line.as_bytes())
     }
 
     /// Returns all requests for the current attempt, oldest first.
     pub fn requests(&self) -> Vec<ControlRequest> {
         let lines = fs::read_to_string(self.job_dir.join(REQUESTS)).unwrap_or_default();
-        lines
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok())
-            .collect()
+        lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
     }
 
     fn step_path(&self, number: u32) -> PathBuf {

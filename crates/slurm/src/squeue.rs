@@ -98,10 +98,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     };
     let mut jobs = with_client(async |client| selection.candidates(client).await).await?;
     // An unknown job is an error only if it is the only job that was asked for.
-    ensure!(
-        !jobs.is_empty() || selection.ids.numbers().count() != 1,
-        "Invalid job id specified"
-    );
+    ensure!(!jobs.is_empty() || selection.ids.numbers().count() != 1, "Invalid job id specified");
     jobs.retain(|job| selection.allows(job) && (job.is_recent() || !selection.ids.is_empty()));
     if args.json {
         return print(&json::document(jobs.iter().map(json::squeue_job)));
@@ -110,10 +107,8 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     jobs.sort_by_key(|job| job.state() != State::PENDING);
     let mut rows: Vec<Row> = Vec::new();
     for entry in jobs {
-        let element = entry
-            .allocation
-            .element
-            .filter(|_| !args.array && entry.state() == State::PENDING);
+        let element =
+            entry.allocation.element.filter(|_| !args.array && entry.state() == State::PENDING);
         let index = element.map(|element| element.index);
         match rows.last_mut() {
             Some(last)
@@ -122,19 +117,11 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
             {
                 last.indexes.extend(index)
             }
-            _ => rows.push(Row {
-                entry,
-                indexes: index.into_iter().collect(),
-            }),
+            _ => rows.push(Row { entry, indexes: index.into_iter().collect() }),
         }
     }
     let heading = (!args.noheader).then(|| layout.heading());
-    print(
-        &heading
-            .into_iter()
-            .chain(rows.iter().map(|row| layout.row(row)))
-            .collect::<String>(),
-    )
+    print(&heading.into_iter().chain(rows.iter().map(|row| layout.row(row))).collect::<String>())
 }
 
 impl Row {
@@ -142,11 +129,7 @@ impl Row {
         if self.indexes.is_empty() {
             self.entry.allocation.id()
         } else {
-            format!(
-                "{}_[{}]",
-                self.entry.allocation.array_number(),
-                self.index_list()
-            )
+            format!("{}_[{}]", self.entry.allocation.array_number(), self.index_list())
         }
     }
 
@@ -161,13 +144,12 @@ impl Row {
         }
         let ranges =
             to_ranges(self.indexes.iter().map(|index| TaskId((*index).into()))).into_iter();
-        let ranges = ranges.map(|(TaskId(first), TaskId(last))| {
-            if first == last {
-                first.to_string()
-            } else {
-                format!("{first}-{last}")
-            }
-        });
+        let ranges =
+            ranges.map(
+                |(TaskId(first), TaskId(last))| {
+                    if first == last { first.to_string() } else { format!("{first}-{last}") }
+                },
+            );
         let limit = self.entry.job().running_max.map(|max| format!("%{max}"));
         ranges.collect::<Vec<_>>().join(",") + &limit.unwrap_or_default()
     }

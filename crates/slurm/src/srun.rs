@@ -71,19 +71,15 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
     let mut step = args.options.job(&args.command[0])?;
     let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
         Ok(allocation) => serde_json::from_str(&allocation)?,
-        Err(_) if fits_enclosing_task(&step) => Allocation {
-            number: 0,
-            element: None,
-            job: step.clone().into(),
-        },
+        Err(_) if fits_enclosing_task(&step) => {
+            Allocation { number: 0, element: None, job: step.clone().into() }
+        }
         Err(_) => return run_on_worker(step, argv),
     };
     let job = &allocation.job;
     // The step inherits the job's task count and append mode, unless its options set them.
-    (step.tasks, step.appends) = (
-        step.tasks.or(job.tasks),
-        step.appends || job.appends && args.options.open_mode.is_none(),
-    );
+    (step.tasks, step.appends) =
+        (step.tasks.or(job.tasks), step.appends || job.appends && args.options.open_mode.is_none());
     ensure!(
         step.cores() <= job.cores(),
         "Unable to create step for job {}: More processors requested than permitted",
@@ -124,9 +120,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
     // An exclusive step reserves cores by locking one file per core. The lock files are in the
     // spool directory, or else in the temporary directory, which is private to each sandboxed
     // Muster task.
-    let lock_dir = spool
-        .as_ref()
-        .map_or_else(env::temp_dir, |spool| spool.directory().to_owned());
+    let lock_dir = spool.as_ref().map_or_else(env::temp_dir, |spool| spool.directory().to_owned());
     let _core_locks =
         if is_exclusive && (spool.is_some() || env::var_os("MUSTER_SANDBOX").is_some()) {
             let muster_task_cores = env::var("MUSTER_CORES")
@@ -139,11 +133,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             Vec::new()
         };
     let number = spool.as_ref().map_or(Ok(0), |spool| spool.reserve_step())?;
-    let save_step = |record: &JobStep| {
-        spool
-            .as_ref()
-            .map_or(Ok(()), |spool| spool.write_step(number, record))
-    };
+    let save_step =
+        |record: &JobStep| spool.as_ref().map_or(Ok(()), |spool| spool.write_step(number, record));
     let signals = SIGNALS
         .iter()
         .map(|number| signal(SignalKind::from_raw(*number)))
@@ -160,10 +151,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             &mut label_threads,
         )?);
     }
-    let tasks: io::Result<Vec<Child>> = commands
-        .into_iter()
-        .map(|mut command| command.spawn())
-        .collect();
+    let tasks: io::Result<Vec<Child>> =
+        commands.into_iter().map(|mut command| command.spawn()).collect();
     let mut record = JobStep {
         name: step.name.clone(),
         cores: step.cores(),
@@ -183,13 +172,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             ExitStatus::from_raw(error.raw_os_error().unwrap_or(1) << 8)
         }
     };
-    label_threads
-        .into_iter()
-        .for_each(|thread| drop(thread.join()));
-    save_step(&JobStep {
-        end: Some((now_s(), status.into_raw())),
-        ..record
-    })?;
+    label_threads.into_iter().for_each(|thread| drop(thread.join()));
+    save_step(&JobStep { end: Some((now_s(), status.into_raw())), ..record })?;
     Ok(exit_code(status))
 }
 
@@ -197,21 +181,12 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
 fn run_on_worker(job: SbatchJob, argv: &[String]) -> Result<u8> {
     let program = env::current_exe()?;
     let mut command = Command::new(&program);
-    command
-        .arg("exec")
-        .arg(format!("--cores={}", job.cores()))
-        .arg(format!("--gpus={}", job.gpus));
+    command.arg("exec").arg(format!("--cores={}", job.cores())).arg(format!("--gpus={}", job.gpus));
     command.args(project::find_name()?.map(|name| format!("--on={name}")));
     command.args((job.memory_mib > 0).then(|| format!("--memory={}MiB", job.memory_mib)));
-    command.args(
-        job.limit_minutes
-            .map(|minutes| format!("--time-limit={}s", 60 * minutes)),
-    );
-    let allocation = serde_json::to_string(&Allocation {
-        number: 0,
-        element: None,
-        job: job.into(),
-    })?;
+    command.args(job.limit_minutes.map(|minutes| format!("--time-limit={}s", 60 * minutes)));
+    let allocation =
+        serde_json::to_string(&Allocation { number: 0, element: None, job: job.into() })?;
     command
         .env(allocation::VARIABLE, allocation)
         .arg("--")
@@ -230,14 +205,10 @@ fn task_command(
 ) -> Result<Command> {
     let variables = task_variables(args, allocation, step, task)?;
     let mut command = Command::new(find_program(&args.command[0]));
+    command.args(args.command[1..].iter().map(os_string)).process_group(0);
     command
-        .args(args.command[1..].iter().map(os_string))
-        .process_group(0);
-    command.env_clear().envs(
-        variables
-            .iter()
-            .map(|(name, value)| (os_string(name), os_string(value))),
-    );
+        .env_clear()
+        .envs(variables.iter().map(|(name, value)| (os_string(name), os_string(value))));
     let mut open = |pattern: Option<&String>, inherited: &dyn AsFd| -> Result<Stdio> {
         let file = match pattern {
             Some(pattern) => open_output(&allocation.expand(pattern, Some(task)), step)?,
@@ -247,34 +218,23 @@ fn task_command(
             return Ok(file.into());
         }
         let (reader, writer) = io::pipe()?;
-        label_threads.push(thread::spawn(move || {
-            drop(copy_with_label(reader, file, task.rank))
-        }));
+        label_threads.push(thread::spawn(move || drop(copy_with_label(reader, file, task.rank))));
         Ok(writer.into())
     };
     command.stdout(open(step.output.as_ref(), &io::stdout())?);
-    command.stderr(open(
-        step.error.as_ref().or(step.output.as_ref()),
-        &io::stderr(),
-    )?);
+    command.stderr(open(step.error.as_ref().or(step.output.as_ref()), &io::stderr())?);
     // `--input` is a rank that alone gets standard input, a file name, or `all` (the default).
-    command.stdin(
-        match step.input.as_deref().filter(|pattern| *pattern != "all") {
-            Some(rank) if rank.parse() == Ok(task.rank) => Stdio::inherit(),
-            Some(rank)
-                if rank
-                    .parse()
-                    .is_ok_and(|rank: u32| rank < step.tasks.unwrap_or(1)) =>
-            {
-                Stdio::null()
-            }
-            Some(pattern) => File::open(allocation.expand(pattern, Some(task)))
-                .with_context(|| format!("--input {pattern}"))?
-                .into(),
-            None if step.tasks.unwrap_or(1) == 1 => Stdio::inherit(),
-            None => Stdio::piped(),
-        },
-    );
+    command.stdin(match step.input.as_deref().filter(|pattern| *pattern != "all") {
+        Some(rank) if rank.parse() == Ok(task.rank) => Stdio::inherit(),
+        Some(rank) if rank.parse().is_ok_and(|rank: u32| rank < step.tasks.unwrap_or(1)) => {
+            Stdio::null()
+        }
+        Some(pattern) => File::open(allocation.expand(pattern, Some(task)))
+            .with_context(|| format!("--input {pattern}"))?
+            .into(),
+        None if step.tasks.unwrap_or(1) == 1 => Stdio::inherit(),
+        None => Stdio::piped(),
+    });
     Ok(command)
 }
 
@@ -301,15 +261,10 @@ fn task_variables(
             step.tasks.unwrap_or(1),
         ),
     ];
-    for (names, value) in step_variables
-        .into_iter()
-        .chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
+    for (names, value) in
+        step_variables.into_iter().chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
     {
-        variables.extend(
-            names
-                .split(' ')
-                .map(|name| (format!("SLURM_{name}"), value.to_string())),
-        );
+        variables.extend(names.split(' ').map(|name| (format!("SLURM_{name}"), value.to_string())));
     }
     let ranks = Vec::from_iter((0..step.tasks.unwrap_or(1)).map(|rank| rank.to_string()));
     variables.extend([
@@ -344,9 +299,7 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
     let (mut worst, mut is_killed) = (ExitStatus::default(), false);
     while !tasks.is_empty() {
         let next_signal = poll_fn(|context| {
-            let index = signals
-                .iter_mut()
-                .position(|signal| signal.poll_recv(context).is_ready());
+            let index = signals.iter_mut().position(|signal| signal.poll_recv(context).is_ready());
             index.map_or(Poll::Pending, |index| Poll::Ready(SIGNALS[index]))
         });
         let mut signal_number = tokio::select! {
@@ -368,9 +321,7 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
         }
         is_killed |= signal_number == libc::SIGKILL;
         if signal_number != libc::SIGCHLD {
-            tasks
-                .iter()
-                .for_each(|task| signal_group(task.id(), signal_number));
+            tasks.iter().for_each(|task| signal_group(task.id(), signal_number));
         }
     }
     Ok(worst)

@@ -11,12 +11,7 @@ use tokio::time::sleep;
 /// Locks `needed` of the job's `cores`, waiting until enough are free. Dropping the returned files
 /// releases the cores.
 pub async fn take_cores(dir: &Path, cores: u32, needed: u32) -> io::Result<Vec<File>> {
-    let open = |name: &str| {
-        File::options()
-            .create(true)
-            .append(true)
-            .open(dir.join(name))
-    };
+    let open = |name: &str| File::options().create(true).append(true).open(dir.join(name));
     // Only one step acquires cores at a time, so that partial allocations cannot deadlock.
     let acquisition_lock = open("cores")?;
     acquisition_lock.lock()?;

@@ -26,24 +26,12 @@ pub const fn lettered<R>(
     heading: &'static str,
     value: fn(&R) -> String,
 ) -> Field<R> {
-    Field {
-        letter: Some(letter),
-        name,
-        heading,
-        width: 0,
-        value,
-    }
+    Field { letter: Some(letter), name, heading, width: 0, value }
 }
 
 /// Defines a field that is selected only by name, as `sacct`, `sacctmgr` and `sshare` use.
 pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -> Field<R> {
-    Field {
-        letter: None,
-        name,
-        heading: name,
-        width,
-        value,
-    }
+    Field { letter: None, name, heading: name, width, value }
 }
 
 /// A parsed format: the columns, their widths, and the text between them.
@@ -90,16 +78,9 @@ impl<'a, R> TableFormat<'a, R> {
                 .with_context(|| {
                     format!("Invalid format specification: Muster does not support %{part}")
                 })?;
-            Ok(Column {
-                field,
-                width,
-                suffix: letters.collect(),
-            })
+            Ok(Column { field, width, suffix: letters.collect() })
         });
-        Ok(TableFormat {
-            prefix,
-            columns: columns.collect::<Result<_>>()?,
-        })
+        Ok(TableFormat { prefix, columns: columns.collect::<Result<_>>()? })
     }
 
     /// Parses the value of `squeue --Format`, for example `JobID:.10,State:|`.
@@ -107,36 +88,23 @@ impl<'a, R> TableFormat<'a, R> {
         let columns = list.split(',').map(|item| {
             let (name, rest) = item.split_once(':').unwrap_or((item, "20"));
             let (width, suffix) = split_width(rest);
-            Ok(Column {
-                field: find_field(name, fields)?,
-                width,
-                suffix: suffix.to_owned(),
-            })
+            Ok(Column { field: find_field(name, fields)?, width, suffix: suffix.to_owned() })
         });
-        Ok(TableFormat {
-            prefix: String::new(),
-            columns: columns.collect::<Result<_>>()?,
-        })
+        Ok(TableFormat { prefix: String::new(), columns: columns.collect::<Result<_>>()? })
     }
 
     /// Parses the value of `sacct --format`, for example `JobID,State%20`.
     pub fn of_list(list: &str, fields: &'a [Field<R>]) -> Result<Self> {
-        let columns = list
-            .split([',', ' '])
-            .filter(|item| !item.is_empty())
-            .map(|item| {
-                let (name, width) = item.split_once('%').unwrap_or((item, ""));
-                let field = find_field(name, fields)?;
-                Ok(Column {
-                    field,
-                    width: width.parse().unwrap_or(field.width),
-                    suffix: " ".to_owned(),
-                })
-            });
-        Ok(TableFormat {
-            prefix: String::new(),
-            columns: columns.collect::<Result<_>>()?,
-        })
+        let columns = list.split([',', ' ']).filter(|item| !item.is_empty()).map(|item| {
+            let (name, width) = item.split_once('%').unwrap_or((item, ""));
+            let field = find_field(name, fields)?;
+            Ok(Column {
+                field,
+                width: width.parse().unwrap_or(field.width),
+                suffix: " ".to_owned(),
+            })
+        });
+        Ok(TableFormat { prefix: String::new(), columns: columns.collect::<Result<_>>()? })
     }
 
     pub fn heading(&self) -> String {
@@ -152,22 +120,12 @@ impl<'a, R> TableFormat<'a, R> {
         let mut text = String::new();
         if style.parsable || style.parsable2 {
             let heading = (!style.noheader).then(|| {
-                self.columns
-                    .iter()
-                    .map(|column| column.field.heading.to_owned())
-                    .collect()
+                self.columns.iter().map(|column| column.field.heading.to_owned()).collect()
             });
-            let rows = rows.iter().map(|row| {
-                self.columns
-                    .iter()
-                    .map(|column| column.value(row))
-                    .collect::<Vec<_>>()
-            });
-            let end = if style.parsable2 {
-                ""
-            } else {
-                &style.delimiter
-            };
+            let rows = rows
+                .iter()
+                .map(|row| self.columns.iter().map(|column| column.value(row)).collect::<Vec<_>>());
+            let end = if style.parsable2 { "" } else { &style.delimiter };
             return heading
                 .into_iter()
                 .chain(rows)
@@ -229,13 +187,9 @@ pub fn print(text: &str) -> Result<u8> {
 /// Finds a field by its name, or else by a prefix of its name.
 fn find_field<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
     let lowercase_name = name.to_lowercase();
-    let exact = fields
-        .iter()
-        .find(|field| field.name.to_lowercase() == lowercase_name);
+    let exact = fields.iter().find(|field| field.name.to_lowercase() == lowercase_name);
     let matching = exact.or_else(|| {
-        fields
-            .iter()
-            .find(|field| field.name.to_lowercase().starts_with(&lowercase_name))
+        fields.iter().find(|field| field.name.to_lowercase().starts_with(&lowercase_name))
     });
     matching.with_context(|| format!("Invalid field requested: Muster does not support \"{name}\""))
 }

@@ -29,26 +29,16 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
     if ["infinite", "unlimited", "-1"].contains(&text.to_lowercase().as_str()) {
         return Ok(0);
     }
-    let parts: Vec<u32> = text
-        .replacen('-', ":", 1)
-        .split(':')
-        .map(str::parse)
-        .collect::<Result<_, _>>()?;
+    let parts: Vec<u32> =
+        text.replacen('-', ":", 1).split(':').map(str::parse).collect::<Result<_, _>>()?;
     let units: &[u64] = match (text.contains('-'), parts.len()) {
         (true, 2..=4) => &[86_400, 3_600, 60, 1],
         (false, 1 | 2) => &[60, 1],
         (false, 3) => &[3_600, 60, 1],
         _ => bail!("use MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS"),
     };
-    let seconds: u64 = parts
-        .iter()
-        .zip(units)
-        .map(|(part, unit)| u64::from(*part) * unit)
-        .sum();
-    ensure!(
-        seconds <= u32::MAX.into(),
-        "the time is longer than a century"
-    );
+    let seconds: u64 = parts.iter().zip(units).map(|(part, unit)| u64::from(*part) * unit).sum();
+    ensure!(seconds <= u32::MAX.into(), "the time is longer than a century");
     Ok(seconds.div_ceil(60))
 }
 
@@ -57,34 +47,21 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
 pub fn parse_array(text: &str) -> Result<ArraySpec> {
     let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
     let mut indexes = BTreeSet::new();
-    for part in list
-        .trim_matches(['[', ']'])
-        .trim_end_matches(',')
-        .split(',')
-    {
+    for part in list.trim_matches(['[', ']']).trim_end_matches(',').split(',') {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let (first, last, step): (u32, u32, usize) = (first.parse()?, last.parse()?, step.parse()?);
         ensure!(first <= last && step > 0, "{part} is empty");
         indexes.extend((first..=last).step_by(step).take(ARRAY_MAX + 1));
-        ensure!(
-            indexes.len() <= ARRAY_MAX,
-            "an array can have at most {ARRAY_MAX} jobs"
-        );
+        ensure!(indexes.len() <= ARRAY_MAX, "an array can have at most {ARRAY_MAX} jobs");
     }
-    Ok(ArraySpec {
-        indexes,
-        running_max: Some(running_max.parse()?).filter(|limit| *limit > 0),
-    })
+    Ok(ArraySpec { indexes, running_max: Some(running_max.parse()?).filter(|limit| *limit > 0) })
 }
 
 /// Parses the value of `--signal`: `[B:]SIGNAL[@SECONDS]`.
 pub fn parse_time_limit_signal(text: &str) -> Result<TimeLimitSignal> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
-    ensure!(
-        flags.chars().all(|flag| "BR".contains(flag)),
-        "give [B:]SIGNAL[@SECONDS]"
-    );
+    ensure!(flags.chars().all(|flag| "BR".contains(flag)), "give [B:]SIGNAL[@SECONDS]");
     let (signal, before_s) = rest.split_once('@').unwrap_or((rest, "60"));
     Ok(TimeLimitSignal {
         signal: parse_signal(signal)?,
@@ -114,15 +91,7 @@ mod tests {
 
     #[test]
     fn time_limits_parse_to_minutes() {
-        let times = [
-            "5",
-            "0:61",
-            "1:02:00",
-            "1-2",
-            "1-2:3",
-            "1-0:0:1",
-            "UNLIMITED",
-        ];
+        let times = ["5", "0:61", "1:02:00", "1-2", "1-2:3", "1-0:0:1", "UNLIMITED"];
         assert_eq!(
             times.map(|text| parse_minutes(text).unwrap()),
             [5, 2, 62, 1_560, 1_563, 1_441, 0]
@@ -134,16 +103,9 @@ mod tests {
     fn array_specs_are_expanded_and_validated() {
         assert_eq!(
             parse_array("9,1-5:2%2").unwrap(),
-            ArraySpec {
-                indexes: [1, 3, 5, 9].into(),
-                running_max: Some(2)
-            }
+            ArraySpec { indexes: [1, 3, 5, 9].into(), running_max: Some(2) }
         );
-        assert!(
-            ["0-4000000000", "3-1", "1-2:0", ""]
-                .iter()
-                .all(|text| parse_array(text).is_err())
-        );
+        assert!(["0-4000000000", "3-1", "1-2:0", ""].iter().all(|text| parse_array(text).is_err()));
     }
 
     #[test]

@@ -30,11 +30,7 @@ struct Entry {
 
 #[derive(Debug)]
 enum Change {
-    Record {
-        at: Time,
-        bytes: Arc<[u8]>,
-        files: Vec<Digest>,
-    },
+    Record { at: Time, bytes: Arc<[u8]>, files: Vec<Digest> },
     Forget(Digest),
 }
 
@@ -85,22 +81,13 @@ impl Entry {
 impl Backlog {
     /// Creates the backlog of a journal whose last record is `last`.
     pub fn after(last: Lsn) -> Backlog {
-        Backlog {
-            entries: VecDeque::new(),
-            released_count: 0,
-            last_lsn: last,
-            bytes: 0,
-        }
+        Backlog { entries: VecDeque::new(), released_count: 0, last_lsn: last, bytes: 0 }
     }
 
     /// Adds the next record, with the files that it refers to.
     pub fn push_record(&mut self, now: Time, bytes: Vec<u8>, files: Vec<Digest>) {
         self.last_lsn.0 += 1;
-        self.push(Change::Record {
-            at: now,
-            bytes: bytes.into(),
-            files,
-        });
+        self.push(Change::Record { at: now, bytes: bytes.into(), files });
     }
 
     /// Adds the deletion of a stored file.
@@ -110,11 +97,7 @@ impl Backlog {
 
     /// Drops the entries that a standby with the records up to `durable` no longer needs.
     pub fn release(&mut self, durable: Lsn) {
-        while let Some(entry) = self
-            .entries
-            .front()
-            .filter(|entry| entry.is_obsolete_at(durable))
-        {
+        while let Some(entry) = self.entries.front().filter(|entry| entry.is_obsolete_at(durable)) {
             self.bytes -= entry.memory_bytes();
             self.released_count += 1;
             self.entries.pop_front();
@@ -135,10 +118,7 @@ impl Backlog {
     }
 
     fn push(&mut self, change: Change) {
-        let entry = Entry {
-            lsn: self.last_lsn,
-            change,
-        };
+        let entry = Entry { lsn: self.last_lsn, change };
         self.bytes += entry.memory_bytes();
         self.entries.push_back(entry);
     }
@@ -147,11 +127,7 @@ impl Backlog {
 impl Cursor {
     /// Creates the cursor for a standby that has the records up to `start`, and these files.
     pub fn new(start: Lsn, files: BTreeSet<Digest>) -> Cursor {
-        Cursor {
-            start,
-            passed_count: 0,
-            files,
-        }
+        Cursor { start, passed_count: 0, files }
     }
 
     /// Returns the next steps, or none if everything was sent. A file precedes the record that

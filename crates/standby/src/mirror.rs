@@ -91,9 +91,8 @@ impl Mirror {
 
     /// Returns whether a standby can resume from `position`. It cannot if its disk was rolled back.
     pub fn can_resume(&self, position: MirrorPosition) -> bool {
-        let has_all_confirmed = self
-            .confirmed
-            .is_some_and(|confirmed| confirmed <= position.durable);
+        let has_all_confirmed =
+            self.confirmed.is_some_and(|confirmed| confirmed <= position.durable);
         position.mirror == self.id && has_all_confirmed && !self.has_overflowed
     }
 
@@ -104,20 +103,14 @@ impl Mirror {
     /// Handles a progress report from the standby. `last_lsn` is the primary's last record.
     pub fn add_progress(&mut self, now: Time, progress: Progress, last_lsn: Lsn) {
         self.last_report_at = now;
-        self.confirmed = self
-            .confirmed
-            .max(progress.durable.map(|lsn| lsn.min(last_lsn)));
+        self.confirmed = self.confirmed.max(progress.durable.map(|lsn| lsn.min(last_lsn)));
         if progress.items != self.stored_item_count || self.confirmed == Some(last_lsn) {
             (self.stored_item_count, self.last_progress_at) = (progress.items, now);
         }
         let Some(confirmed) = self.confirmed else {
             return;
         };
-        let next_round = |round| Stage::CatchingUp {
-            target: last_lsn,
-            since: now,
-            round,
-        };
+        let next_round = |round| Stage::CatchingUp { target: last_lsn, since: now, round };
         self.stage = match self.stage {
             Stage::Synchronous { .. } => return,
             Stage::CatchingUp { target, .. } if confirmed < target => return,

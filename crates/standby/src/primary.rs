@@ -161,10 +161,7 @@ impl Primary {
         if self.is_replaced {
             return Lsn(0);
         }
-        self.mirror
-            .as_ref()
-            .and_then(Mirror::ack_limit)
-            .unwrap_or(Lsn(u64::MAX))
+        self.mirror.as_ref().and_then(Mirror::ack_limit).unwrap_or(Lsn(u64::MAX))
     }
 
     /// Returns the last journal record that the standby has confirmed.
@@ -200,11 +197,9 @@ impl Primary {
     fn handle_catalog_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
         self.catalog_record = match answer {
             CatalogAnswer::Failed => None,
-            CatalogAnswer::Found(None) => Some(RecordSummary {
-                version: 0,
-                is_own: false,
-                standby: None,
-            }),
+            CatalogAnswer::Found(None) => {
+                Some(RecordSummary { version: 0, is_own: false, standby: None })
+            }
             CatalogAnswer::Found(Some(VersionedRecord { record, .. }))
                 if !self.config.may_replace(&record) =>
             {
@@ -221,14 +216,8 @@ impl Primary {
         };
         let is_urgent = self.hand_over_until.is_some()
             || self.catalog_record.is_none() && self.mirror.is_some();
-        self.next_call = NextCall::At(
-            self.now
-                + if is_urgent {
-                    RETRY_INTERVAL
-                } else {
-                    READ_INTERVAL
-                },
-        );
+        self.next_call =
+            NextCall::At(self.now + if is_urgent { RETRY_INTERVAL } else { READ_INTERVAL });
         let Some(current) = self.catalog_record else {
             return;
         };
@@ -289,17 +278,10 @@ impl Primary {
     /// Drops a failed mirror once the catalog can no longer name it, and makes the next catalog
     /// call.
     fn advance(&mut self, out: &mut Vec<PrimaryOutput>) {
-        if self
-            .hand_over_until
-            .take_if(|until| *until <= self.now)
-            .is_some()
-        {
+        if self.hand_over_until.take_if(|until| *until <= self.now).is_some() {
             out.push(PrimaryOutput::HandOverFailed(CopyRefusal::NotTakenOver));
         }
-        let healthy_mirror = self
-            .mirror
-            .as_ref()
-            .filter(|mirror| self.is_healthy(mirror));
+        let healthy_mirror = self.mirror.as_ref().filter(|mirror| self.is_healthy(mirror));
         let mirror_to_name = healthy_mirror
             .filter(|mirror| mirror.has_all_acknowledged() && self.allows_take_over)
             .map(|mirror| mirror.id);
@@ -323,14 +305,8 @@ impl Primary {
                 if mirror_to_name.is_some() {
                     self.mirror_swap_version = Some(current.version);
                 }
-                let record = PrimaryRecord {
-                    standby: mirror_to_name,
-                    ..self.config.own.clone()
-                };
-                CatalogCall::Swap {
-                    expect: current.version,
-                    record,
-                }
+                let record = PrimaryRecord { standby: mirror_to_name, ..self.config.own.clone() };
+                CatalogCall::Swap { expect: current.version, record }
             }
             Some(_) | None if self.next_call.is_due(self.now) => CatalogCall::Read,
             Some(_) | None => return,
@@ -386,26 +362,15 @@ impl Machine for Primary {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let fails_at = self
-            .mirror
-            .as_ref()
-            .map(Mirror::fails_at)
-            .filter(|at| *at > self.now);
-        let at = [self.next_call.time(), fails_at, self.hand_over_until]
-            .into_iter()
-            .flatten()
-            .min();
-        at.filter(|_| !self.is_replaced).map(|at| Deadline {
-            at,
-            why: "the primary checks its standby and its record",
-        })
+        let fails_at = self.mirror.as_ref().map(Mirror::fails_at).filter(|at| *at > self.now);
+        let at =
+            [self.next_call.time(), fails_at, self.hand_over_until].into_iter().flatten().min();
+        at.filter(|_| !self.is_replaced)
+            .map(|at| Deadline { at, why: "the primary checks its standby and its record" })
     }
 
     fn check(&self) {
-        let is_complete = self
-            .mirror
-            .as_ref()
-            .is_some_and(Mirror::has_all_acknowledged);
+        let is_complete = self.mirror.as_ref().is_some_and(Mirror::has_all_acknowledged);
         assert!(
             self.mirror_swap_version.is_none() || is_complete,
             "a mirror that the catalog may name has all that was acknowledged"

@@ -85,11 +85,8 @@ impl Standby {
     ) {
         let wants_take_over = now < self.take_over_request_until || now >= self.primary_deadline;
         let next_regular_read = self.primary_deadline.min(now + READ_INTERVAL);
-        self.next_call = NextCall::At(if wants_take_over {
-            now + RETRY_INTERVAL
-        } else {
-            next_regular_read
-        });
+        self.next_call =
+            NextCall::At(if wants_take_over { now + RETRY_INTERVAL } else { next_regular_read });
         let (CatalogAnswer::Found(Some(VersionedRecord { version, record })), Some(copy)) =
             (answer, self.copy)
         else {
@@ -115,10 +112,7 @@ impl Standby {
                 standby: None,
             };
             self.next_call = NextCall::Pending;
-            out.push(StandbyOutput::Catalog(CatalogCall::Swap {
-                expect: version,
-                record,
-            }));
+            out.push(StandbyOutput::Catalog(CatalogCall::Swap { expect: version, record }));
         }
     }
 }
@@ -153,10 +147,7 @@ impl Machine for Standby {
 
     fn deadline(&self) -> Option<Deadline> {
         let at = self.copy.and(self.next_call.time())?;
-        Some(Deadline {
-            at,
-            why: "the standby reads the record of the primary",
-        })
+        Some(Deadline { at, why: "the standby reads the record of the primary" })
     }
 
     fn check(&self) {

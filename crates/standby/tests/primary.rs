@@ -35,11 +35,7 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         (other_record(6, 1, None), false, false),
     ] {
         let allowed = [false, true].map(|takes_over| {
-            PrimaryConfig {
-                own: own_record(),
-                takes_over,
-            }
-            .may_replace(&other_record)
+            PrimaryConfig { own: own_record(), takes_over }.may_replace(&other_record)
         });
 
         assert_eq!(allowed, [may_start, may_take_over], "{other_record:?}");
@@ -60,10 +56,7 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
 
     assert_eq!(
         outputs,
-        [PrimaryOutput::Catalog(CatalogCall::Swap {
-            expect: 1,
-            record: own_record()
-        })]
+        [PrimaryOutput::Catalog(CatalogCall::Swap { expect: 1, record: own_record() })]
     );
     assert_eq!(script.primary.ack_limit(), Lsn(10));
     assert_eq!(
@@ -77,26 +70,15 @@ fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
 fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
     let (mut script, mirror) = Script::with_pending_swap();
     let connect = |script: &mut Script, durable| {
-        let position = Some(MirrorPosition {
-            mirror,
-            durable: Lsn(durable),
-        });
+        let position = Some(MirrorPosition { mirror, durable: Lsn(durable) });
         script.step(PrimaryInput::Disconnected(LINK));
-        script
-            .step(PrimaryInput::Connected {
-                link: LINK,
-                position,
-            })
-            .remove(0)
+        script.step(PrimaryInput::Connected { link: LINK, position }).remove(0)
     };
     let refused = PrimaryOutput::Refuse(LINK, CopyRefusal::HasStandby);
 
     // The standby has confirmed LSN 10, so returning with 9 means that its disk was rolled back.
     assert_eq!(connect(&mut script, 9), refused);
-    assert!(matches!(
-        connect(&mut script, 10),
-        PrimaryOutput::Resume(..)
-    ));
+    assert!(matches!(connect(&mut script, 10), PrimaryOutput::Resume(..)));
     // The primary drops the unconfirmed changes that the standby would need to resume.
     script.step(PrimaryInput::BacklogDropped);
     assert_eq!(connect(&mut script, 10), refused);
@@ -115,14 +97,7 @@ fn responsive_standby_without_progress_times_out() {
         script.primary.standby_state().unwrap()
     });
 
-    assert_eq!(
-        states,
-        [
-            StandbyState::InSync,
-            StandbyState::InSync,
-            StandbyState::Blocking
-        ]
-    );
+    assert_eq!(states, [StandbyState::InSync, StandbyState::InSync, StandbyState::Blocking]);
 }
 
 #[test]
@@ -137,10 +112,7 @@ fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
 }
 
 const LINK: LinkId = LinkId(1);
-const PROGRESS_AT_LSN_10: Progress = Progress {
-    durable: Some(Lsn(10)),
-    items: 1,
-};
+const PROGRESS_AT_LSN_10: Progress = Progress { durable: Some(Lsn(10)), items: 1 };
 
 fn own_record() -> PrimaryRecord {
     PrimaryRecord {
@@ -161,36 +133,20 @@ impl Script {
     /// Returns a primary with ten journal records and a standby that has caught up. The primary has
     /// sent a swap that adds the standby to version 1 of the record, and awaits the answer.
     fn with_pending_swap() -> (Script, MirrorId) {
-        let primary = Primary::new(
-            Time(0),
-            PrimaryConfig {
-                own: own_record(),
-                takes_over: false,
-            },
-        );
-        let mut script = Script {
-            primary,
-            now: Time(0),
-        };
+        let primary = Primary::new(Time(0), PrimaryConfig { own: own_record(), takes_over: false });
+        let mut script = Script { primary, now: Time(0) };
         script.step(PrimaryInput::Appended(Lsn(10)));
         script.step(PrimaryInput::Tick);
         script.answer_from_catalog(1, None);
-        let [PrimaryOutput::BeginMirror(_, mirror)] = script.step(PrimaryInput::Connected {
-            link: LINK,
-            position: None,
-        })[..] else {
+        let [PrimaryOutput::BeginMirror(_, mirror)] =
+            script.step(PrimaryInput::Connected { link: LINK, position: None })[..]
+        else {
             panic!("expected the primary to begin a mirror");
         };
-        let record = PrimaryRecord {
-            standby: Some(mirror),
-            ..own_record()
-        };
+        let record = PrimaryRecord { standby: Some(mirror), ..own_record() };
         assert_eq!(
             script.step(PrimaryInput::Progress(LINK, PROGRESS_AT_LSN_10)),
-            [PrimaryOutput::Catalog(CatalogCall::Swap {
-                expect: 1,
-                record
-            })]
+            [PrimaryOutput::Catalog(CatalogCall::Swap { expect: 1, record })]
         );
         (script, mirror)
     }
@@ -201,13 +157,11 @@ impl Script {
         version: u64,
         standby: Option<MirrorId>,
     ) -> Vec<PrimaryOutput> {
-        let record = PrimaryRecord {
-            standby,
-            ..own_record()
-        };
-        self.step(PrimaryInput::Catalog(CatalogAnswer::Found(Some(
-            VersionedRecord { version, record },
-        ))))
+        let record = PrimaryRecord { standby, ..own_record() };
+        self.step(PrimaryInput::Catalog(CatalogAnswer::Found(Some(VersionedRecord {
+            version,
+            record,
+        }))))
     }
 
     fn step(&mut self, input: PrimaryInput) -> Vec<PrimaryOutput> {

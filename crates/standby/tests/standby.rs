@@ -17,11 +17,7 @@ use muster_standby::{
 fn installing_a_snapshot_restarts_the_take_over_timeout() {
     let mut standby = Standby::new(Time(0), "p".to_owned(), 2, None);
     let (installed_at, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
-    let copy = LocalCopy {
-        id: CopyId(2),
-        epoch: Epoch(1),
-        mirror,
-    };
+    let copy = LocalCopy { id: CopyId(2), epoch: Epoch(1), mirror };
     standby.handle(installed_at, StandbyInput::Installed(copy), &mut Vec::new());
     let record = PrimaryRecord {
         project: "p".to_owned(),
@@ -33,22 +29,14 @@ fn installing_a_snapshot_restarts_the_take_over_timeout() {
 
     // The timeout counts from the installation, not from the standby's start 60 s earlier.
     let tried_take_over = [Span::secs(1), PRIMARY_TIMEOUT].map(|delay| {
-        let (found, mut outputs) = (
-            VersionedRecord {
-                version: 3,
-                record: record.clone(),
-            },
-            Vec::new(),
-        );
+        let (found, mut outputs) =
+            (VersionedRecord { version: 3, record: record.clone() }, Vec::new());
         standby.handle(
             installed_at + delay,
             StandbyInput::Catalog(CatalogAnswer::Found(Some(found))),
             &mut outputs,
         );
-        matches!(
-            outputs[..],
-            [StandbyOutput::Catalog(CatalogCall::Swap { expect: 3, .. })]
-        )
+        matches!(outputs[..], [StandbyOutput::Catalog(CatalogCall::Swap { expect: 3, .. })])
     });
 
     assert_eq!(tried_take_over, [false, true]);
@@ -57,11 +45,7 @@ fn installing_a_snapshot_restarts_the_take_over_timeout() {
 #[test]
 fn suspended_standby_waits_to_reconnect_before_taking_over() {
     let mirror = Some(MirrorId(9));
-    let copy = LocalCopy {
-        id: CopyId(2),
-        epoch: Epoch(1),
-        mirror,
-    };
+    let copy = LocalCopy { id: CopyId(2), epoch: Epoch(1), mirror };
     let record = PrimaryRecord {
         project: "p".to_owned(),
         epoch: Epoch(1),
@@ -69,30 +53,18 @@ fn suspended_standby_waits_to_reconnect_before_taking_over() {
         process: 1,
         standby: mirror,
     };
-    let (mut standby, woke_at) = (
-        Standby::new(Time(0), "p".to_owned(), 2, Some(copy)),
-        Time(0) + Span::secs(3_600),
-    );
+    let (mut standby, woke_at) =
+        (Standby::new(Time(0), "p".to_owned(), 2, Some(copy)), Time(0) + Span::secs(3_600));
     standby.handle(woke_at, StandbyInput::WokeUp, &mut Vec::new());
 
     // After waking up, a standby has 15 s to reconnect to the primary.
     let tried_take_over = [1, 15].map(|seconds| {
         let (found, mut outputs) = (
-            CatalogAnswer::Found(Some(VersionedRecord {
-                version: 3,
-                record: record.clone(),
-            })),
+            CatalogAnswer::Found(Some(VersionedRecord { version: 3, record: record.clone() })),
             Vec::new(),
         );
-        standby.handle(
-            woke_at + Span::secs(seconds),
-            StandbyInput::Catalog(found),
-            &mut outputs,
-        );
-        matches!(
-            outputs[..],
-            [StandbyOutput::Catalog(CatalogCall::Swap { .. })]
-        )
+        standby.handle(woke_at + Span::secs(seconds), StandbyInput::Catalog(found), &mut outputs);
+        matches!(outputs[..], [StandbyOutput::Catalog(CatalogCall::Swap { .. })])
     });
 
     assert_eq!(tried_take_over, [false, true]);

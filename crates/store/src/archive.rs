@@ -101,16 +101,10 @@ impl<W: Write> ArchiveWriter<W> {
 pub fn parse_time(text: &[u8]) -> Option<i64> {
     let text = str::from_utf8(text).ok()?;
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits: String = fraction
-        .chars()
-        .chain("000000000".chars())
-        .take(9)
-        .collect();
+    let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
     let (seconds, nanoseconds) = (seconds.parse::<i64>().ok()?, digits.parse::<i64>().ok()?);
     let sign = if text.starts_with('-') { -1 } else { 1 };
-    seconds
-        .checked_mul(1_000_000_000)?
-        .checked_add(sign * nanoseconds)
+    seconds.checked_mul(1_000_000_000)?.checked_add(sign * nanoseconds)
 }
 
 fn path(name: &[u8]) -> &Path {

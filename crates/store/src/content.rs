@@ -189,9 +189,7 @@ impl ContentStore {
     /// Returns a stored file's stamp, which changes on a write, or `None` if the file is missing.
     pub fn stamp(&self, digest: Digest, usage: FileUse) -> Option<Stamp> {
         let metadata = self.path_for(digest, usage).symlink_metadata().ok();
-        metadata
-            .filter(fs::Metadata::is_file)
-            .map(|metadata| Stamp::of(&metadata))
+        metadata.filter(fs::Metadata::is_file).map(|metadata| Stamp::of(&metadata))
     }
 
     /// Returns whether a stored file's seal proves that it matches `digest`, without reading the
@@ -523,10 +521,7 @@ struct SourceFile {
 impl SourceFile {
     fn open(path: &Path, flags: OFlags) -> Result<Self, ContentError> {
         let not_a_file = || ContentError::NotAFile { path: path.into() };
-        let file = match OpenOptions::new()
-            .read(true)
-            .custom_flags(flags.bits() as i32)
-            .open(path)
+        let file = match OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path)
         {
             Ok(file) => file,
             Err(error) => {
@@ -548,11 +543,7 @@ impl SourceFile {
         if !metadata.is_file() {
             return Err(not_a_file());
         }
-        Ok(Self {
-            path: path.into(),
-            file,
-            stamp: Stamp::of(&metadata),
-        })
+        Ok(Self { path: path.into(), file, stamp: Stamp::of(&metadata) })
     }
 
     /// Copies the file to `writer`. Fails if the file has changed since it was opened.
@@ -628,11 +619,7 @@ impl SourceFile {
     }
 
     fn check_unchanged(&self, metadata: &fs::Metadata) -> Result<(), ContentError> {
-        if Stamp::of(metadata) == self.stamp {
-            Ok(())
-        } else {
-            Err(self.changed_error())
-        }
+        if Stamp::of(metadata) == self.stamp { Ok(()) } else { Err(self.changed_error()) }
     }
 
     /// Maps an unexpected end of file to `Changed`, because the file must have been truncated.
@@ -645,9 +632,7 @@ impl SourceFile {
     }
 
     fn changed_error(&self) -> ContentError {
-        ContentError::Changed {
-            path: self.path.clone(),
-        }
+        ContentError::Changed { path: self.path.clone() }
     }
 }
 

@@ -20,10 +20,7 @@ use crate::publish::{Durability, flush};
 /// copy, or any other IO error. No file is left at `target` after an error.
 pub fn copy_input(source: &Path, input: &DirectInput, target: &Path) -> io::Result<()> {
     let flags = OFlags::NONBLOCK.bits() as i32;
-    let source = File::options()
-        .read(true)
-        .custom_flags(flags)
-        .open(source)?;
+    let source = File::options().read(true).custom_flags(flags).open(source)?;
     let check_unchanged = || {
         let metadata = source.metadata()?;
         if metadata.is_file()

@@ -86,10 +86,8 @@ impl AsFd for DirFd {
 }
 
 /// Flags that open a directory without following a symbolic link.
-const DIRECTORY_FLAGS: OFlags = OFlags::PATH
-    .union(OFlags::DIRECTORY)
-    .union(OFlags::NOFOLLOW)
-    .union(OFlags::CLOEXEC);
+const DIRECTORY_FLAGS: OFlags =
+    OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Whether there was an entry to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,12 +28,7 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
+    OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Writes all of `bytes` at offset `offset`.
@@ -55,21 +50,13 @@ pub(crate) fn set_len(file: &File, bytes: u64) -> io::Result<()> {
 /// Syncs a file's data and the metadata needed to read it (`fdatasync`).
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     inject_fault()?;
-    if SYNCS_DISABLED.load(Ordering::Relaxed) {
-        Ok(())
-    } else {
-        file.sync_data()
-    }
+    if SYNCS_DISABLED.load(Ordering::Relaxed) { Ok(()) } else { file.sync_data() }
 }
 
 /// Makes contents, size and attributes durable.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     inject_fault()?;
-    if SYNCS_DISABLED.load(Ordering::Relaxed) {
-        Ok(())
-    } else {
-        file.sync_all()
-    }
+    if SYNCS_DISABLED.load(Ordering::Relaxed) { Ok(()) } else { file.sync_all() }
 }
 
 /// Starts writing a file's data to disk without waiting. The next sync reports any error.
@@ -83,11 +70,7 @@ pub(crate) fn start_writeback(file: &File) {
 /// Syncs a directory's entries.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     inject_fault()?;
-    if SYNCS_DISABLED.load(Ordering::Relaxed) {
-        Ok(())
-    } else {
-        File::open(dir)?.sync_all()
-    }
+    if SYNCS_DISABLED.load(Ordering::Relaxed) { Ok(()) } else { File::open(dir)?.sync_all() }
 }
 
 /// Renames a file, atomically replacing `target` if it exists.
@@ -108,10 +91,7 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     inject_fault()?;
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
         Some(_) | None => sync_dir(Path::new(".")),
@@ -133,10 +113,7 @@ pub(crate) fn random_u32() -> io::Result<u32> {
 
 /// Returns whether `error` means that the disk or a quota is full.
 pub fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(not(test))]

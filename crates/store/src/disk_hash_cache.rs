@@ -46,10 +46,7 @@ impl DiskHashCache {
             // Start a new cache file if this one ends in a partial record or has grown too large.
             let _ = fs::remove_file(&path);
         }
-        DiskHashCache {
-            path: Some(path),
-            entries: records.filter_map(decode).collect(),
-        }
+        DiskHashCache { path: Some(path), entries: records.filter_map(decode).collect() }
     }
 
     /// Returns the digest and length of the file at `path`, reading it only on a cache miss.
@@ -83,9 +80,7 @@ impl DiskHashCache {
         };
         let mut options = OpenOptions::new();
         options.append(true).create(true).mode(0o600);
-        let mut file = options
-            .custom_flags(CACHE_OPEN_FLAGS.bits() as i32)
-            .open(path)?;
+        let mut file = options.custom_flags(CACHE_OPEN_FLAGS.bits() as i32).open(path)?;
         // Use a single write, so that records of concurrent commands do not interleave.
         file.write_all(&encode(fingerprint, digest))
     }
@@ -95,10 +90,8 @@ impl DiskHashCache {
 /// write access.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut options = OpenOptions::new();
-    let mut file: File = options
-        .read(true)
-        .custom_flags(CACHE_OPEN_FLAGS.bits() as i32)
-        .open(path)?;
+    let mut file: File =
+        options.read(true).custom_flags(CACHE_OPEN_FLAGS.bits() as i32).open(path)?;
     let metadata = file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();
     if !metadata.is_file() || metadata.uid() != owner || metadata.mode() & 0o022 != 0 {
@@ -205,16 +198,11 @@ mod tests {
         fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
         let (digest, bytes) = DiskHashCache::open(cache_path.clone()).hash(&path).unwrap();
         assert_eq!(bytes, CACHED_FILE_BYTES_MIN);
-        assert!(
-            !cache_path.exists(),
-            "a recently written file is not cached"
-        );
+        assert!(!cache_path.exists(), "a recently written file is not cached");
         // Add a record by hand, as if the file had been hashed long after its last change.
         let current_fingerprint = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();
         let cache = DiskHashCache::open(cache_path.clone());
-        cache
-            .append(&current_fingerprint(), Digest([9; 32]))
-            .unwrap();
+        cache.append(&current_fingerprint(), Digest([9; 32])).unwrap();
         let entries = DiskHashCache::open(cache_path.clone()).entries;
         assert_eq!(entries.get(&current_fingerprint()), Some(&Digest([9; 32])));
         let modified = fs::metadata(&path).unwrap().modified().unwrap();
@@ -226,10 +214,7 @@ mod tests {
             None,
             "a write is detected although the mtime was restored"
         );
-        assert_ne!(
-            DiskHashCache::open(cache_path).hash(&path).unwrap().0,
-            digest
-        );
+        assert_ne!(DiskHashCache::open(cache_path).hash(&path).unwrap().0, digest);
     }
 
     #[test]
@@ -242,10 +227,7 @@ mod tests {
         bytes.push(0);
         fs::write(&cache_path, &bytes).unwrap();
         assert_eq!(DiskHashCache::open(cache_path.clone()).entries.len(), 1);
-        assert!(
-            !cache_path.exists(),
-            "a cache file with a partial record is removed"
-        );
+        assert!(!cache_path.exists(), "a cache file with a partial record is removed");
         cache.append(&[1; 5], Digest([1; 32])).unwrap();
         let world_writable = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         fs::set_permissions(&cache_path, world_writable).unwrap();

@@ -16,10 +16,7 @@ pub struct FileError {
 impl FileError {
     /// Attaches a path to an IO error.
     pub fn new(path: impl AsRef<Path>, source: io::Error) -> FileError {
-        FileError {
-            path: path.as_ref().to_owned(),
-            source,
-        }
+        FileError { path: path.as_ref().to_owned(), source }
     }
 }
 

@@ -52,14 +52,9 @@ impl FileSystem {
         // Assume a quota unless the mount options can rule it out.
         if !file_system.is_remote() && !WITHOUT_QUOTA_OPTIONS.contains(&magic) {
             let device = rustix::fs::fstat(&file)?.st_dev;
-            let device = format!(
-                "{}:{}",
-                rustix::fs::major(device),
-                rustix::fs::minor(device)
-            );
-            file_system.may_hide_quota = MOUNTS
-                .as_ref()
-                .is_none_or(|mounts| has_quota_option(mounts, &device));
+            let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+            file_system.may_hide_quota =
+                MOUNTS.as_ref().is_none_or(|mounts| has_quota_option(mounts, &device));
         }
         Ok(file_system)
     }
@@ -111,12 +106,7 @@ pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
 /// Fails if no file can be created there.
 pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
     let open = |name: &str, flags| {
-        openat(
-            &dir,
-            name,
-            flags | OFlags::WRONLY | OFlags::CLOEXEC,
-            Mode::RUSR | Mode::WUSR,
-        )
+        openat(&dir, name, flags | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)
     };
     if let Ok(file) = open(".", OFlags::TMPFILE) {
         return Ok(file.into());
@@ -138,12 +128,9 @@ pub(crate) fn write_incompressible(mut file: &File, bytes: usize) -> io::Result<
 /// Returns whether `mounts`, the text of `mountinfo`, shows a quota option for `device`.
 fn has_quota_option(mounts: &str, device: &str) -> bool {
     // Each line has the device as its third field, and the options as its last field.
-    let lines = mounts
-        .lines()
-        .filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options = lines
-        .filter_map(|line| line.rsplit(' ').next())
-        .flat_map(|list| list.split(','));
+    let lines = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
+    let mut options =
+        lines.filter_map(|line| line.rsplit(' ').next()).flat_map(|list| list.split(','));
     options.any(|option| option.contains("quota") && option != "noquota")
 }
 

@@ -26,9 +26,7 @@ pub fn in_parallel<T: Sync, R: Send>(
     thread::scope(|scope| {
         // A failed spawn returns its part as the error, and the loop below processes that part.
         let spawn_helper = |part| {
-            thread::Builder::new()
-                .spawn_scoped(scope, move || process_part(part))
-                .map_err(|_| part)
+            thread::Builder::new().spawn_scoped(scope, move || process_part(part)).map_err(|_| part)
         };
         let helpers: Vec<_> = parts.map(spawn_helper).collect();
         let mut results = process_part(first);

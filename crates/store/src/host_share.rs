@@ -168,11 +168,7 @@ impl HostShare {
     }
 
     fn link_policy(&self, other: StoreOwner) -> LinkPolicy {
-        if self.is_temporary {
-            LinkPolicy::Always
-        } else {
-            self.owner.link_policy(other)
-        }
+        if self.is_temporary { LinkPolicy::Always } else { self.owner.link_policy(other) }
     }
 
     /// Opens the master's store that is registered in `dir` as `name`, for a process without a store.
@@ -221,10 +217,7 @@ impl HostShare {
         claim.renew()?;
         // Search again, now in all stores, because another process may have finished fetching
         // before we got the lock.
-        let scope = SearchScope {
-            only_workers: false,
-            claim: Some(&claim),
-        };
+        let scope = SearchScope { only_workers: false, claim: Some(&claim) };
         if self.copy_from_any(&claim.dir, store, wanted, scope)? {
             return Ok(ShareResult::Stored);
         }
@@ -237,9 +230,7 @@ impl HostShare {
     /// Local disk errors are ignored here, because they recur when the file is fetched another way.
     pub fn copy_from(&self, name: &str, store: &ContentStore, wanted: HashTree) -> bool {
         StoreOwner::ALL.into_iter().any(|other| {
-            let entry = self
-                .dir
-                .join(format!("{}{name}", other.registration_prefix()));
+            let entry = self.dir.join(format!("{}{name}", other.registration_prefix()));
             let policy = self.link_policy(other);
             !self.is_on_other_server(&entry)
                 && store.copy_from(&entry, wanted, policy, &|| ()).is_ok()
@@ -294,10 +285,7 @@ impl HostShare {
 /// Returns the path of a registration's device marker: a symbolic link whose target is the store's
 /// device number. Only stores on file servers have one.
 fn device_marker_path(entry: &Path) -> PathBuf {
-    entry.with_file_name(format!(
-        "server-{}",
-        entry.file_name().unwrap_or_default().display()
-    ))
+    entry.with_file_name(format!("server-{}", entry.file_name().unwrap_or_default().display()))
 }
 
 /// Fails unless `dir` is a directory that only this user can access.
@@ -329,14 +317,8 @@ impl FetchClaim {
     /// # Errors
     /// Fails if the lock file cannot be updated.
     pub fn renew(&self) -> io::Result<()> {
-        let now = Timespec {
-            tv_sec: 0,
-            tv_nsec: UTIME_NOW,
-        };
-        let times = Timestamps {
-            last_access: now,
-            last_modification: now,
-        };
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        let times = Timestamps { last_access: now, last_modification: now };
         Ok(futimens(&self.file, &times)?)
     }
 }
@@ -380,11 +362,7 @@ mod tests {
             let host_share = [(a, "a"), (b, "b")].map(|(store, name)| {
                 HostShare::register(&shared, store, name, StoreOwner::Worker).unwrap()
             });
-            Host {
-                dir,
-                stores,
-                host_share,
-            }
+            Host { dir, stores, host_share }
         }
 
         fn copy_or_claim(&self, index: usize, digest: Digest) -> ShareResult {
@@ -408,10 +386,7 @@ mod tests {
         assert!(matches!(host.copy_or_claim(1, digest), ShareResult::Stored));
         assert_eq!(fs::read(host.stores[1].path(digest)).unwrap(), b"contents");
         assert!(
-            fs::read_dir(host.dir.path().join("shared"))
-                .unwrap()
-                .count()
-                == 2,
+            fs::read_dir(host.dir.path().join("shared")).unwrap().count() == 2,
             "only the two registrations remain"
         );
     }
@@ -448,14 +423,8 @@ mod tests {
             assert!(is_copied);
             inode_of(&host.stores[1], digest)
         };
-        assert_ne!(
-            copy_from_store("home", small, 8),
-            inode_of(&master_store, small)
-        );
-        assert_eq!(
-            copy_from_store("a", small, 8),
-            inode_of(&host.stores[0], small)
-        );
+        assert_ne!(copy_from_store("home", small, 8), inode_of(&master_store, small));
+        assert_eq!(copy_from_store("a", small, 8), inode_of(&host.stores[0], small));
         assert_eq!(
             copy_from_store("a", small, 8),
             inode_of(&host.stores[0], small),
@@ -473,15 +442,8 @@ mod tests {
             assert_eq!(is_linked, expect_link, "{bytes}");
         }
         let is_linked = copy_from_store("f", large, 100_000) == inode_of(&foreman, large);
-        assert_eq!(
-            is_linked, !is_root,
-            "a non-root worker links a foreman's file"
-        );
-        assert_eq!(
-            host.stores[1].remove_leftovers().unwrap(),
-            0,
-            "no temporary file is left"
-        );
+        assert_eq!(is_linked, !is_root, "a non-root worker links a foreman's file");
+        assert_eq!(host.stores[1].remove_leftovers().unwrap(), 0, "no temporary file is left");
         let reopened = HostShare::open_master_store(&shared, "home").unwrap();
         assert_eq!(reopened.contains(small), Some(8));
         assert!(
@@ -497,10 +459,7 @@ mod tests {
         let ShareResult::Claimed(claim) = host.copy_or_claim(0, digest) else {
             panic!("expected a claim, because no store has the file");
         };
-        assert!(matches!(
-            host.copy_or_claim(1, digest),
-            ShareResult::InProgress(_)
-        ));
+        assert!(matches!(host.copy_or_claim(1, digest), ShareResult::InProgress(_)));
         host.put(0, b"contents");
         drop(claim);
         assert!(matches!(host.copy_or_claim(1, digest), ShareResult::Stored));
@@ -521,10 +480,7 @@ mod tests {
         writer.write_all(b"contents").unwrap();
         writer.finish(None).unwrap();
         // The foreman now has the file, but worker 1 must wait while worker 0 holds the claim.
-        assert!(matches!(
-            host.copy_or_claim(1, digest),
-            ShareResult::InProgress(_)
-        ));
+        assert!(matches!(host.copy_or_claim(1, digest), ShareResult::InProgress(_)));
         drop(claim);
         assert!(matches!(host.copy_or_claim(1, digest), ShareResult::Stored));
         assert!(host.stores[1].contains(digest).is_some());
@@ -535,10 +491,7 @@ mod tests {
         let host = Host::new();
         let digest = Digest([7; 32]);
         drop(host.copy_or_claim(0, digest));
-        assert!(matches!(
-            host.copy_or_claim(1, digest),
-            ShareResult::Claimed(_)
-        ));
+        assert!(matches!(host.copy_or_claim(1, digest), ShareResult::Claimed(_)));
     }
 
     #[test]
@@ -548,10 +501,7 @@ mod tests {
         let path = host.stores[0].path(digest);
         fs::remove_file(&path).unwrap();
         fs::write(&path, b"c0ntents").unwrap();
-        assert!(matches!(
-            host.copy_or_claim(1, digest),
-            ShareResult::Claimed(_)
-        ));
+        assert!(matches!(host.copy_or_claim(1, digest), ShareResult::Claimed(_)));
         assert_eq!(host.stores[1].contains(digest), None);
     }
 
@@ -559,10 +509,7 @@ mod tests {
     fn entries_of_removed_stores_are_removed() {
         let host = Host::new();
         fs::remove_dir_all(host.stores[0].root()).unwrap();
-        assert!(matches!(
-            host.copy_or_claim(1, Digest([7; 32])),
-            ShareResult::Claimed(_)
-        ));
+        assert!(matches!(host.copy_or_claim(1, Digest([7; 32])), ShareResult::Claimed(_)));
         let entries = fs::read_dir(host.dir.path().join("shared")).unwrap();
         assert_eq!(entries.count(), 1);
     }

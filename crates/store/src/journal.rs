@@ -106,13 +106,7 @@ impl Journal {
         while let Some(lsn) = replay.next()? {
             on_record(lsn, replay.payload());
         }
-        let Report {
-            records,
-            bytes,
-            last,
-            torn,
-            ..
-        } = replay.report();
+        let Report { records, bytes, last, torn, .. } = replay.report();
         let writer = SegmentWriter::resume(&replay, limits.segment_bytes)?;
         remove_leftovers(dir, replay.manifest)?;
         disk::sync_dir(dir)?;
@@ -128,14 +122,7 @@ impl Journal {
             bytes,
             appended_during_compaction: None,
         };
-        Ok((
-            journal,
-            Recovery {
-                records,
-                last,
-                torn,
-            },
-        ))
+        Ok((journal, Recovery { records, last, torn }))
     }
 
     /// Adds a record to the in-memory batch and returns its sequence number. Makes no system call.
@@ -147,13 +134,7 @@ impl Journal {
         if let Some(appended) = &mut self.appended_during_compaction {
             appended.push(payload.to_vec());
         }
-        encode_frame(
-            &mut self.batch,
-            self.header.salt,
-            lsn,
-            self.durable,
-            payload,
-        );
+        encode_frame(&mut self.batch, self.header.salt, lsn, self.durable, payload);
         self.next_lsn.0 += 1;
         lsn
     }
@@ -173,11 +154,7 @@ impl Journal {
         self.check_lock()?;
         let bytes = self.batch.len() as u64;
         // The writer is put back only on success, so that an error drops its descriptor.
-        let mut writer = match self
-            .writer
-            .take()
-            .filter(|writer| writer.has_capacity(0, bytes))
-        {
+        let mut writer = match self.writer.take().filter(|writer| writer.has_capacity(0, bytes)) {
             Some(writer) => writer,
             None => self.start_segment()?,
         };
@@ -226,13 +203,7 @@ impl Journal {
             self.header.lsn = Lsn(self.durable.0 + 1);
         }
         let writer = SegmentWriter::create(&self.dir, self.header, self.limits.segment_bytes)?;
-        write_new_manifest(
-            &self.dir,
-            FileHeader {
-                lsn: self.durable,
-                ..self.header
-            },
-        )?;
+        write_new_manifest(&self.dir, FileHeader { lsn: self.durable, ..self.header })?;
         activate_manifest(&self.dir)?;
         Ok(writer)
     }
@@ -240,9 +211,7 @@ impl Journal {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self {
-            segment_bytes: SEGMENT_BYTES,
-        }
+        Self { segment_bytes: SEGMENT_BYTES }
     }
 }
 
@@ -266,20 +235,9 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
             return Err(JournalError::Missing { file: manifest });
         }
     }
-    let header = FileHeader {
-        salt: disk::random_u32()?,
-        generation: 1,
-        number: 1,
-        lsn: Lsn(1),
-    };
+    let header = FileHeader { salt: disk::random_u32()?, generation: 1, number: 1, lsn: Lsn(1) };
     SegmentWriter::create(dir, header, limits.segment_bytes)?;
-    write_new_manifest(
-        dir,
-        FileHeader {
-            lsn: Lsn(0),
-            ..header
-        },
-    )?;
+    write_new_manifest(dir, FileHeader { lsn: Lsn(0), ..header })?;
     activate_manifest(dir)?;
     Ok(())
 }

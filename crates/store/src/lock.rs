@@ -52,13 +52,8 @@ impl LockWatch {
             return Ok(());
         };
         let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
-        let current_text = options
-            .open(&self.path)
-            .ok()
-            .and_then(|mut file| read_text(&mut file));
+        options.read(true).custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
+        let current_text = options.open(&self.path).ok().and_then(|mut file| read_text(&mut file));
         match current_text {
             Some(text) if text != *our_text => Err(LockError::Held {
                 by: RecordedHolder::parse(&text)
@@ -89,10 +84,7 @@ impl LockHolder {
                 )
             }
             Some(LockHolder { pid, host: None }) => format!("process {pid}"),
-            Some(LockHolder {
-                pid,
-                host: Some(host),
-            }) => format!(
+            Some(LockHolder { pid, host: Some(host) }) => format!(
                 "process {pid} on {host}; if that host is down, try again in a minute; a standby or replica beside it needs a --state-dir of its own"
             ),
         }
@@ -161,16 +153,11 @@ impl DirLock {
         // the write could then destroy unrelated data. A failed write, as on a full disk, is
         // harmless on a single host.
         let has_single_link = file.metadata().is_ok_and(|metadata| metadata.nlink() == 1);
-        let text = has_single_link
-            .then(|| RecordedHolder::write(&mut file, this_host).ok())
-            .flatten();
+        let text =
+            has_single_link.then(|| RecordedHolder::write(&mut file, this_host).ok()).flatten();
         let file = Arc::new(file);
         let renewal = text.is_some().then(|| Renewal::start(Arc::clone(&file)));
-        Ok(Self {
-            file,
-            watch: LockWatch { path, text },
-            renewal: renewal.flatten(),
-        })
+        Ok(Self { file, watch: LockWatch { path, text }, renewal: renewal.flatten() })
     }
 
     /// Returns a watch that detects whether another process has taken the lock.
@@ -199,14 +186,7 @@ impl Drop for DirLock {
 
 /// Returns whether `errno` means that the file system does not support locks.
 pub(crate) fn is_locking_unsupported(errno: Errno) -> bool {
-    [
-        Errno::NOLCK,
-        Errno::OPNOTSUPP,
-        Errno::NOSYS,
-        Errno::INVAL,
-        Errno::BADF,
-    ]
-    .contains(&errno)
+    [Errno::NOLCK, Errno::OPNOTSUPP, Errno::NOSYS, Errno::INVAL, Errno::BADF].contains(&errno)
 }
 
 /// Identifies one boot of a host.
@@ -242,10 +222,8 @@ impl RecordedHolder {
         let mut lines = text.lines();
         let pid = lines.next()?.trim().parse().ok()?;
         let host = lines.next().zip(lines.next());
-        let host = host.map(|(name, boot)| HostId {
-            name: name.to_owned(),
-            boot_id: boot.to_owned(),
-        });
+        let host =
+            host.map(|(name, boot)| HostId { name: name.to_owned(), boot_id: boot.to_owned() });
         Some(RecordedHolder { pid, host })
     }
 
@@ -277,10 +255,7 @@ impl RecordedHolder {
 
     fn into_holder(self, this_host: &HostId) -> LockHolder {
         let host = self.host.map(|host| host.name);
-        LockHolder {
-            pid: self.pid,
-            host: host.filter(|name| *name != this_host.name),
-        }
+        LockHolder { pid: self.pid, host: host.filter(|name| *name != this_host.name) }
     }
 }
 
@@ -327,10 +302,7 @@ impl Renewal {
             }
         };
         let thread = thread.spawn(renew).ok()?;
-        Some(Renewal {
-            should_stop,
-            thread: Some(thread),
-        })
+        Some(Renewal { should_stop, thread: Some(thread) })
     }
 }
 
@@ -346,14 +318,8 @@ impl Drop for Renewal {
 
 pub(crate) const LOCK_FILE: &str = "lock";
 const NOW: Timestamps = {
-    let now = Timespec {
-        tv_sec: 0,
-        tv_nsec: UTIME_NOW,
-    };
-    Timestamps {
-        last_access: now,
-        last_modification: now,
-    }
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    Timestamps { last_access: now, last_modification: now }
 };
 /// The maximum number of bytes read from a lock file.
 const HOLDER_BYTES_MAX: u64 = 512;
@@ -386,13 +352,7 @@ mod tests {
     fn write_leftover_lock(dir: &Path, text: &str, age: Duration) {
         let path = dir.join(LOCK_FILE);
         std::fs::write(&path, text).unwrap();
-        let renewed = File::open(&path)
-            .unwrap()
-            .metadata()
-            .unwrap()
-            .modified()
-            .unwrap()
-            - age;
+        let renewed = File::open(&path).unwrap().metadata().unwrap().modified().unwrap() - age;
         let file = OpenOptions::new().write(true).open(&path).unwrap();
         file.set_modified(renewed).unwrap();
     }

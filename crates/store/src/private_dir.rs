@@ -28,8 +28,6 @@ pub fn claim_private(dir: &Path) -> io::Result<()> {
     if metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw() {
         Ok(())
     } else {
-        Err(io::Error::other(
-            "the directory is a symbolic link, or belongs to another user",
-        ))
+        Err(io::Error::other("the directory is a symbolic link, or belongs to another user"))
     }
 }

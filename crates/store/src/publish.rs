@@ -50,11 +50,7 @@ pub trait Draft {
 /// draft. The files are synced concurrently.
 pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
     let flush_if_needed = |draft: &dyn Draft| {
-        if draft.is_flushed() {
-            Ok(())
-        } else {
-            flush(draft.file(), durability)
-        }
+        if draft.is_flushed() { Ok(()) } else { flush(draft.file(), durability) }
     };
     if durability == Durability::Unsynced {
         return drafts
@@ -63,9 +59,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
             .collect();
     }
     // Start writeback for all files first, so that each sync has little left to wait for.
-    drafts
-        .iter()
-        .for_each(|draft| disk::start_writeback(draft.file()));
+    drafts.iter().for_each(|draft| disk::start_writeback(draft.file()));
     let flushed = in_parallel(drafts, |draft| flush_if_needed(draft));
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
@@ -78,9 +72,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
             .map_err(io::Error::from)
     };
     let renamed = drafts.iter().zip(renamed);
-    renamed
-        .map(|(draft, renamed)| renamed.and_then(|()| sync_once(draft.directory())))
-        .collect()
+    renamed.map(|(draft, renamed)| renamed.and_then(|()| sync_once(draft.directory()))).collect()
 }
 
 /// Atomically creates or replaces `path` with the data that `write` produces. After an error,
@@ -93,10 +85,7 @@ pub fn write_file(
     durability: Durability,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let dir = path
-        .parent()
-        .filter(|dir| !dir.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let temporary = dir.join(format!(".muster-{:08x}.part", disk::random_u32()?));
     let mut draft = PathDraft {
         directory: File::open(dir)?,
@@ -119,9 +108,7 @@ pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
     };
     let new_dirs: Vec<&Path> = path.ancestors().take_while(is_new).collect();
     fs::create_dir_all(path)?;
-    new_dirs
-        .iter()
-        .try_for_each(|dir| sync(&File::open(dir.join(".."))?))
+    new_dirs.iter().try_for_each(|dir| sync(&File::open(dir.join(".."))?))
 }
 
 /// Reports any deferred write error of `file`, after syncing it if `durability` requires. The file
@@ -160,16 +147,8 @@ pub fn sync(file: &File) -> io::Result<()> {
 /// # Errors
 /// Fails if the descriptor is stale.
 pub fn device_and_inode(file: impl AsFd) -> io::Result<(u64, u64)> {
-    match statx(
-        &file,
-        c"",
-        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-        StatxFlags::INO,
-    ) {
-        Ok(stat) => Ok((
-            makedev(stat.stx_dev_major, stat.stx_dev_minor),
-            stat.stx_ino,
-        )),
+    match statx(&file, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO) {
+        Ok(stat) => Ok((makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino)),
         Err(_) => Ok(fstat(file).map(|stat| (stat.st_dev, stat.st_ino))?),
     }
 }

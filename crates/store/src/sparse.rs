@@ -16,11 +16,7 @@ pub struct SparseWriter {
 impl SparseWriter {
     /// Creates a writer for `file`, which must be empty.
     pub fn new(file: File) -> Self {
-        Self {
-            file,
-            bytes_written: 0,
-            ends_in_hole: false,
-        }
+        Self { file, bytes_written: 0, ends_in_hole: false }
     }
 
     /// Extends the file to its full length, and returns the file.
@@ -101,10 +97,7 @@ mod tests {
             let (mut file, mut read_back) = (writer.finish().unwrap(), Vec::new());
             file.rewind().unwrap();
             file.read_to_end(&mut read_back).unwrap();
-            assert!(
-                read_back == [&contents[..], &zeros].concat(),
-                "steps of {step}"
-            );
+            assert!(read_back == [&contents[..], &zeros].concat(), "steps of {step}");
         }
     }
 }

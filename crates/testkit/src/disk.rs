@@ -58,9 +58,6 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, so that processes can keep their open files until they exit.
-        let _unmounted = Command::new("umount")
-            .arg("-l")
-            .arg(&self.mount_point)
-            .status();
+        let _unmounted = Command::new("umount").arg("-l").arg(&self.mount_point).status();
     }
 }

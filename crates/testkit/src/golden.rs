@@ -84,11 +84,7 @@ where
         for malformed in truncated.chain([extended]) {
             let decoded = R::decode(&malformed);
             let length = malformed.len();
-            assert_eq!(
-                decoded,
-                Err(InvalidRecord::Malformed),
-                "{name}, {length} bytes"
-            );
+            assert_eq!(decoded, Err(InvalidRecord::Malformed), "{name}, {length} bytes");
         }
         let (kind, schema) = (bytes[0], newest_schema + 1);
         let newer = [&[kind, schema], &bytes[2..]].concat();

@@ -66,11 +66,7 @@ impl ProtectedTree {
         let dir = |name: &str, mode| {
             let mut builder = DirBuilder::new();
             let path = root.join(name);
-            builder
-                .recursive(true)
-                .mode(mode)
-                .create(&path)
-                .expect("a directory");
+            builder.recursive(true).mode(mode).create(&path).expect("a directory");
             fs::set_permissions(path, Permissions::from_mode(mode))
                 .expect("the permissions are set");
         };
@@ -82,23 +78,11 @@ impl ProtectedTree {
         };
         // Reuse the names of a worker's slot and store directories, so that a stray clean-up would
         // hit them.
-        for name in [
-            "",
-            "inner/deep",
-            "box",
-            "0/box",
-            "copies",
-            "slots",
-            "tmp",
-            "partial",
-            "objects/0",
-        ] {
+        for name in
+            ["", "inner/deep", "box", "0/box", "copies", "slots", "tmp", "partial", "objects/0"]
+        {
             dir(name, 0o750);
-            file(
-                &Path::new(name).join("kept").to_string_lossy(),
-                "kept",
-                0o600,
-            );
+            file(&Path::new(name).join("kept").to_string_lossy(), "kept", 0o600);
         }
         dir("shared", 0o1777);
         file("precious", PRECIOUS, 0o640);
@@ -115,16 +99,9 @@ impl ProtectedTree {
         let pipe = root.join("pipe");
         rustix::fs::mkfifoat(CWD, pipe, Mode::RUSR | Mode::WUSR).expect("a pipe");
         // Ignore errors, because some file systems do not support extended attributes.
-        let _ = rustix::fs::setxattr(
-            root.join("precious"),
-            ATTRIBUTE,
-            b"tagged",
-            XattrFlags::empty(),
-        );
-        let mut protected = Self {
-            root: root.to_owned(),
-            initial_states: BTreeMap::new(),
-        };
+        let _ =
+            rustix::fs::setxattr(root.join("precious"), ATTRIBUTE, b"tagged", XattrFlags::empty());
+        let mut protected = Self { root: root.to_owned(), initial_states: BTreeMap::new() };
         protected.backdate();
         protected.initial_states = protected.snapshot();
         protected
@@ -149,23 +126,15 @@ impl ProtectedTree {
                 path.display()
             );
         }
-        let new: Vec<_> = current
-            .keys()
-            .filter(|path| !self.initial_states.contains_key(*path))
-            .collect();
+        let new: Vec<_> =
+            current.keys().filter(|path| !self.initial_states.contains_key(*path)).collect();
         assert!(new.is_empty(), "{case}: the protected tree has {new:?}");
     }
 
     /// Backdates all files, so that an age-based clean-up would remove them and any write shows.
     fn backdate(&self) {
-        let old = Timespec {
-            tv_sec: 1_000_000_000,
-            tv_nsec: 123_456_789,
-        };
-        let times = Timestamps {
-            last_access: old,
-            last_modification: old,
-        };
+        let old = Timespec { tv_sec: 1_000_000_000, tv_nsec: 123_456_789 };
+        let times = Timestamps { last_access: old, last_modification: old };
         for path in self.paths() {
             rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)
                 .expect("the timestamps are set");
@@ -191,9 +160,7 @@ impl ProtectedTree {
 
     fn snapshot(&self) -> BTreeMap<PathBuf, EntryState> {
         let paths = self.paths().into_iter();
-        paths
-            .map(|path| (path.clone(), read_entry_state(&path)))
-            .collect()
+        paths.map(|path| (path.clone(), read_entry_state(&path))).collect()
     }
 }
 
@@ -235,14 +202,9 @@ const HOSTILE_CASES: &str = include_str!("../hostile-cases.md");
 pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     let prefix = format!("{area}/");
-    let listed: Vec<&str> = listed_cases()
-        .map(|(_, name)| name)
-        .filter(|name| name.starts_with(&prefix))
-        .collect();
-    assert_eq!(
-        names, listed,
-        "the cases of {area} here, and in crates/testkit/hostile-cases.md"
-    );
+    let listed: Vec<&str> =
+        listed_cases().map(|(_, name)| name).filter(|name| name.starts_with(&prefix)).collect();
+    assert_eq!(names, listed, "the cases of {area} here, and in crates/testkit/hostile-cases.md");
     println!("{} cases of {area}", names.len());
 }
 
@@ -287,12 +249,8 @@ mod tests {
             ("another name", |root| {
                 fs::hard_link(root.join("twin"), root.join("../third")).expect("a name")
             }),
-            ("a new file", |root| {
-                fs::write(root.join("inner/new"), "").expect("a file")
-            }),
-            ("a file less", |root| {
-                fs::remove_file(root.join("objects/0/kept")).expect("removed")
-            }),
+            ("a new file", |root| fs::write(root.join("inner/new"), "").expect("a file")),
+            ("a file less", |root| fs::remove_file(root.join("objects/0/kept")).expect("removed")),
             ("a link", |root| {
                 fs::remove_file(root.join("way")).expect("removed");
                 symlink("box", root.join("way")).expect("a link");

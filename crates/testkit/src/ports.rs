@@ -27,9 +27,7 @@ pub fn reserve_port() -> u16 {
     // has ended.
     let first = process::id() as usize * 16 % candidates.len();
     candidates.rotate_left(first);
-    let reserved = candidates
-        .into_iter()
-        .find(|port| try_reserve(*port).is_ok());
+    let reserved = candidates.into_iter().find(|port| try_reserve(*port).is_ok());
     reserved.expect("a free port")
 }
 

@@ -26,19 +26,12 @@ pub type TaskAttempt = (TaskId, AttemptNo);
 
 /// Returns a peer at the site `campus`.
 pub fn peer(role: Role, name: &str) -> Peer {
-    Peer {
-        role,
-        site: "campus".to_owned(),
-        name: name.to_owned(),
-    }
+    Peer { role, site: "campus".to_owned(), name: name.to_owned() }
 }
 
 /// Returns the number of attempt `n` in `epoch`. A master's epoch increases when it restarts.
 pub fn attempt_no(epoch: u32, n: u32) -> AttemptNo {
-    AttemptNo {
-        epoch: Epoch(epoch),
-        n,
-    }
+    AttemptNo { epoch: Epoch(epoch), n }
 }
 
 /// Returns the first attempt at a task.
@@ -49,10 +42,7 @@ pub fn first(task: u64) -> TaskAttempt {
 /// Returns the full ID for an attempt that belongs to [`MASTER`].
 pub fn attempt((task, attempt_no): TaskAttempt) -> AttemptId {
     let master = MASTER;
-    AttemptId {
-        key: TaskKey { master, task },
-        attempt_no,
-    }
+    AttemptId { key: TaskKey { master, task }, attempt_no }
 }
 
 /// Returns a digest whose bytes all equal `n`.
@@ -85,11 +75,7 @@ pub fn template() -> Template {
 
 /// Returns the input file `in{n}`.
 pub fn input(n: u8) -> InputFile {
-    InputFile {
-        name: path("in", n),
-        file: file(n),
-        kind: InputKind::Data,
-    }
+    InputFile { name: path("in", n), file: file(n), kind: InputKind::Data }
 }
 
 /// Returns the result of a one-second attempt with the given output files. Files numbered 100 or
@@ -99,37 +85,23 @@ pub fn ran(result: Result<(), Failure>, files: &[u8]) -> Arc<RunResult> {
         ReturnedFile::new(
             path("out", *n),
             file(*n),
-            if *n < SITE_OUTPUTS_FROM {
-                OutputLocation::Master
-            } else {
-                OutputLocation::Site
-            },
+            if *n < SITE_OUTPUTS_FROM { OutputLocation::Master } else { OutputLocation::Site },
         )
     };
     Arc::new(RunResult {
-        measured: ResourceUsage {
-            wall: Span::secs(1),
-            ..ResourceUsage::default()
-        },
+        measured: ResourceUsage { wall: Span::secs(1), ..ResourceUsage::default() },
         outputs: files.iter().map(output).collect(),
         ..RunResult::without_run("w1".to_owned(), result)
     })
 }
 
 pub fn report((task, attempt_no): TaskAttempt, end: AttemptEnd) -> AttemptReport {
-    AttemptReport {
-        task,
-        attempt_no,
-        end,
-    }
+    AttemptReport { task, attempt_no, end }
 }
 
 /// Returns a `Reports` frame for one attempt that belongs to [`MASTER`].
 pub fn reports(attempt: TaskAttempt, end: AttemptEnd) -> Reports {
-    Reports {
-        master: MASTER,
-        reports: vec![report(attempt, end)],
-    }
+    Reports { master: MASTER, reports: vec![report(attempt, end)] }
 }
 
 /// Returns an `Offer` frame for one worker with `cores` cores.
@@ -169,12 +141,7 @@ pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
         resources: Resources::cores(1),
         run_time: muster_proto::Span::ZERO,
     });
-    Inventory {
-        held: held.collect(),
-        last: true,
-        settled,
-        ..Default::default()
-    }
+    Inventory { held: held.collect(), last: true, settled, ..Default::default() }
 }
 
 fn path(kind: &str, n: u8) -> RelPath {
@@ -199,10 +166,7 @@ pub struct FrameSummary {
 }
 
 /// Collects the attempts that `frames` mention.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the others name no attempts"
-)]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others name no attempts")]
 pub fn summarize(frames: &[Frame]) -> FrameSummary {
     let mut summary = FrameSummary::default();
     for frame in frames {

@@ -66,9 +66,7 @@ fn record(event: &str, case: &str, reason: &str) {
         return println!("{event}: {case}: {reason}");
     };
     let thread = thread::current();
-    let test = thread
-        .name()
-        .expect("the caller runs on a named test thread");
+    let test = thread.name().expect("the caller runs on a named test thread");
     let fields = [event, test, case, reason].map(|field| field.trim().replace(['\t', '\n'], " "));
     let log = OpenOptions::new().append(true).open(log);
     // Use a single write, so that lines from concurrent tests do not interleave.

@@ -58,30 +58,17 @@ impl Streams {
     /// Wraps a QUIC stream, without TCP.
     pub fn quic(sending: SendStream, receiving: RecvStream) -> Streams {
         Streams {
-            sending: Direction {
-                quic: sending,
-                tcp: None,
-            },
-            receiving: Direction {
-                quic: receiving,
-                tcp: None,
-            },
+            sending: Direction { quic: sending, tcp: None },
+            receiving: Direction { quic: receiving, tcp: None },
         }
     }
 
     /// Sends a request whose file data is carried by QUIC.
     pub async fn request(link: &Link, request: &BulkRequest) -> Result<Streams, TransferError> {
-        let (sending, receiving) = link
-            .open()
-            .await
-            .map_err(|_| TransferError::ConnectionLost)?;
+        let (sending, receiving) = link.open().await.map_err(|_| TransferError::ConnectionLost)?;
         let mut streams = Streams::quic(sending, receiving);
         if !is_upload(request) {
-            streams
-                .sending
-                .quic
-                .set_priority(stream::REQUEST_PRIORITY)
-                .ok();
+            streams.sending.quic.set_priority(stream::REQUEST_PRIORITY).ok();
         }
         stream::write(&mut streams.sending, &request.encode()).await?;
         Ok(streams)
@@ -92,15 +79,9 @@ impl Streams {
     pub async fn request_over_tcp(link: &Link, request: &BulkRequest) -> Option<Streams> {
         let mut streams = Streams::request(link, &BulkRequest::OverTcp).await.ok()?;
         let Streams { sending, receiving } = &mut streams;
-        let tcp = link
-            .connect_tcp(&mut sending.quic, &mut receiving.quic)
-            .await?;
+        let tcp = link.connect_tcp(&mut sending.quic, &mut receiving.quic).await?;
         stream::write(sending, &request.encode()).await.ok()?;
-        let data_stream = if is_upload(request) {
-            &mut sending.tcp
-        } else {
-            &mut receiving.tcp
-        };
+        let data_stream = if is_upload(request) { &mut sending.tcp } else { &mut receiving.tcp };
         *data_stream = Some(tcp);
         Some(streams)
     }
@@ -108,15 +89,9 @@ impl Streams {
     /// Connects the TCP stream after [`BulkRequest::OverTcp`], and returns the request that follows.
     pub async fn accept_tcp(&mut self, link: &Link) -> Option<BulkRequest> {
         let Streams { sending, receiving } = self;
-        let tcp = link
-            .connect_tcp(&mut sending.quic, &mut receiving.quic)
-            .await?;
+        let tcp = link.connect_tcp(&mut sending.quic, &mut receiving.quic).await?;
         let request = stream::read_request(&mut receiving.quic).await.ok()?;
-        let data_stream = if is_upload(&request) {
-            &mut receiving.tcp
-        } else {
-            &mut sending.tcp
-        };
+        let data_stream = if is_upload(&request) { &mut receiving.tcp } else { &mut sending.tcp };
         *data_stream = Some(tcp);
         Some(request)
     }
@@ -129,10 +104,7 @@ impl Streams {
     /// If `error` means that the TCP stream broke or stalled, makes the next attempt use QUIC and
     /// returns true.
     pub fn fall_back_after(&self, error: TransferError) -> bool {
-        let is_broken = matches!(
-            error,
-            TransferError::ConnectionLost | TransferError::Stalled
-        );
+        let is_broken = matches!(error, TransferError::ConnectionLost | TransferError::Stalled);
         let tcp = self.sending.tcp.as_ref().or(self.receiving.tcp.as_ref());
         is_broken && tcp.inspect(|tcp| tcp.fall_back_to_quic(&error)).is_some()
     }

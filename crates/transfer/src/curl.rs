@@ -94,9 +94,8 @@ impl Drop for Curl {
 /// problem.
 pub fn is_transient(error: &io::Error) -> bool {
     let message = error.to_string();
-    let was_interrupted = ["(18)", "(52)", "(56)"]
-        .iter()
-        .any(|code| message.starts_with(&format!("curl: {code}")));
+    let was_interrupted =
+        ["(18)", "(52)", "(56)"].iter().any(|code| message.starts_with(&format!("curl: {code}")));
     was_interrupted
         || ["408", "429", "500", "502", "503", "504"]
             .iter()
@@ -149,10 +148,7 @@ mod tests {
             curl.finish().map(|()| contents)
         };
         let existing_url = format!("file://{}", path.display());
-        assert_eq!(
-            download(&existing_url).expect("the file exists"),
-            "contents"
-        );
+        assert_eq!(download(&existing_url).expect("the file exists"), "contents");
         let error = download(&format!("{existing_url}c")).expect_err("the file is missing");
         // Exit code 37 means that `curl` could not read the file.
         assert!(error.to_string().contains("curl: (37)"), "{error}");

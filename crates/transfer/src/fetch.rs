@@ -43,9 +43,7 @@ pub async fn fetch(
     let results = fetch_all(connections, store, peer, &batch.wanted, report).await;
     batch.window_bytes = connections.window_bytes(peer);
     let mut is_unreported = results.iter().map(Option::is_some);
-    batch
-        .wanted
-        .retain(|_| is_unreported.next().unwrap_or(true));
+    batch.wanted.retain(|_| is_unreported.next().unwrap_or(true));
     results.into_iter().flatten().collect()
 }
 
@@ -76,10 +74,8 @@ async fn fetch_all(
     report: ReportStored<'_>,
 ) -> Vec<Option<FetchResult>> {
     let mut results = vec![Some(FetchResult::Failed); wanted.len()];
-    let trees = wanted.iter().map(|FileRef { digest, bytes }| HashTree {
-        digest: *digest,
-        bytes: *bytes,
-    });
+    let trees =
+        wanted.iter().map(|FileRef { digest, bytes }| HashTree { digest: *digest, bytes: *bytes });
     let Ok(is_local) = store.find_local(peer, trees.collect()).await else {
         return results;
     };
@@ -104,17 +100,10 @@ async fn fetch_all(
             wanted,
             results: &mut results,
             report,
-            pack_bytes_max: if link.is_distant() {
-                DISTANT_PACK_BYTES
-            } else {
-                PACK_BYTES
-            },
+            pack_bytes_max: if link.is_distant() { DISTANT_PACK_BYTES } else { PACK_BYTES },
             pack: Pack::default(),
         };
-        if let Err(error) = fetch
-            .run_with_retries(&link, missing, connections.pushes(peer))
-            .await
-        {
+        if let Err(error) = fetch.run_with_retries(&link, missing, connections.pushes(peer)).await {
             tracing::warn!(%peer, why = %error, "a transfer was interrupted");
         }
     }
@@ -126,10 +115,7 @@ pub async fn send_request(
     link: &Link,
     request: &BulkRequest,
 ) -> Result<(SendStream, RecvStream), TransferError> {
-    let Streams {
-        mut sending,
-        receiving,
-    } = Streams::request(link, request).await?;
+    let Streams { mut sending, receiving } = Streams::request(link, request).await?;
     sending.finish();
     Ok((sending.quic, receiving.quic))
 }
@@ -144,10 +130,8 @@ pub async fn receive(
     while bytes_left > 0 || !chunk.is_empty() {
         let (next_bytes, unlimited) = (bytes_left.min(CHUNK_BYTES as u64), RateLimiter::default());
         // Write the previous chunk to disk while reading the next chunk.
-        let (written, next_chunk) = tokio::join!(
-            file.write(chunk),
-            stream::read_small(stream, next_bytes, &unlimited)
-        );
+        let (written, next_chunk) =
+            tokio::join!(file.write(chunk), stream::read_small(stream, next_bytes, &unlimited));
         written.map_err(|_| ReceiveError::Disk)?;
         (bytes_left, chunk) = (bytes_left - next_bytes, next_chunk?);
     }
@@ -196,17 +180,9 @@ impl SmallFileFetch<'_> {
         loop {
             // A distant (high-latency) link needs no memory reservation, because its packs are
             // small and its flow-control window already limits memory use.
-            let bytes = if link.is_distant() {
-                0
-            } else {
-                self.total_bytes(&missing).min(PACK_BYTES)
-            };
-            let permit = self
-                .store
-                .threads()
-                .small_file_memory
-                .acquire_many(bytes as u32)
-                .await;
+            let bytes =
+                if link.is_distant() { 0 } else { self.total_bytes(&missing).min(PACK_BYTES) };
+            let permit = self.store.threads().small_file_memory.acquire_many(bytes as u32).await;
             let result = match &pushes {
                 Some(pushes) => self.run_with_pushes(link, &missing, pushes).await,
                 None => self.request_files(link, &missing).await.map(drop),
@@ -222,10 +198,7 @@ impl SmallFileFetch<'_> {
     }
 
     fn total_bytes(&self, indices: &[usize]) -> u64 {
-        indices
-            .iter()
-            .map(|index| self.wanted[*index].bytes.min(SMALL_BYTES))
-            .sum()
+        indices.iter().map(|index| self.wanted[*index].bytes.min(SMALL_BYTES)).sum()
     }
 
     /// Requests the files, and at the same time waits for the peer to push them. The request is
@@ -265,10 +238,7 @@ impl SmallFileFetch<'_> {
     }
 
     fn digests(&self, indices: &[usize]) -> Vec<Digest> {
-        indices
-            .iter()
-            .map(|index| self.wanted[*index].digest)
-            .collect()
+        indices.iter().map(|index| self.wanted[*index].digest).collect()
     }
 
     /// Requests the files at the indexes in `missing`. If the peer has already pushed a file, it
@@ -280,9 +250,7 @@ impl SmallFileFetch<'_> {
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
         let bytes = self.total_bytes(missing);
-        let _credit = link
-            .is_distant()
-            .then(|| link.window().reserve_receive(bytes));
+        let _credit = link.is_distant().then(|| link.window().reserve_receive(bytes));
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
         let mut pushed = Vec::new();
@@ -320,9 +288,7 @@ impl SmallFileFetch<'_> {
         let stored_indices: Vec<usize> = (0..self.results.len()).filter(is_stored).collect();
         let digests = self.digests(&stored_indices);
         if (self.report)(digests) {
-            stored_indices
-                .into_iter()
-                .for_each(|index| self.results[index] = None);
+            stored_indices.into_iter().for_each(|index| self.results[index] = None);
         }
     }
 
@@ -332,10 +298,8 @@ impl SmallFileFetch<'_> {
         if pack.files.is_empty() {
             return;
         }
-        for (index, stored_result) in pack
-            .indices
-            .into_iter()
-            .zip(self.store.store_small(pack.files).await)
+        for (index, stored_result) in
+            pack.indices.into_iter().zip(self.store.store_small(pack.files).await)
         {
             self.record_result(index, stored_result);
         }

@@ -84,9 +84,7 @@ impl FetchQueue {
         self.forgotten.remove(&wanted.digest);
         let queue = self.queues.entry(link).or_default();
         *queue.pending_results.entry(wanted.digest).or_default() += 1;
-        queue
-            .class(wanted.bytes > SMALL_BYTES)
-            .push(wanted, urgency);
+        queue.class(wanted.bytes > SMALL_BYTES).push(wanted, urgency);
         self.dirty_links.insert(link);
     }
 
@@ -179,9 +177,7 @@ impl FetchQueue {
         let Some(queue) = self.queues.get_mut(&link) else {
             return Vec::new();
         };
-        digests
-            .iter()
-            .for_each(|digest| queue.remove_pending_result(digest));
+        digests.iter().for_each(|digest| queue.remove_pending_result(digest));
         digests
     }
 
@@ -191,20 +187,11 @@ impl FetchQueue {
         let Some(queue) = self.queues.remove(&link) else {
             return Vec::new();
         };
-        for wanted in queue
-            .small
-            .waiting
-            .values()
-            .chain(queue.large.waiting.values())
-        {
+        for wanted in queue.small.waiting.values().chain(queue.large.waiting.values()) {
             self.end_fetch(wanted.digest);
         }
         let repeat_digest = |(digest, count): (Digest, u32)| (0..count).map(move |_| digest);
-        queue
-            .pending_results
-            .into_iter()
-            .flat_map(repeat_digest)
-            .collect()
+        queue.pending_results.into_iter().flat_map(repeat_digest).collect()
     }
 
     /// Takes the digests of the files to remove.
@@ -238,11 +225,7 @@ impl FetchQueue {
 
 impl LinkQueue {
     fn class(&mut self, is_large: bool) -> &mut SizeClass {
-        if is_large {
-            &mut self.large
-        } else {
-            &mut self.small
-        }
+        if is_large { &mut self.large } else { &mut self.small }
     }
 
     /// Dequeues the files for one stream: several small files, or one large file.
@@ -267,8 +250,7 @@ impl LinkQueue {
 impl SizeClass {
     fn push(&mut self, wanted: FileRef, urgency: Urgency) {
         self.last_sequence += 1;
-        self.waiting
-            .insert((Reverse(urgency), self.last_sequence), wanted);
+        self.waiting.insert((Reverse(urgency), self.last_sequence), wanted);
     }
 
     /// Changes a queued file's urgency. Returns false if the file is not queued.
@@ -304,10 +286,7 @@ impl SizeClass {
     /// still start while background fetches use all four regular streams.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next_urgency()?;
-        let competing = self
-            .stream_urgencies
-            .iter()
-            .filter(|other| **other >= urgency);
+        let competing = self.stream_urgencies.iter().filter(|other| **other >= urgency);
         let streams_max = ((self.window_bytes / SEGMENT_BYTES) as usize)
             .clamp(DEFAULT_STREAMS_MAX, LARGE_WINDOW_STREAMS_MAX);
         if competing.count() >= streams_max
@@ -331,11 +310,7 @@ impl SizeClass {
 
     /// Removes a stream that has ended.
     fn remove_stream(&mut self, urgency: Urgency) {
-        if let Some(index) = self
-            .stream_urgencies
-            .iter()
-            .position(|other| *other == urgency)
-        {
+        if let Some(index) = self.stream_urgencies.iter().position(|other| *other == urgency) {
             self.stream_urgencies.swap_remove(index);
         }
     }
@@ -356,10 +331,7 @@ mod tests {
     const LINK: LinkId = LinkId(7);
 
     fn file(n: u8, bytes: u64) -> FileRef {
-        FileRef {
-            digest: Digest([n; 32]),
-            bytes,
-        }
+        FileRef { digest: Digest([n; 32]), bytes }
     }
 
     fn batches(queue: &mut FetchQueue) -> Vec<FetchBatch> {
@@ -377,10 +349,8 @@ mod tests {
         for n in 5..11 {
             queue.push(LINK, file(n, SMALL_BYTES), Urgency::Staging);
         }
-        let sizes: Vec<usize> = batches(&mut queue)
-            .iter()
-            .map(|batch| batch.wanted.len())
-            .collect();
+        let sizes: Vec<usize> =
+            batches(&mut queue).iter().map(|batch| batch.wanted.len()).collect();
         // The nine small files are split into batches of 6 and 3. Each large file is a batch.
         assert_eq!(sizes, [6, 3, 1, 1], "packs of at most 4 MiB");
     }
@@ -402,10 +372,7 @@ mod tests {
         for (batch, bytes) in [(&large[0], SMALL_BYTES + 1), (&small[0], SMALL_BYTES)] {
             let digest = batch.wanted[0].digest;
             let results = vec![FetchResult::Stored; batch.wanted.len()];
-            assert_eq!(
-                queue.finish(batch, results)[0],
-                (digest, FetchResult::Stored)
-            );
+            assert_eq!(queue.finish(batch, results)[0], (digest, FetchResult::Stored));
             let next = batches(&mut queue);
             assert_eq!(next.len(), 1, "one new batch starts");
             assert_eq!(next[0].wanted[0].bytes, bytes);
@@ -423,18 +390,10 @@ mod tests {
         };
         (0..6).for_each(|n| queue.push(LINK, large(n), Urgency::Background));
         let background = batches(&mut queue);
-        assert_eq!(
-            numbers(&background),
-            [0, 1, 2, 3],
-            "background fetches use idle streams"
-        );
+        assert_eq!(numbers(&background), [0, 1, 2, 3], "background fetches use idle streams");
         (10..15).for_each(|n| queue.push(LINK, large(n), Urgency::Staging));
         let staged = batches(&mut queue);
-        assert_eq!(
-            numbers(&staged),
-            [10, 11],
-            "more urgent files get two extra streams"
-        );
+        assert_eq!(numbers(&staged), [10, 11], "more urgent files get two extra streams");
         queue.finish(&background[0], vec![FetchResult::Stored]);
         queue.push(LINK, large(20), Urgency::Interactive);
         assert_eq!(numbers(&batches(&mut queue)), [20]);
@@ -442,25 +401,13 @@ mod tests {
             queue.finish(batch, vec![FetchResult::Stored]);
         }
         let others = batches(&mut queue);
-        assert_eq!(
-            numbers(&others),
-            [12],
-            "at most four streams have `Staging` urgency or higher"
-        );
+        assert_eq!(numbers(&others), [12], "at most four streams have `Staging` urgency or higher");
         for batch in staged.iter().chain(&others) {
             queue.finish(batch, vec![FetchResult::Stored]);
         }
-        assert_eq!(
-            numbers(&batches(&mut queue)),
-            [13, 14],
-            "background files still wait"
-        );
+        assert_eq!(numbers(&batches(&mut queue)), [13, 14], "background files still wait");
         queue.raise_urgency(large(5).digest, Urgency::Staging);
-        assert_eq!(
-            numbers(&batches(&mut queue)),
-            [5],
-            "a file with raised urgency starts"
-        );
+        assert_eq!(numbers(&batches(&mut queue)), [5], "a file with raised urgency starts");
     }
 
     #[test]
@@ -473,11 +420,7 @@ mod tests {
         queue.push(LINK, file(2, 10), Urgency::Staging);
         assert_eq!(
             queue.remove_link(LINK),
-            [
-                repeated_file.digest,
-                repeated_file.digest,
-                file(2, 10).digest
-            ]
+            [repeated_file.digest, repeated_file.digest, file(2, 10).digest]
         );
         assert_eq!(
             queue.finish(&started[0], vec![FetchResult::Stored]),

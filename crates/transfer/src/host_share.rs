@@ -41,11 +41,7 @@ impl ShareDir {
         credentials: &Credentials,
         port: u16,
     ) -> Option<HostShare> {
-        self.register(
-            store,
-            credentials,
-            &self.master_entry_name(credentials.peer(), port),
-        )
+        self.register(store, credentials, &self.master_entry_name(credentials.peer(), port))
     }
 
     fn register(

@@ -165,17 +165,10 @@ impl ConnectionPool {
         self.with_state(|state| {
             let connections = &state.links;
             let is_connected = |peer: &SitePeer| {
-                let peer = Peer {
-                    name: peer.name.clone(),
-                    ..link.peer().clone()
-                };
-                connections
-                    .get(&peer)
-                    .is_some_and(|(_, connection)| !connection.is_closed())
+                let peer = Peer { name: peer.name.clone(), ..link.peer().clone() };
+                connections.get(&peer).is_some_and(|(_, connection)| !connection.is_closed())
             };
-            state
-                .broadcast_trees
-                .join(digest, link.peer(), address, is_connected)
+            state.broadcast_trees.join(digest, link.peer(), address, is_connected)
         })
     }
 

@@ -83,11 +83,7 @@ pub fn measure_transfer(
     conditions: Option<NetworkConditions>,
     lengths: &[u64],
 ) -> Result<Measurement, BenchError> {
-    let TestFiles {
-        source,
-        target,
-        wanted,
-    } = TestFiles::create(dir, lengths)?;
+    let TestFiles { source, target, wanted } = TestFiles::create(dir, lengths)?;
     let (sender_store, receiver_store) = (StoreHandle::start(source)?, StoreHandle::start(target)?);
     transfer(conditions, sender_store, receiver_store, &wanted)
 }
@@ -98,11 +94,7 @@ pub fn measure_transfer(
 /// # Errors
 /// See [`BenchError`].
 pub fn measure_host_share(dir: &Path, lengths: &[u64]) -> Result<Measurement, BenchError> {
-    let TestFiles {
-        source,
-        target,
-        wanted,
-    } = TestFiles::create(dir, lengths)?;
+    let TestFiles { source, target, wanted } = TestFiles::create(dir, lengths)?;
     let share_dir = dir.join("host");
     let [master, worker] = [Role::Master, Role::Worker].map(|role| entry_name(&peer(role)));
     let _registration = HostShare::register(&share_dir, &source, &master, StoreOwner::Master)?;
@@ -117,11 +109,7 @@ pub fn measure_host_share(dir: &Path, lengths: &[u64]) -> Result<Measurement, Be
 /// # Errors
 /// See [`BenchError`].
 pub fn measure_copy(dir: &Path, lengths: &[u64]) -> Result<Measurement, BenchError> {
-    let TestFiles {
-        source,
-        target,
-        wanted,
-    } = TestFiles::create(dir, lengths)?;
+    let TestFiles { source, target, wanted } = TestFiles::create(dir, lengths)?;
     let stopwatch = Stopwatch::start();
     let mut chunk = vec![0; CHUNK_BYTES];
     for FileRef { digest, bytes } in wanted {
@@ -147,10 +135,7 @@ struct Stopwatch {
 
 impl Stopwatch {
     fn start() -> Stopwatch {
-        Stopwatch {
-            clock: Clock::start(),
-            cpu_seconds: cpu_seconds(),
-        }
+        Stopwatch { clock: Clock::start(), cpu_seconds: cpu_seconds() }
     }
 
     /// Returns the times so far. Assumes a constant rate, and leaves the network fields at zero.
@@ -179,11 +164,7 @@ impl TestFiles {
         let target = Arc::new(ContentStore::open(&dir.join("target"))?);
         let wanted = (0..).zip(lengths);
         let wanted = wanted.map(|(number, bytes)| write_test_file(&source, number, *bytes));
-        Ok(TestFiles {
-            wanted: wanted.collect::<Result<_, _>>()?,
-            source,
-            target,
-        })
+        Ok(TestFiles { wanted: wanted.collect::<Result<_, _>>()?, source, target })
     }
 }
 
@@ -222,9 +203,7 @@ fn transfer(
 
 /// Writes an incompressible file into `store`, using `number` as the seed.
 fn write_test_file(store: &ContentStore, number: u64, bytes: u64) -> Result<FileRef, ContentError> {
-    let mut stream = blake3::Hasher::new()
-        .update(&number.to_le_bytes())
-        .finalize_xof();
+    let mut stream = blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof();
     let mut writer = store.writer(bytes)?;
     let mut chunk = vec![0; 1 << 20];
     let mut bytes_left = bytes;
@@ -249,9 +228,7 @@ async fn fetch_all(
 ) -> usize {
     let link = LinkId(1);
     let mut queue = FetchQueue::default();
-    wanted
-        .iter()
-        .for_each(|file| queue.push(link, *file, Urgency::default()));
+    wanted.iter().for_each(|file| queue.push(link, *file, Urgency::default()));
     let (sender, mut finished_batches) = tokio::sync::mpsc::channel(1);
     let mut transfers = Tasks::new();
     let (mut files_left, mut missing) = (wanted.len(), 0);
@@ -360,9 +337,5 @@ fn issue(authority: &Authority, role: Role) -> Result<Credentials, IdentityError
 }
 
 fn peer(role: Role) -> Peer {
-    Peer {
-        role,
-        site: "trial".to_owned(),
-        name: role.to_string(),
-    }
+    Peer { role, site: "trial".to_owned(), name: role.to_string() }
 }

@@ -74,42 +74,27 @@ impl IncomingFile {
         let contents = Arc::clone(store.contents());
         match store.threads().open(move || open(contents, file)).await {
             Err(ContentError::Busy { .. }) => Err(RefusalReason::Busy),
-            writer => Ok(IncomingFile {
-                store: store.clone(),
-                digest: file.digest,
-                writer,
-            }),
+            writer => Ok(IncomingFile { store: store.clone(), digest: file.digest, writer }),
         }
     }
 
     /// Returns the offset at which the upload continues.
     pub fn received_bytes(&self) -> u64 {
-        self.writer
-            .as_ref()
-            .map_or(0, |upload| upload.received_bytes())
+        self.writer.as_ref().map_or(0, |upload| upload.received_bytes())
     }
 
     /// Appends `chunk`, and waits until it is written.
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
         // The IO thread needs to own the writer. Until the writer is put back below, `self.writer`
         // holds a placeholder error.
-        let writer = std::mem::replace(
-            &mut self.writer,
-            Err(ContentError::Absent {
-                digest: self.digest,
-            }),
-        );
+        let writer =
+            std::mem::replace(&mut self.writer, Err(ContentError::Absent { digest: self.digest }));
         let content_store = Arc::clone(self.store.contents());
         let write = move || {
             let result = writer.and_then(|mut writer| writer.write_all(&chunk).map(|()| writer));
             Ok(result.inspect_err(|error| content_store.note_error(error)))
         };
-        self.writer = self
-            .store
-            .threads()
-            .run(write)
-            .await
-            .map_err(|_| DiskFailed)?;
+        self.writer = self.store.threads().run(write).await.map_err(|_| DiskFailed)?;
         self.writer.as_ref().map(drop).map_err(|_| DiskFailed)
     }
 
@@ -118,16 +103,9 @@ impl IncomingFile {
         let IncomingFile { store, writer, .. } = self;
         let content_store = Arc::clone(store.contents());
         let finish = move || {
-            store_result(
-                &content_store,
-                writer.and_then(|writer| writer.into_inner().finish()),
-            )
+            store_result(&content_store, writer.and_then(|writer| writer.into_inner().finish()))
         };
-        store
-            .threads()
-            .run_long(finish)
-            .await
-            .unwrap_or(StoreResult::DiskFailed)
+        store.threads().run_long(finish).await.unwrap_or(StoreResult::DiskFailed)
     }
 }
 
@@ -196,11 +174,8 @@ impl FileReader {
     /// # Errors
     /// Fails if the file cannot be read or has become shorter.
     pub async fn read(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
-        let (file, offset, bytes) = (
-            Arc::clone(&self.file),
-            self.offset,
-            self.remaining.min(bytes_max as u64),
-        );
+        let (file, offset, bytes) =
+            (Arc::clone(&self.file), self.offset, self.remaining.min(bytes_max as u64));
         self.offset += bytes;
         self.remaining -= bytes;
         let read = move || {

@@ -102,10 +102,7 @@ fn connections_for(bytes_per_s: u64) -> usize {
 }
 
 async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
-    let added = ParallelLinkGuard {
-        primary,
-        link: primary.add_parallel(link),
-    };
+    let added = ParallelLinkGuard { primary, link: primary.add_parallel(link) };
     let mut server = Tasks::new();
     // Only the primary connection may push files (send them unrequested). The state for pushing is
     // kept in the `ConnectionPool`, so passing an empty pool turns pushing off.
@@ -164,10 +161,7 @@ mod tests {
     /// primary connection, whose statistics include their bytes.
     #[tokio::test]
     async fn a_parent_fetches_a_file_over_all_parallel_connections_of_its_child() {
-        let (authority, dir) = (
-            Authority::ephemeral().unwrap(),
-            tempfile::tempdir().unwrap(),
-        );
+        let (authority, dir) = (Authority::ephemeral().unwrap(), tempfile::tempdir().unwrap());
         let [(master, target), (foreman, source)] = [Role::Master, Role::Foreman].map(|role| {
             let (site, name) = ("campus".to_owned(), role.to_string());
             let store = Arc::new(ContentStore::open(&dir.path().join(&name)).unwrap());
@@ -180,41 +174,23 @@ mod tests {
         (1..=40).for_each(|byte| writer.write_all(&vec![byte; 1 << 20]).unwrap());
         let (digest, bytes) = writer.finish(None).unwrap();
         let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Foreman]).unwrap();
-        let (address, pool, mut tasks) = (
-            listener.local_address(),
-            Arc::<ConnectionPool>::default(),
-            Tasks::new(),
-        );
-        let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
-            .await
-            .unwrap();
+        let (address, pool, mut tasks) =
+            (listener.local_address(), Arc::<ConnectionPool>::default(), Tasks::new());
+        let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master]).await.unwrap();
         let accepted = listener.accept().await.unwrap();
         let _guard = pool.insert(accepted.clone());
         for _ in 0..3 {
-            let added = dial_parallel(address, &foreman, Role::Master)
-                .await
-                .unwrap();
+            let added = dial_parallel(address, &foreman, Role::Master).await.unwrap();
             let (primary, source) = (dialled.clone(), source.clone());
-            tasks.spawn("test", async move {
-                serve_parallel(&primary, added, source).await
-            });
-            assert!(
-                accepted
-                    .add_parallel(listener.accept().await.unwrap())
-                    .is_parallel()
-            );
+            tasks.spawn("test", async move { serve_parallel(&primary, added, source).await });
+            assert!(accepted.add_parallel(listener.accept().await.unwrap()).is_parallel());
         }
         let mut queue = FetchQueue::default();
         queue.push(LinkId(1), FileRef { digest, bytes }, Urgency::default());
 
-        let results = fetch(
-            &pool,
-            &target,
-            foreman.peer(),
-            &mut queue.next_batch().unwrap(),
-            &mut |_| false,
-        )
-        .await;
+        let results =
+            fetch(&pool, &target, foreman.peer(), &mut queue.next_batch().unwrap(), &mut |_| false)
+                .await;
 
         assert_eq!(results, [FetchResult::Stored]);
         assert!(target.contents().verify(digest).unwrap());

@@ -44,10 +44,7 @@ pub struct IncomingParts {
 
 impl IncomingParts {
     pub(super) fn new(partial: DropOn<Arc<Partial>>) -> IncomingParts {
-        IncomingParts {
-            partial,
-            received: watch::Sender::new(0),
-        }
+        IncomingParts { partial, received: watch::Sender::new(0) }
     }
 
     pub(super) fn partial(&self) -> &Arc<Partial> {
@@ -187,11 +184,8 @@ async fn fetch_from(
                     ReceiveError::Stream(TransferError::Refused(_) | TransferError::Protocol)
                     | ReceiveError::WrongContents => break,
                 }
-                attempts_without_progress = if received_bytes == 0 {
-                    attempts_without_progress + 1
-                } else {
-                    0
-                };
+                attempts_without_progress =
+                    if received_bytes == 0 { attempts_without_progress + 1 } else { 0 };
             }
         }
     }
@@ -240,10 +234,7 @@ fn log_disk_error(error: &ContentError) -> ReceiveError {
 /// Converts a range of groups to its wire form. The group numbers of any file fit into a `u32`.
 pub(super) fn to_wire_groups(range: &Range<u64>) -> Groups {
     let number = |group| u32::try_from(group).unwrap_or(u32::MAX);
-    Groups {
-        first: number(range.start),
-        count: number(range.end - range.start),
-    }
+    Groups { first: number(range.start), count: number(range.end - range.start) }
 }
 
 fn to_group_range(groups: &Groups) -> Range<u64> {
@@ -262,13 +253,8 @@ pub(super) async fn read_proof(
     let Some(source) = open_result.map_err(|error| log_read_error(&error))? else {
         return Ok(Vec::new());
     };
-    let pairs = store
-        .threads()
-        .run(move || source.reader.into_inner().pairs())
-        .await;
-    Ok(pairs
-        .map_err(|error| log_read_error(&error))?
-        .unwrap_or_default())
+    let pairs = store.threads().run(move || source.reader.into_inner().pairs()).await;
+    Ok(pairs.map_err(|error| log_read_error(&error))?.unwrap_or_default())
 }
 
 /// Answers a request for parts of a file that is stored or still arriving.

@@ -56,12 +56,7 @@ struct State {
 impl SitePeers {
     /// Creates the state for the worker with these credentials, which serves the files of `store`.
     pub fn new(credentials: Arc<Credentials>, store: StoreHandle) -> SitePeers {
-        SitePeers {
-            credentials,
-            store,
-            clock: Clock::start(),
-            state: Mutex::default(),
-        }
+        SitePeers { credentials, store, clock: Clock::start(), state: Mutex::default() }
     }
 
     /// Fetches the missing parts from the workers that `parent` suggests. Returns `None` if the
@@ -102,10 +97,7 @@ impl SitePeers {
     /// Connects to another worker and checks its identity. Pauses peer transfers after repeated
     /// failures.
     async fn connect(&self, peer: &SitePeer) -> Option<Link> {
-        let expected_peer = Peer {
-            name: peer.name.clone(),
-            ..self.credentials.peer().clone()
-        };
+        let expected_peer = Peer { name: peer.name.clone(), ..self.credentials.peer().clone() };
         let dialled = dial_parallel(peer.address, &self.credentials, Role::Worker);
         let connected = timeout(DIAL_TIMEOUT, dialled).await;
         let link = connected.ok().and_then(Result::ok);
@@ -228,11 +220,7 @@ mod tests {
     const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn peer(role: Role, site: &str, name: &str) -> Peer {
-        Peer {
-            role,
-            site: site.to_owned(),
-            name: name.to_owned(),
-        }
+        Peer { role, site: site.to_owned(), name: name.to_owned() }
     }
 
     fn worker(authority: &Authority, name: &str, dir: &Path) -> SitePeers {
@@ -247,14 +235,8 @@ mod tests {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
         let server = worker(&authority, "w1", dir.path());
-        let port = server
-            .open_listener(LOCALHOST)
-            .expect("peer transfers are not paused");
-        assert_eq!(
-            server.open_listener(LOCALHOST),
-            Some(port),
-            "the listener is reused"
-        );
+        let port = server.open_listener(LOCALHOST).expect("peer transfers are not paused");
+        assert_eq!(server.open_listener(LOCALHOST), Some(port), "the listener is reused");
         for (client, kind, is_served) in [
             (peer(Role::Worker, "campus", "w2"), LinkKind::Bulk, true),
             (peer(Role::Worker, "campus", "w2"), LinkKind::Control, false),
@@ -263,12 +245,8 @@ mod tests {
             (peer(Role::User, "campus", "u"), LinkKind::Bulk, false),
         ] {
             let credentials = authority.issue(&client).expect("a certificate");
-            let dialled = dial(
-                SocketAddr::new(LOCALHOST, port),
-                &credentials,
-                kind,
-                &[Role::Worker],
-            );
+            let dialled =
+                dial(SocketAddr::new(LOCALHOST, port), &credentials, kind, &[Role::Worker]);
             // Dialling always succeeds, because the listener checks the peer only after the
             // handshake.
             let link = dialled.await.expect("a handshake");
@@ -283,10 +261,7 @@ mod tests {
             assert_eq!(exchange.await.is_ok(), is_served, "{client} by {kind:?}");
             assert_eq!(byte, if is_served { [0] } else { [9] });
             if !is_served {
-                assert_eq!(
-                    link.closed().await,
-                    CloseReason::Closed(CloseCode::WrongRole)
-                );
+                assert_eq!(link.closed().await, CloseReason::Closed(CloseCode::WrongRole));
             }
         }
     }
@@ -295,20 +270,13 @@ mod tests {
     async fn three_consecutive_failures_pause_peer_transfers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
-        let (server, client) = (
-            worker(&authority, "w1", dir.path()),
-            worker(&authority, "w2", dir.path()),
-        );
+        let (server, client) =
+            (worker(&authority, "w1", dir.path()), worker(&authority, "w2", dir.path()));
         let address = SocketAddr::new(
             LOCALHOST,
-            server
-                .open_listener(LOCALHOST)
-                .expect("peer transfers are not paused"),
+            server.open_listener(LOCALHOST).expect("peer transfers are not paused"),
         );
-        let site_peer = |name: &str| SitePeer {
-            name: name.to_owned(),
-            address,
-        };
+        let site_peer = |name: &str| SitePeer { name: name.to_owned(), address };
         // Only `w1` listens at the address, so `w3` fails. The success resets the failure count.
         for name in ["w3", "w3", "w1", "w3", "w3"] {
             let connected = client.connect(&site_peer(name)).await;

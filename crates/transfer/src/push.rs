@@ -64,10 +64,7 @@ impl Pushes {
     /// full.
     pub fn push(&self, files: impl IntoIterator<Item = FileRef>) {
         let mut outgoing = lock(&self.outgoing);
-        for file in files
-            .into_iter()
-            .filter(|file| file.bytes <= PUSHED_BYTES_MAX)
-        {
+        for file in files.into_iter().filter(|file| file.bytes <= PUSHED_BYTES_MAX) {
             if outgoing.is_closed || outgoing.queued_bytes >= PACK_BYTES {
                 break;
             }
@@ -88,9 +85,7 @@ impl Pushes {
     pub(super) fn record_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
         let mut outgoing = lock(&self.outgoing);
         let is_open = !outgoing.is_closed;
-        let numbers = digests
-            .iter()
-            .map(|digest| outgoing.remember(*digest, None));
+        let numbers = digests.iter().map(|digest| outgoing.remember(*digest, None));
         numbers.map(|number| number.filter(|_| is_open)).collect()
     }
 
@@ -228,10 +223,7 @@ impl Outgoing {
         // Keep batches small, so that sending starts sooner.
         let count = self.queue.len().min(PACK_FILES / 8);
         let files: Vec<FileRef> = self.queue.drain(..count).collect();
-        self.queued_bytes -= files
-            .iter()
-            .map(|file| file.bytes + FILE_OVERHEAD_BYTES)
-            .sum::<u64>();
+        self.queued_bytes -= files.iter().map(|file| file.bytes + FILE_OVERHEAD_BYTES).sum::<u64>();
         files.into_iter().map(|file| file.digest).collect()
     }
 }
@@ -305,10 +297,7 @@ mod tests {
         }
 
         let cached_bytes: usize = incoming.files.values().map(Vec::len).sum();
-        assert!(
-            (1..=KEPT_BYTES_MAX).contains(&(cached_bytes as u64)),
-            "{cached_bytes}"
-        );
+        assert!((1..=KEPT_BYTES_MAX).contains(&(cached_bytes as u64)), "{cached_bytes}");
         assert!(incoming.files.contains_key(&file(u8::MAX, 0).digest));
         assert!(incoming.has_received_or_closed(256) && !incoming.has_received_or_closed(257));
     }

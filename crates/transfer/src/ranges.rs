@@ -43,12 +43,7 @@ struct RequestedRange {
 
 impl RangeReader {
     pub fn new(link: &Link, file: FileRef) -> RangeReader {
-        RangeReader {
-            link: link.clone(),
-            file,
-            offset: 0,
-            requested: VecDeque::new(),
-        }
+        RangeReader { link: link.clone(), file, offset: 0, requested: VecDeque::new() }
     }
 
     /// Resumes an interrupted transfer at `offset`.
@@ -90,11 +85,7 @@ impl RangeReader {
         {
             // Wait for a new stream only if no range is pending. Otherwise the wait could deadlock,
             // because the peer may allow another stream only after we have read a pending range.
-            let wait_limit = if self.requested.is_empty() {
-                STALL_TIMEOUT
-            } else {
-                Duration::ZERO
-            };
+            let wait_limit = if self.requested.is_empty() { STALL_TIMEOUT } else { Duration::ZERO };
             let opened = match timeout(wait_limit, self.link.open()).await {
                 Err(_) if wait_limit.is_zero() => break,
                 opened => opened.map_err(|_| TransferError::Stalled)?,
@@ -106,12 +97,7 @@ impl RangeReader {
             sending.set_priority(stream::REQUEST_PRIORITY).ok();
             stream::write(
                 &mut sending,
-                &BulkRequest::Range {
-                    digest,
-                    offset,
-                    bytes: bytes_left as u32,
-                }
-                .encode(),
+                &BulkRequest::Range { digest, offset, bytes: bytes_left as u32 }.encode(),
             )
             .await?;
             self.requested.push_back(RequestedRange {
@@ -137,16 +123,11 @@ pub async fn accept_range(
     offset: u64,
 ) -> Result<(SendStream, u64), TransferError> {
     loop {
-        let (mut sending, mut receiving) = link
-            .accept()
-            .await
-            .map_err(|_| TransferError::ConnectionLost)?;
+        let (mut sending, mut receiving) =
+            link.accept().await.map_err(|_| TransferError::ConnectionLost)?;
         // Skip any other request, which is left over from an earlier, failed upload.
-        if let Ok(BulkRequest::Range {
-            digest,
-            offset: requested_offset,
-            bytes: bytes @ 1..,
-        }) = stream::read_request(&mut receiving).await
+        if let Ok(BulkRequest::Range { digest, offset: requested_offset, bytes: bytes @ 1.. }) =
+            stream::read_request(&mut receiving).await
             && (digest, requested_offset) == (file.digest, offset)
             && begin_range(&mut sending, file.bytes, offset).await.is_ok()
         {
@@ -162,8 +143,6 @@ pub(crate) async fn begin_range(
     file_bytes: u64,
     offset: u64,
 ) -> Result<(), TransferError> {
-    sending
-        .set_priority(-i32::try_from(offset / SEGMENT_BYTES).unwrap_or(i32::MAX))
-        .ok();
+    sending.set_priority(-i32::try_from(offset / SEGMENT_BYTES).unwrap_or(i32::MAX)).ok();
     stream::write(sending, &file_bytes.to_le_bytes()).await
 }

@@ -62,10 +62,7 @@ pub fn serve(
                 store: store.clone(),
                 pushes: pushes.clone(),
             };
-            streams.spawn(
-                "bulk stream",
-                handler.handle(Streams::quic(sending, receiving)),
-            );
+            streams.spawn("bulk stream", handler.handle(Streams::quic(sending, receiving)));
         }
         if link.peer().role.may_submit() {
             // Tell the master whether the user may reconnect to continue uploading. That is
@@ -208,13 +205,8 @@ impl RequestHandler {
             BulkRequest::Parts { digest, groups } => {
                 self.answer_parts(digest, &groups, sending, receiving).await
             }
-            BulkRequest::Range {
-                digest,
-                offset,
-                bytes,
-            } => {
-                self.answer_range(digest, offset, bytes.into(), sending)
-                    .await
+            BulkRequest::Range { digest, offset, bytes } => {
+                self.answer_range(digest, offset, bytes.into(), sending).await
             }
             BulkRequest::Offer(file) if role.may_submit() => {
                 self.receive_offered(file).await?;
@@ -265,14 +257,8 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
         receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
-        let bytes = groups
-            .iter()
-            .map(|range| u64::from(range.count) * GROUP_BYTES)
-            .sum();
-        let _credit = sending
-            .tcp
-            .is_none()
-            .then(|| self.link.window().reserve_send(bytes));
+        let bytes = groups.iter().map(|range| u64::from(range.count) * GROUP_BYTES).sum();
+        let _credit = sending.tcp.is_none().then(|| self.link.window().reserve_send(bytes));
         let mut send_result = parts::send(digest, groups, &self.store, &self.link, sending).await;
         if send_result.is_ok() {
             sending.finish();
@@ -298,9 +284,7 @@ impl RequestHandler {
     ) -> Result<(), RequestError> {
         let credit = self.link.window().reserve_send(bytes);
         let Some(OutgoingFile::Large(mut file)) =
-            open_pack(&self.store, vec![digest], self.link.peer())
-                .await?
-                .pop()
+            open_pack(&self.store, vec![digest], self.link.peer()).await?.pop()
         else {
             return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
         };
@@ -313,12 +297,8 @@ impl RequestHandler {
 
     /// Receives a large file that a user offers, by requesting it from the user in ranges.
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
-        self.uploader
-            .wait_for_free_space(&self.store, offered.bytes)
-            .await?;
-        let file = IncomingFile::create(&self.store, offered)
-            .await
-            .map_err(RequestError::Local)?;
+        self.uploader.wait_for_free_space(&self.store, offered.bytes).await?;
+        let file = IncomingFile::create(&self.store, offered).await.map_err(RequestError::Local)?;
         self.receive_ranges(file, offered).await
     }
 
@@ -331,18 +311,13 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         let content_store = Arc::clone(self.store.contents());
-        let exists = self
-            .store
-            .threads()
-            .run(move || Ok(Upload::exists(&content_store, offered.digest)));
+        let exists =
+            self.store.threads().run(move || Ok(Upload::exists(&content_store, offered.digest)));
         if exists.await.unwrap_or(false) {
-            let file = IncomingFile::resume(&self.store, offered)
-                .await
-                .map_err(RequestError::Local)?;
+            let file =
+                IncomingFile::resume(&self.store, offered).await.map_err(RequestError::Local)?;
             if let offset @ 1.. = file.received_bytes() {
-                self.uploader
-                    .wait_for_free_space(&self.store, offered.bytes - offset)
-                    .await?;
+                self.uploader.wait_for_free_space(&self.store, offered.bytes - offset).await?;
                 stream::write(sending, &offset.to_le_bytes()).await?;
                 self.receive_ranges(file, offered).await?;
                 return Ok(stream::write(sending, &[1]).await?);
@@ -400,13 +375,7 @@ impl RequestHandler {
         }
         for (index, number) in push_numbers.into_iter().enumerate() {
             if let Some(number) = number {
-                send_files(
-                    &digests[first_unsent..index],
-                    &self.store,
-                    &self.link,
-                    sending,
-                )
-                .await?;
+                send_files(&digests[first_unsent..index], &self.store, &self.link, sending).await?;
                 let marker = [PUSHED.to_le_bytes(), number.to_le_bytes()];
                 stream::write(sending, marker.as_flattened()).await?;
                 first_unsent = index + 1;
@@ -488,19 +457,13 @@ async fn open_pack(
     peer: &Peer,
 ) -> Result<Vec<OutgoingFile>, RequestError> {
     let disk_error = |_| RequestError::Local(RefusalReason::Disk);
-    let mut pack = store
-        .open_files(digests, PACK_BYTES)
-        .await
-        .map_err(disk_error)?;
+    let mut pack = store.open_files(digests, PACK_BYTES).await.map_err(disk_error)?;
     for file in &mut pack {
         while let OutgoingFile::Absent(digest) = *file
             && store.is_being_fetched(digest, peer).await
         {
             sleep(POLL_INTERVAL).await;
-            let reopened = store
-                .open_files(vec![digest], PACK_BYTES)
-                .await
-                .map_err(disk_error)?;
+            let reopened = store.open_files(vec![digest], PACK_BYTES).await.map_err(disk_error)?;
             reopened.into_iter().for_each(|read| *file = read);
         }
     }
@@ -537,10 +500,7 @@ async fn receive_files(
             check_stored(file.publish().await)?;
             continue;
         }
-        pack.push((
-            digest,
-            stream::read_small(receiving, bytes, &RateLimiter::default()).await?,
-        ));
+        pack.push((digest, stream::read_small(receiving, bytes, &RateLimiter::default()).await?));
         pack_bytes += bytes;
         if pack_bytes > PACK_BYTES || pack.len() == PACK_FILES {
             store_pack(std::mem::take(&mut pack), store, uploader).await?;
@@ -556,16 +516,9 @@ async fn store_pack(
     uploader: &Uploader,
 ) -> Result<(), RequestError> {
     uploader
-        .wait_for_free_space(
-            store,
-            pack.iter().map(|(_, contents)| contents.len() as u64).sum(),
-        )
+        .wait_for_free_space(store, pack.iter().map(|(_, contents)| contents.len() as u64).sum())
         .await?;
-    store
-        .store_small(pack)
-        .await
-        .into_iter()
-        .try_for_each(check_stored)
+    store.store_small(pack).await.into_iter().try_for_each(check_stored)
 }
 
 fn check_stored(stored: StoreResult) -> Result<(), RequestError> {

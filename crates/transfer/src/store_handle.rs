@@ -139,11 +139,7 @@ impl StoreHandle {
     /// because it may be the source that those workers are fetching from.
     #[must_use]
     pub fn with_host_share(self, host_share: Option<HostShare>, is_worker: bool) -> StoreHandle {
-        StoreHandle {
-            host_share: host_share.map(Arc::new),
-            is_worker,
-            ..self
-        }
+        StoreHandle { host_share: host_share.map(Arc::new), is_worker, ..self }
     }
 
     /// Enables exchanging large files with other workers of the site.
@@ -156,10 +152,7 @@ impl StoreHandle {
     /// Sets whether large files are downloaded from their URLs.
     #[must_use]
     pub fn with_url_sources(self, uses_url_sources: bool) -> StoreHandle {
-        StoreHandle {
-            uses_url_sources,
-            ..self
-        }
+        StoreHandle { uses_url_sources, ..self }
     }
 
     /// Makes fetches look for files in `source` before asking a peer.
@@ -191,10 +184,8 @@ impl StoreHandle {
             return HostLookup::Fetch(None);
         };
         let store = Arc::clone(&self.store);
-        let share_result = self
-            .threads
-            .open(move || host_share.copy_or_claim(&store, wanted))
-            .await;
+        let share_result =
+            self.threads.open(move || host_share.copy_or_claim(&store, wanted)).await;
         match share_result.map(DropOn::into_inner) {
             Ok(ShareResult::Stored) => HostLookup::Stored,
             Ok(ShareResult::Claimed(claim)) => {
@@ -221,8 +212,7 @@ impl StoreHandle {
     pub async fn find_local(&self, peer: &Peer, wanted: Vec<HashTree>) -> io::Result<Vec<bool>> {
         let peer_store = self.host_share.clone();
         let peer_store = peer_store.map(|host_share| (host_share, entry_name(peer)));
-        self.request(|answer| Job::FindLocal(wanted, peer_store, answer))
-            .await
+        self.request(|answer| Job::FindLocal(wanted, peer_store, answer)).await
     }
 
     /// Returns for each of `digests` whether the store has it.
@@ -252,10 +242,7 @@ impl StoreHandle {
             return Ok(incoming);
         }
         let store = Arc::clone(&self.store);
-        let partial = self
-            .threads
-            .open(move || store.open_partial(tree).map(Arc::new))
-            .await?;
+        let partial = self.threads.open(move || store.open_partial(tree).map(Arc::new)).await?;
         let incoming = Arc::new(IncomingParts::new(partial));
         let mut incoming_parts = lock(&self.incoming_parts);
         incoming_parts.retain(|_, incoming| incoming.strong_count() > 0);
@@ -265,8 +252,7 @@ impl StoreHandle {
 
     /// Returns how many bytes of an incoming file have arrived.
     pub(super) fn received_bytes(&self, digest: Digest) -> u64 {
-        self.find_incoming(digest)
-            .map_or(0, |incoming| incoming.received_bytes())
+        self.find_incoming(digest).map_or(0, |incoming| incoming.received_bytes())
     }
 
     fn find_incoming(&self, digest: Digest) -> Option<Arc<IncomingParts>> {
@@ -287,13 +273,11 @@ impl StoreHandle {
             // host need not hash it.
             let store = Arc::clone(&self.store);
             let verification = self.threads.run_long(move || {
-                store
-                    .ensure_verified(digest, FileUse::Data)
-                    .inspect_err(|_| {
-                        // The file was modified while it arrived. `verify` deletes a corrupt file.
-                        // If the deletion fails, the file's next use detects the damage.
-                        let _ = store.verify(digest);
-                    })
+                store.ensure_verified(digest, FileUse::Data).inspect_err(|_| {
+                    // The file was modified while it arrived. `verify` deletes a corrupt file.
+                    // If the deletion fails, the file's next use detects the damage.
+                    let _ = store.verify(digest);
+                })
             });
             verification.await??;
         }
@@ -305,11 +289,7 @@ impl StoreHandle {
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);
-        if let Err(error) = self
-            .threads
-            .run(move || Ok(store.remove_partial(digest)?))
-            .await
-        {
+        if let Err(error) = self.threads.run(move || Ok(store.remove_partial(digest)?)).await {
             tracing::warn!(%digest, why = %error, "a partial file could not be removed");
         }
     }
@@ -325,15 +305,8 @@ impl StoreHandle {
         ranges: Vec<Range<u64>>,
     ) -> io::Result<Option<PartsSource>> {
         let (store, wanted) = (Arc::clone(&self.store), ranges.clone());
-        match self
-            .threads
-            .open(move || store.open_parts(digest, &wanted))
-            .await
-        {
-            Ok(reader) => Ok(Some(PartsSource {
-                reader,
-                progress: None,
-            })),
+        match self.threads.open(move || store.open_parts(digest, &wanted)).await {
+            Ok(reader) => Ok(Some(PartsSource { reader, progress: None })),
             Err(ContentError::Absent { .. }) => {
                 if let Some(incoming) = self.find_incoming(digest) {
                     return Ok(Some(PartsSource::incoming(self, &incoming, &ranges)));
@@ -461,9 +434,7 @@ impl StoreHandle {
             let mut pack = Vec::new();
             let mut total_bytes = 0;
             for digest in digests {
-                let file = threads
-                    .disk
-                    .watch(|| OutgoingFile::open(&store, &threads, digest))?;
+                let file = threads.disk.watch(|| OutgoingFile::open(&store, &threads, digest))?;
                 total_bytes += file.bytes();
                 pack.push(file);
                 if total_bytes >= bytes {
@@ -493,10 +464,7 @@ impl StoreHandle {
     async fn request<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job) -> io::Result<T> {
         let thread_exited = || io::Error::other("the content store's thread has ended");
         let (answer, answer_receiver) = oneshot::channel();
-        self.jobs
-            .send(job(answer))
-            .await
-            .map_err(|_| thread_exited())?;
+        self.jobs.send(job(answer)).await.map_err(|_| thread_exited())?;
         answer_receiver.await.map_err(|_| thread_exited())
     }
 }

@@ -73,10 +73,7 @@ impl StoreThreads {
     ) -> Result<DropOn<T>, ContentError> {
         loop {
             let (open, pool) = (open.clone(), self.pool.clone());
-            match self
-                .run_long(move || open().map(|files| pool.drop_on_pool(files)))
-                .await?
-            {
+            match self.run_long(move || open().map(|files| pool.drop_on_pool(files))).await? {
                 Err(ContentError::Disk(error)) if limits::lacks_descriptors(&error) => {
                     limits::warn_limit_reached(&error)
                 }

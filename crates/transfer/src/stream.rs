@@ -110,15 +110,8 @@ pub async fn read_small(
     while (contents.len() as u64) < bytes {
         let length_before = contents.len();
         let remaining = usize::try_from(bytes - length_before as u64).unwrap_or(usize::MAX);
-        read_some(
-            stream,
-            rate_limiter.chunk_bytes(remaining) as u64,
-            &mut contents,
-        )
-        .await?;
-        rate_limiter
-            .wait_after_receive(contents.len() - length_before)
-            .await;
+        read_some(stream, rate_limiter.chunk_bytes(remaining) as u64, &mut contents).await?;
+        rate_limiter.wait_after_receive(contents.len() - length_before).await;
     }
     Ok(contents)
 }
@@ -190,9 +183,7 @@ pub async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = T>,
 ) -> Result<T, TransferError> {
-    timeout(limit, work)
-        .await
-        .map_err(|_| TransferError::Stalled)
+    timeout(limit, work).await.map_err(|_| TransferError::Stalled)
 }
 
 /// The maximum allocation made in advance for a length sent by a peer.

@@ -63,11 +63,7 @@ impl UrlSources {
             Some(state) => Err(*state),
             None => {
                 insert_bounded(&mut states, digest, DownloadState::Running);
-                Ok(DownloadGuard {
-                    url_sources: self,
-                    digest,
-                    has_failed: false,
-                })
+                Ok(DownloadGuard { url_sources: self, digest, has_failed: false })
             }
         }
     }
@@ -149,11 +145,7 @@ pub(super) fn download<'a>(
             },
             Err(download_error) => download_error,
         };
-        let Download {
-            source_url,
-            received_bytes: received,
-            ..
-        } = download;
+        let Download { source_url, received_bytes: received, .. } = download;
         match failure {
             DownloadError::Store(ContentError::NotProved { .. }) => {
                 tracing::warn!(%source_url, %digest,
@@ -241,15 +233,10 @@ impl Download<'_> {
         let mut chunk = Vec::new();
         for first in gap.clone().step_by(PROOF_GROUPS_MAX as usize) {
             let section = first..gap.end.min(first + u64::from(PROOF_GROUPS_MAX));
-            let proof = self
-                .request_proof(&section)
-                .await
-                .ok_or(DownloadError::NoProof)?;
+            let proof = self.request_proof(&section).await.ok_or(DownloadError::NoProof)?;
             let mut interleaver = ProofInterleaver::new(tree, &section, proof);
-            let mut writer = self
-                .store
-                .threads()
-                .drop_on_pool(self.incoming.partial().writer(&[section]));
+            let mut writer =
+                self.store.threads().drop_on_pool(self.incoming.partial().writer(&[section]));
             while !interleaver.is_done() {
                 if chunk.is_empty() {
                     let (curl, output) = match process.take() {
@@ -268,17 +255,13 @@ impl Download<'_> {
                 }
                 let (interleaved, consumed_bytes) = interleaver.add(&chunk);
                 chunk.drain(..consumed_bytes);
-                let push_result = self
-                    .store
-                    .threads()
-                    .run(move || Ok((writer.push(&interleaved), writer)))
-                    .await;
+                let push_result =
+                    self.store.threads().run(move || Ok((writer.push(&interleaved), writer))).await;
                 let written;
                 (written, writer) =
                     push_result.map_err(|error| DownloadError::Store(error.into()))?;
                 let (written, _) = written.map_err(DownloadError::Store)?;
-                self.incoming
-                    .record_received(written, &mut self.is_first_write, self.store);
+                self.incoming.record_received(written, &mut self.is_first_write, self.store);
             }
         }
         Ok(())
@@ -305,9 +288,7 @@ impl Download<'_> {
         let start = Instant::now();
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes_max);
-            (&mut output)
-                .take(bytes_max as u64)
-                .read_to_end(&mut chunk)?;
+            (&mut output).take(bytes_max as u64).read_to_end(&mut chunk)?;
             Ok((output, chunk))
         });
         let too_slow = || DownloadError::Curl(io::ErrorKind::TimedOut.into());
@@ -332,10 +313,7 @@ impl Download<'_> {
             groups: parts::to_wire_groups(section),
         };
         for _ in 0..PROOF_REQUESTS_MAX {
-            self.link = self
-                .connections
-                .wait_for(self.master, CONNECTION_TIMEOUT)
-                .await?;
+            self.link = self.connections.wait_for(self.master, CONNECTION_TIMEOUT).await?;
             let response = async {
                 let (_sending, mut answer) = send_request(&self.link, &request).await?;
                 stream::read_framed(&mut answer, PROOF_BYTES_MAX).await

@@ -104,10 +104,7 @@ pub async fn derive(
         Answer::Shared(shared) => accept_shared(host, &shared, requested_peer)?,
     };
     // Remember where to send later requests. Reverse the order, because `add_parent` prepends.
-    addresses
-        .iter()
-        .rev()
-        .for_each(|address| derived.add_parent(*address));
+    addresses.iter().rev().for_each(|address| derived.add_parent(*address));
     Ok(derived)
 }
 
@@ -160,10 +157,7 @@ fn accept_shared(
     shared: &Credentials,
     requested_peer: &Peer,
 ) -> Result<Credentials, IdentityError> {
-    shared
-        .trusted()
-        .signed()
-        .map(|trust| current.trusted().learn(&trust));
+    shared.trusted().signed().map(|trust| current.trusted().learn(&trust));
     let issuer = current.trusted().issuer_of(shared.certificate().leaf());
     if issuer.is_none()
         || (requested_peer.role, &requested_peer.site) != (shared.peer().role, &shared.peer().site)
@@ -282,11 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_finds_a_master_that_refuses_connections_while_it_restarts() {
-        let master = Peer {
-            role: Role::Master,
-            site: "home".to_owned(),
-            name: "lab".to_owned(),
-        };
+        let master = Peer { role: Role::Master, site: "home".to_owned(), name: "lab".to_owned() };
         let credentials = Authority::ephemeral().unwrap().issue(&master).unwrap();
         let tls = QuicServerConfig::try_from(server_config(&credentials).unwrap()).unwrap();
         let config = quinn::ServerConfig::with_crypto(Arc::new(tls));

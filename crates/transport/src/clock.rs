@@ -15,21 +15,13 @@ pub struct Clock {
 
 impl Clock {
     /// Starts a clock at `Time(0)`. A process normally starts one clock and hands out copies.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the only place that reads the monotonic clock"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the only place that reads the monotonic clock")]
     pub fn start() -> Clock {
-        Clock {
-            start: Instant::now(),
-        }
+        Clock { start: Instant::now() }
     }
 
     /// Returns the time since the clock started. It never decreases.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the only place that reads the monotonic clock"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the only place that reads the monotonic clock")]
     pub fn now(&self) -> Time {
         let elapsed = Instant::now().saturating_duration_since(self.start);
         Time(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
@@ -37,10 +29,7 @@ impl Clock {
 
     /// Returns the current wall time, paired with the monotonic time.
     pub fn wall_start(&self) -> WallStart {
-        WallStart {
-            at: self.now(),
-            ms: wall_ms(),
-        }
+        WallStart { at: self.now(), ms: wall_ms() }
     }
 
     /// Returns the time until `at`, or zero if `at` has passed. A driver sleeps this long for a
@@ -52,14 +41,9 @@ impl Clock {
 
 /// Returns wall time in milliseconds since 1970, or zero on a clock set before that. Wall time may
 /// jump forwards or backwards.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the only place that reads the wall clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
 pub fn wall_ms() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -76,12 +76,8 @@ pub enum LinkKind {
 }
 
 impl LinkKind {
-    const ALL: [LinkKind; 4] = [
-        LinkKind::Control,
-        LinkKind::Bulk,
-        LinkKind::Certificates,
-        LinkKind::Copies,
-    ];
+    const ALL: [LinkKind; 4] =
+        [LinkKind::Control, LinkKind::Bulk, LinkKind::Certificates, LinkKind::Copies];
 
     /// Returns the ALPN names in order of preference.
     fn alpn(self) -> Vec<Vec<u8>> {
@@ -191,10 +187,8 @@ impl PeerPolicy {
     fn admit(&self, connection: &quinn::Connection) -> Result<AdmittedPeer, PeerRejection> {
         self.check(connection).inspect_err(|rejection| {
             let code = rejection.code();
-            connection.close(
-                quinn::VarInt::from_u32(code as u32),
-                rejection.to_string().as_bytes(),
-            );
+            connection
+                .close(quinn::VarInt::from_u32(code as u32), rejection.to_string().as_bytes());
             log_refusal(connection.remote_address().ip(), rejection);
         })
     }
@@ -224,25 +218,19 @@ impl PeerPolicy {
 
 /// Returns the peer's certificate chain, leaf first.
 fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
-    let chain = connection
-        .peer_identity()
-        .and_then(|chain| chain.downcast().ok());
+    let chain = connection.peer_identity().and_then(|chain| chain.downcast().ok());
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
 fn alpn_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
-    let data = connection
-        .handshake_data()?
-        .downcast::<quinn::crypto::rustls::HandshakeData>()
-        .ok()?;
+    let data =
+        connection.handshake_data()?.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?;
     data.protocol
 }
 
 fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
     let protocol = alpn_of(connection)?;
-    LinkKind::ALL
-        .into_iter()
-        .find(|kind| kind.alpn().contains(&protocol))
+    LinkKind::ALL.into_iter().find(|kind| kind.alpn().contains(&protocol))
 }
 
 /// Logs a rejected peer. The port is omitted because it changes with each retry, and the log can

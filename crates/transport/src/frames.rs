@@ -45,13 +45,7 @@ pub enum FrameError {
 
 impl FrameReader {
     pub fn new(stream: RecvStream) -> FrameReader {
-        FrameReader {
-            stream,
-            version: VERSIONS.0,
-            buffer: Vec::new(),
-            start: 0,
-            trusted: None,
-        }
+        FrameReader { stream, version: VERSIONS.0, buffer: Vec::new(), start: 0, trusted: None }
     }
 
     /// Returns the negotiated protocol version. It is only meaningful after the `Hello` exchange.
@@ -76,9 +70,8 @@ impl FrameReader {
                 None => {}
             }
             let chunk = self.stream.read_chunk(READ_BYTES, true).await;
-            let chunk = chunk
-                .map_err(|_: ReadError| FrameError::Closed)?
-                .ok_or(FrameError::Closed)?;
+            let chunk =
+                chunk.map_err(|_: ReadError| FrameError::Closed)?.ok_or(FrameError::Closed)?;
             self.buffer.extend_from_slice(&chunk.bytes);
         }
     }
@@ -92,10 +85,7 @@ impl FrameReader {
         };
         let header = Header::read(*head)?;
         if !wire::allowed(from, header.kind) {
-            return Err(FrameError::Denied {
-                role: from,
-                kind: header.kind,
-            });
+            return Err(FrameError::Denied { role: from, kind: header.kind });
         }
         let length = HEADER_BYTES + header.bytes as usize;
         let Some(payload) = unread.get(HEADER_BYTES..length) else {
@@ -195,10 +185,7 @@ async fn try_exchange(
         {
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
-            Err(HelloError::Version {
-                oldest: peer_hello.oldest,
-                newest: peer_hello.newest,
-            })
+            Err(HelloError::Version { oldest: peer_hello.oldest, newest: peer_hello.newest })
         }
         Ok(Frame::Hello(peer_hello)) => {
             frames.version = muster_proto::legacy::spoken_version(peer_hello.newest);

@@ -97,15 +97,10 @@ impl Authority {
             return Authority::open_existing(dir, &text);
         }
         if has_certificate {
-            return Err(IdentityError::Damaged {
-                path: key_path,
-                error: PemError::KeyGone,
-            });
+            return Err(IdentityError::Damaged { path: key_path, error: PemError::KeyGone });
         }
         if let Some(joined) = Credentials::load(dir)? {
-            return Err(IdentityError::Joined {
-                as_whom: joined.peer().clone(),
-            });
+            return Err(IdentityError::Joined { as_whom: joined.peer().clone() });
         }
         Authority::create(dir, Authority::generate()?)
     }
@@ -116,8 +111,7 @@ impl Authority {
     /// Returns the same errors as [`Authority::open_or_create`].
     pub fn open(dir: &Path) -> Result<Option<Authority>, IdentityError> {
         let text = key_files::read(&dir.join(KEY_FILE))?;
-        text.map(|text| Authority::open_existing(dir, &text))
-            .transpose()
+        text.map(|text| Authority::open_existing(dir, &text)).transpose()
     }
 
     /// Opens the authority in `dir`, or creates one derived from `secret`. This is for launchers
@@ -155,10 +149,8 @@ impl Authority {
     /// Fails if the system provides no random numbers.
     pub fn ephemeral() -> Result<Authority, IdentityError> {
         let text = Authority::generate()?;
-        Authority::parse(&text).map_err(|error| IdentityError::Damaged {
-            path: PathBuf::from(KEY_FILE),
-            error,
-        })
+        Authority::parse(&text)
+            .map_err(|error| IdentityError::Damaged { path: PathBuf::from(KEY_FILE), error })
     }
 
     /// The federation's name: 16 random hexadecimal digits.
@@ -194,12 +186,8 @@ impl Authority {
         let certificate = Certificate::new(leaf, key, self.certificate.clone(), None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
         let trusted = Arc::clone(&self.trusted);
-        let credentials = Credentials::new(
-            identity.clone(),
-            self.federation.clone(),
-            certificate,
-            trusted,
-        );
+        let credentials =
+            Credentials::new(identity.clone(), self.federation.clone(), certificate, trusted);
         Ok(match &self.dir {
             Some(dir) => credentials.renewed_by(dir),
             None => credentials,
@@ -213,12 +201,7 @@ impl Authority {
         identity: &Peer,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         let key = SubjectPublicKeyInfo::from_der(&spki_of(leaf)?)?;
-        self.certify(
-            &key,
-            identity,
-            None,
-            Duration::from_millis(CERTIFICATE_LIFE_MS),
-        )
+        self.certify(&key, identity, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
     }
 
     /// Issues a certificate for `key`. If a joined host requested it for one of its processes,
@@ -244,15 +227,11 @@ impl Authority {
             let unit = DnType::OrganizationalUnitName;
             params.distinguished_name.push(unit, host_key.to_string());
         }
-        params.subject_alt_names = vec![
-            SanType::DnsName(SERVER_NAME.try_into()?),
-            SanType::URI(uri.as_str().try_into()?),
-        ];
+        params.subject_alt_names =
+            vec![SanType::DnsName(SERVER_NAME.try_into()?), SanType::URI(uri.as_str().try_into()?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer)?.der().clone())
     }
@@ -268,10 +247,7 @@ impl Authority {
     }
 
     fn open_existing(dir: &Path, text: &str) -> Result<Authority, IdentityError> {
-        let damaged = |file: &str, error| IdentityError::Damaged {
-            path: dir.join(file),
-            error,
-        };
+        let damaged = |file: &str, error| IdentityError::Damaged { path: dir.join(file), error };
         let mut authority = Authority::parse(text).map_err(|error| damaged(KEY_FILE, error))?;
         authority.trusted.follow(dir);
         authority.dir = Some(dir.to_owned());
@@ -282,10 +258,7 @@ impl Authority {
             // `successors` records, this is not damage: another process may have written the old
             // certificate during the rotation.
             Some(_)
-                if authority
-                    .trusted
-                    .signed()
-                    .is_some_and(|trust| !trust.successors.is_empty()) =>
+                if authority.trusted.signed().is_some_and(|trust| !trust.successors.is_empty()) =>
             {
                 key_files::write_atomically(
                     &certificate_path,
@@ -306,9 +279,7 @@ impl Authority {
     fn parse(key_pem: &str) -> Result<Authority, PemError> {
         let (certificates, private_key) = parse_pem(key_pem)?;
         let [certificate] = <[_; 1]>::try_from(certificates).map_err(|_| PemError::MissingPart)?;
-        let start = key_pem
-            .find(PEM_CERTIFICATE_HEADER)
-            .ok_or(PemError::MissingPart)?;
+        let start = key_pem.find(PEM_CERTIFICATE_HEADER).ok_or(PemError::MissingPart)?;
         let federation = federation_of(&certificate)?;
         let key = KeyPair::try_from(&private_key).map_err(|_| PemError::Key)?;
         if credentials::public_key_of(&certificate)? != key.public_key_raw() {
@@ -344,10 +315,7 @@ impl Authority {
     /// and subject, which are the fields that peers compare.
     fn derive(secret: &[u8; SECRET_BYTES]) -> Result<String, IdentityError> {
         let [federation, key] = ["federation", "key"].map(|purpose| {
-            blake3::derive_key(
-                &format!("muster 2026 authority of a secret: {purpose}"),
-                secret,
-            )
+            blake3::derive_key(&format!("muster 2026 authority of a secret: {purpose}"), secret)
         });
         let key = rustls::pki_types::PrivatePkcs8KeyDer::from([ED25519_PREFIX, &key].concat());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &rcgen::PKCS_ED25519)?;
@@ -475,10 +443,8 @@ fn self_signed(
 ) -> Result<CertificateDer<'static>, IdentityError> {
     let key = KeyPair::try_from(key)?;
     let mut params = certificate_params("applicant", CLOCK_SLACK);
-    params.subject_alt_names = vec![
-        SanType::DnsName(SERVER_NAME.try_into()?),
-        SanType::URI(uri.try_into()?),
-    ];
+    params.subject_alt_names =
+        vec![SanType::DnsName(SERVER_NAME.try_into()?), SanType::URI(uri.try_into()?)];
     Ok(params.self_signed(&key)?.der().clone())
 }
 

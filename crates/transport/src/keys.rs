@@ -73,11 +73,9 @@ impl Keys {
     ) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => authority.issue(identity),
-            Keys::Joined(joined) => block_on(
-                joined
-                    .role_for(identity)
-                    .issue_to_process(identity, parents),
-            )?,
+            Keys::Joined(joined) => {
+                block_on(joined.role_for(identity).issue_to_process(identity, parents))?
+            }
         }
     }
 
@@ -107,11 +105,8 @@ impl Keys {
     pub fn issue_to_command(&self, name: String) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => {
-                let issued = authority.issue(&Peer {
-                    role: Role::User,
-                    site: "home".to_owned(),
-                    name,
-                })?;
+                let issued =
+                    authority.issue(&Peer { role: Role::User, site: "home".to_owned(), name })?;
                 Ok(issued.renewed_by(authority.dir()?))
             }
             Keys::Joined(joined) => joined.command_credentials(),
@@ -123,9 +118,7 @@ impl Keys {
         match self {
             Keys::Authority(_) => credentials.renewed_by(dir),
             Keys::Joined(joined) => {
-                joined
-                    .role_for(credentials.peer())
-                    .configure_renewal(&credentials);
+                joined.role_for(credentials.peer()).configure_renewal(&credentials);
                 credentials
             }
         }

@@ -75,8 +75,7 @@ impl LinkOutbox {
     /// Makes the writer send the queued frames and then close the link with `code`. If this is
     /// called several times, the first code is used.
     pub fn close(&self, code: CloseCode) {
-        self.closing
-            .send_modify(|closing| *closing = closing.or(Some(code)));
+        self.closing.send_modify(|closing| *closing = closing.or(Some(code)));
         self.flush();
     }
 
@@ -92,11 +91,7 @@ impl LinkOutbox {
 
     async fn wait_for_close_request(&self) -> CloseCode {
         let mut closing = self.closing.subscribe();
-        let code = closing
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|code| *code);
+        let code = closing.wait_for(Option::is_some).await.ok().and_then(|code| *code);
         code.expect("the outbox owns the sender")
     }
 

@@ -89,10 +89,7 @@ impl SshRoute {
         if RELAY.get().is_some() {
             return None;
         }
-        Some(SshRoute {
-            settings: read_settings(dir)?,
-            key_dir: dir.to_owned(),
-        })
+        Some(SshRoute { settings: read_settings(dir)?, key_dir: dir.to_owned() })
     }
 
     /// Returns the route of the key directory that issued these credentials.
@@ -107,20 +104,12 @@ impl SshRoute {
 
     /// Returns the placeholder address of a destination.
     pub fn address(&self, destination: Destination) -> SocketAddr {
-        let (mut table, entry) = (
-            placeholders(),
-            Placeholder {
-                key_dir: self.key_dir.clone(),
-                destination,
-            },
-        );
-        let index = table
-            .iter()
-            .position(|other| *other == entry)
-            .unwrap_or_else(|| {
-                table.push(entry);
-                table.len() - 1
-            });
+        let (mut table, entry) =
+            (placeholders(), Placeholder { key_dir: self.key_dir.clone(), destination });
+        let index = table.iter().position(|other| *other == entry).unwrap_or_else(|| {
+            table.push(entry);
+            table.len() - 1
+        });
         address_at(index)
     }
 
@@ -137,9 +126,7 @@ impl SshRoute {
         // Drop loopback addresses, which are only valid at the other end of the tunnel.
         addresses.retain(|other| {
             *other != text
-                && !other
-                    .parse::<SocketAddr>()
-                    .is_ok_and(|address| address.ip().is_loopback())
+                && !other.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
         });
         addresses.insert(0, text);
     }
@@ -166,18 +153,12 @@ pub fn read_settings(keys: &Path) -> Option<RouteSettings> {
 /// Returns the path of the file that holds the tunnel's local port. The name includes the host,
 /// because hosts may share a home directory.
 pub fn port_file(keys: &Path) -> PathBuf {
-    keys.join(format!(
-        "route-port-{}",
-        rustix::system::uname().nodename().to_string_lossy()
-    ))
+    keys.join(format!("route-port-{}", rustix::system::uname().nodename().to_string_lossy()))
 }
 
 /// Returns the placeholder address for a name returned by `SshRoute::name_for`.
 pub fn resolve(text: &str) -> Option<SocketAddr> {
-    placeholders()
-        .iter()
-        .position(|entry| entry.to_string() == text)
-        .map(address_at)
+    placeholders().iter().position(|entry| entry.to_string() == text).map(address_at)
 }
 
 /// Formats an address for messages, showing a placeholder as its destination.
@@ -207,12 +188,11 @@ pub fn set_relay(relay: Relay) {
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     match (RELAY.get(), placeholder_at(address)) {
         (Some(relay), _) => relay(address).await,
-        (None, Some(entry)) => Ok(send_tunnel_request(
-            &entry.key_dir,
-            &RouteRequest::Connect(entry.destination),
-        )
-        .await?
-        .0),
+        (None, Some(entry)) => {
+            Ok(send_tunnel_request(&entry.key_dir, &RouteRequest::Connect(entry.destination))
+                .await?
+                .0)
+        }
         (None, None) => TcpStream::connect(address).await,
     }
 }
@@ -225,9 +205,7 @@ pub async fn write_line(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
 ) -> io::Result<()> {
-    stream
-        .write_all((serde_json::to_string(message)? + "\n").as_bytes())
-        .await?;
+    stream.write_all((serde_json::to_string(message)? + "\n").as_bytes()).await?;
     stream.flush().await
 }
 
@@ -255,9 +233,7 @@ async fn send_tunnel_request(
 ) -> io::Result<(TcpStream, Vec<String>)> {
     let exchange = async {
         let port: u16 = serde_json::from_str(
-            &key_files::read_fresh(port_file(keys))
-                .await
-                .unwrap_or_default(),
+            &key_files::read_fresh(port_file(keys)).await.unwrap_or_default(),
         )?;
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         stream.set_nodelay(true)?;
@@ -265,9 +241,7 @@ async fn send_tunnel_request(
         let reply: RouteReply = read_line(&mut stream).await?;
         io::Result::Ok((stream, reply))
     };
-    let (stream, reply) = exchange
-        .await
-        .map_err(|_| io::Error::other("the ssh tunnel is down"))?;
+    let (stream, reply) = exchange.await.map_err(|_| io::Error::other("the ssh tunnel is down"))?;
     Ok((stream, reply.map_err(io::Error::other)?))
 }
 
@@ -297,20 +271,14 @@ impl fmt::Display for Placeholder {
 }
 
 fn address_at(index: usize) -> SocketAddr {
-    (
-        Ipv4Addr::from_bits(FIRST_PLACEHOLDER.to_bits() + index as u32),
-        PLACEHOLDER_PORT,
-    )
-        .into()
+    (Ipv4Addr::from_bits(FIRST_PLACEHOLDER.to_bits() + index as u32), PLACEHOLDER_PORT).into()
 }
 
 fn placeholder_at(address: SocketAddr) -> Option<Placeholder> {
     let (IpAddr::V4(ip), PLACEHOLDER_PORT) = (address.ip(), address.port()) else {
         return None;
     };
-    placeholders()
-        .get(ip.to_bits().checked_sub(FIRST_PLACEHOLDER.to_bits())? as usize)
-        .cloned()
+    placeholders().get(ip.to_bits().checked_sub(FIRST_PLACEHOLDER.to_bits())? as usize).cloned()
 }
 
 fn placeholders() -> MutexGuard<'static, Vec<Placeholder>> {

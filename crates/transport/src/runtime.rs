@@ -62,16 +62,9 @@ impl Runtime {
     pub fn new() -> io::Result<Runtime> {
         let mut builder = Builder::new_current_thread();
         let tokio = builder.enable_all().max_blocking_threads(1).build()?;
-        let context = LoopContext {
-            started: Instant::now(),
-            pool: general_pool(),
-            is_daemon: false,
-        };
-        Ok(Runtime {
-            tokio,
-            jobs: AwaitedJobs(Some(context.clone())),
-            context,
-        })
+        let context =
+            LoopContext { started: Instant::now(), pool: general_pool(), is_daemon: false };
+        Ok(Runtime { tokio, jobs: AwaitedJobs(Some(context.clone())), context })
     }
 
     /// Creates a runtime for a daemon. Unlike a command, a daemon also moves the IO of its key
@@ -176,12 +169,7 @@ fn general_pool() -> ThreadPool {
 /// Returns whether the calling thread runs the event loop of a daemon.
 pub(crate) fn is_daemon_loop() -> bool {
     CURRENT
-        .try_with(|current| {
-            current
-                .borrow()
-                .as_ref()
-                .is_some_and(|context| context.is_daemon)
-        })
+        .try_with(|current| current.borrow().as_ref().is_some_and(|context| context.is_daemon))
         .unwrap_or(false)
 }
 
@@ -195,10 +183,7 @@ pub(crate) struct PerProcess<T> {
 
 impl<T> PerProcess<T> {
     pub(crate) const fn new(create: fn() -> T) -> PerProcess<T> {
-        PerProcess {
-            create,
-            value: Mutex::new(None),
-        }
+        PerProcess { create, value: Mutex::new(None) }
     }
 
     pub(crate) fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {

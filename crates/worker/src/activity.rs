@@ -48,10 +48,7 @@ impl Worker {
     pub fn with_activity(mut self, batch_job: Option<&str>) -> Self {
         let chars = batch_job.unwrap_or_default().chars();
         self.activity = Some(Box::new(ActivityReports {
-            batch_job: chars
-                .filter(char::is_ascii_graphic)
-                .take(NAME_BYTES_MAX)
-                .collect(),
+            batch_job: chars.filter(char::is_ascii_graphic).take(NAME_BYTES_MAX).collect(),
             ..ActivityReports::default()
         }));
         self
@@ -85,29 +82,17 @@ impl Worker {
         let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {
             return;
         };
-        activity
-            .result_costs
-            .retain(|attempt, _| self.results.contains_key(attempt));
-        let running = self
-            .slots
-            .running()
-            .map(|run| (run.key, Some(run.started_at), run.resources));
+        activity.result_costs.retain(|attempt, _| self.results.contains_key(attempt));
+        let running =
+            self.slots.running().map(|run| (run.key, Some(run.started_at), run.resources));
         // A `Parked` attempt is waiting to fetch its inputs, and is reported as staging too.
         let staging = self.attempts.iter().filter(|(_, attempt)| {
-            matches!(
-                attempt.stage,
-                AttemptStage::Parked | AttemptStage::Staging { .. }
-            )
+            matches!(attempt.stage, AttemptStage::Parked | AttemptStage::Staging { .. })
         });
         let staging = staging.map(|(key, _)| (*key, None, Resources::default()));
         let tasks: Vec<_> = running.chain(staging).take(ACTIVE_TASKS_MAX).collect();
-        let snapshot = Some((
-            link,
-            tasks
-                .iter()
-                .map(|(key, started_at, _)| (*key, *started_at))
-                .collect(),
-        ));
+        let snapshot =
+            Some((link, tasks.iter().map(|(key, started_at, _)| (*key, *started_at)).collect()));
         if activity.last_sent == snapshot && activity.copies_bytes == copies_bytes {
             return;
         }
@@ -121,15 +106,10 @@ impl Worker {
             .slots
             .running()
             .filter_map(|run| Some((run.key, RunCost::of(&self.attempts.get(&run.key)?.template))));
-        let result_costs = activity
-            .result_costs
-            .iter()
-            .map(|(attempt, cost)| (attempt.key, cost.clone()));
+        let result_costs =
+            activity.result_costs.iter().map(|(attempt, cost)| (attempt.key, cost.clone()));
         let report = WorkerActivity {
-            costs: running_costs
-                .chain(result_costs)
-                .take(ACTIVE_TASKS_MAX)
-                .collect(),
+            costs: running_costs.chain(result_costs).take(ACTIVE_TASKS_MAX).collect(),
             used: Resources {
                 gpus: self.devices.used_gpus(),
                 ..self.config.shape.minus(&self.slots.free())

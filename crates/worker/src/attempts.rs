@@ -203,11 +203,8 @@ impl Worker {
             self.fill_free_resources(now, out);
             self.fill_queues(now, out);
         }
-        let backlog = if self.waiting.is_empty() {
-            ResourceWait::Empty
-        } else {
-            ResourceWait::Waiting
-        };
+        let backlog =
+            if self.waiting.is_empty() { ResourceWait::Empty } else { ResourceWait::Waiting };
         for run in self.slots.recall(now, backlog) {
             out.push(Output::Local(RunnerCommand::Recall(run)));
         }
@@ -226,19 +223,13 @@ impl Worker {
         }
         self.paused_until = Time(0);
         // A run that is retried on a full disk runs alone, to show whether it fits at all.
-        let concurrent_max = if self.full_disk_retries > 0 {
-            1
-        } else {
-            self.concurrent_max
-        };
+        let concurrent_max = if self.full_disk_retries > 0 { 1 } else { self.concurrent_max };
         let allowed = match concurrent_max {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
-        let (mut free, mut runs_left) = (
-            self.slots.free(),
-            self.slots.remaining_run_capacity().min(allowed),
-        );
+        let (mut free, mut runs_left) =
+            (self.slots.free(), self.slots.remaining_run_capacity().min(allowed));
         let (mut chosen, mut skipped) = (Vec::new(), 0);
         for position in &self.waiting {
             let Some(attempt) = self.attempts.get(&position.key) else {
@@ -249,15 +240,11 @@ impl Worker {
             }
             let request = self.request_of(attempt);
             // Leave GPUs out here. `devices` allocates them, because runs may share one.
-            let resources = Resources {
-                gpus: 0,
-                ..request.resources
-            };
+            let resources = Resources { gpus: 0, ..request.resources };
             if resources.fits(&free)
-                && let Some(grant) = self.devices.allocate(
-                    &request,
-                    self.devices.wanted_cpus(&attempt.template, &request),
-                )
+                && let Some(grant) = self
+                    .devices
+                    .allocate(&request, self.devices.wanted_cpus(&attempt.template, &request))
             {
                 free = free.minus(&resources);
                 runs_left -= 1;
@@ -297,10 +284,9 @@ impl Worker {
                 slot.resources == request.resources
                     && self.devices.cpus_of(slot.running).len() == cpu_count
             });
-            let (Some(slot), false) = (
-                slot.copied(),
-                attempt.is_start_reported() || needs_devices(&request),
-            ) else {
+            let (Some(slot), false) =
+                (slot.copied(), attempt.is_start_reported() || needs_devices(&request))
+            else {
                 return;
             };
             open_slots.remove(&slot);
@@ -310,11 +296,7 @@ impl Worker {
             self.send_to_runner(now, key, run, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
-                open_slots.insert(OpenSlot {
-                    queued,
-                    last: run,
-                    ..slot
-                });
+                open_slots.insert(OpenSlot { queued, last: run, ..slot });
             }
         }
     }
@@ -379,9 +361,7 @@ impl Worker {
                     return self.report_run(attempt, run_result);
                 }
                 // Otherwise the result is not needed, so let the cache evict its files.
-                run_result
-                    .files()
-                    .for_each(|file| self.add_unneeded_file(file));
+                run_result.files().for_each(|file| self.add_unneeded_file(file));
             }
             return;
         };
@@ -392,9 +372,7 @@ impl Worker {
         let stop = attempt.stop;
         // If the run was recalled (`end` is `None`) and the task's options have changed, give the
         // attempt back to the parent.
-        let end = end.or(attempt
-            .has_changed_options
-            .then_some(AttemptEnd::Lost(Loss::Returned)));
+        let end = end.or(attempt.has_changed_options.then_some(AttemptEnd::Lost(Loss::Returned)));
         // Any other recalled attempt waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
@@ -471,18 +449,12 @@ impl Worker {
                 if self.slots.abandon(run) {
                     let inputs = inputs(&attempt.template, &attempt.body).into_values();
                     let files: Vec<FileRef> = inputs.map(|input| input.file).collect();
-                    files
-                        .iter()
-                        .for_each(|file| self.cache.insert_pinned(*file));
+                    files.iter().for_each(|file| self.cache.insert_pinned(*file));
                     self.abandoned_inputs.insert(run, files);
                 }
                 // Cap the task's grace time during shutdown, because the worker has only ten
                 // seconds in total.
-                let grace_max = if self.is_draining {
-                    LEAVING_GRACE_MAX
-                } else {
-                    Span(u64::MAX)
-                };
+                let grace_max = if self.is_draining { LEAVING_GRACE_MAX } else { Span(u64::MAX) };
                 out.push(Output::Local(RunnerCommand::Kill(run, grace_max)));
             }
         }
@@ -493,11 +465,7 @@ impl Worker {
     /// `kind_works_here` in the result. The evidence is that another task with the same template
     /// has been running here for `AT_ONCE_MAX` or longer, and so did not fail at start-up.
     fn flag_if_sibling_works(&self, now: Time, key: TaskKey, run_result: &mut Arc<RunResult>) {
-        let Some(failed) = self
-            .attempts
-            .get(&key)
-            .filter(|_| run_result.result.is_err())
-        else {
+        let Some(failed) = self.attempts.get(&key).filter(|_| run_result.result.is_err()) else {
             return;
         };
         let has_working_sibling = self.attempts.iter().any(|(other_key, other)| {
@@ -517,14 +485,11 @@ impl Worker {
         let Some(attempt) = self.end_attempt(key) else {
             return;
         };
-        self.cache
-            .mark_old_checkpoint_obsolete(&attempt.body, run_result);
+        self.cache.mark_old_checkpoint_obsolete(&attempt.body, run_result);
         if run_result.measured.wall >= METERED_RUN_MIN
             && let Some(activity) = &mut self.activity
         {
-            activity
-                .result_costs
-                .insert(attempt.id(key), RunCost::of(&attempt.template));
+            activity.result_costs.insert(attempt.id(key), RunCost::of(&attempt.template));
         }
         if let Some(progress) = attempt.body.progress {
             self.has_urgent_report |= progress.is_awaited;
@@ -537,18 +502,13 @@ impl Worker {
     /// Removes an attempt and releases its inputs.
     pub(crate) fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
         let attempt = self.attempts.remove(&key)?;
-        if self
-            .task_short_of_space
-            .take_if(|short| *short == key)
-            .is_some()
-        {
+        if self.task_short_of_space.take_if(|short| *short == key).is_some() {
             self.full_disk_retries = 0;
         }
         self.admission.unpark(attempt.position(key));
         // A parked attempt holds no inputs.
         if attempt.stage != AttemptStage::Parked {
-            self.cache
-                .release_inputs(key, &attempt.template, &attempt.body);
+            self.cache.release_inputs(key, &attempt.template, &attempt.body);
         }
         Some(attempt)
     }
@@ -596,18 +556,11 @@ impl ActiveAttempt {
     fn is_start_reported(&self) -> bool {
         self.template.policy.fast_abort_percent.is_some()
             || self.template.start_interval.is_some()
-            || self
-                .body
-                .progress
-                .as_ref()
-                .is_some_and(|progress| progress.reports_start)
+            || self.body.progress.as_ref().is_some_and(|progress| progress.reports_start)
     }
 
     pub(crate) fn id(&self, key: TaskKey) -> AttemptId {
-        AttemptId {
-            key,
-            attempt_no: self.attempt_no,
-        }
+        AttemptId { key, attempt_no: self.attempt_no }
     }
 
     /// Builds the task runner's command for this attempt.
@@ -632,30 +585,21 @@ impl ActiveAttempt {
         };
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
         let produced_inputs = self.body.made_inputs();
-        let produced_names: BTreeSet<&str> = produced_inputs
-            .iter()
-            .map(|input| input.name.as_str())
-            .collect();
+        let produced_names: BTreeSet<&str> =
+            produced_inputs.iter().map(|input| input.name.as_str()).collect();
         // Whether another task's output has this input's path, or the path of one of its parent
         // directories.
         let is_shadowed = |input: &&InputFile| {
             let name = input.name.as_str();
-            let mut prefixes = name
-                .match_indices('/')
-                .map(|(index, _)| &name[..index])
-                .chain([name]);
+            let mut prefixes =
+                name.match_indices('/').map(|(index, _)| &name[..index]).chain([name]);
             !produced_inputs.is_empty() && prefixes.any(|prefix| produced_names.contains(prefix))
         };
-        let inputs = shared
-            .chain(&self.body.inputs)
-            .filter(|input| !is_shadowed(input));
+        let inputs = shared.chain(&self.body.inputs).filter(|input| !is_shadowed(input));
         let inputs = inputs.chain(produced_inputs.iter().flat_map(|input| &input.files));
         // Subtract the time that earlier attempts have used, because all attempts share one time
         // limit.
-        let time_used = self
-            .body
-            .checkpoint()
-            .map_or(0, |checkpoint| checkpoint.charged_time.0);
+        let time_used = self.body.checkpoint().map_or(0, |checkpoint| checkpoint.charged_time.0);
         let outputs = template.outputs.iter().chain(&self.body.outputs);
         StartRun {
             run,
@@ -672,10 +616,7 @@ impl ActiveAttempt {
             resources: template.resources,
             gpus: Vec::new(),
             cpus: Vec::new(),
-            wall_max: template
-                .policy
-                .wall_max
-                .map(|limit| Span(limit.0.saturating_sub(time_used))),
+            wall_max: template.policy.wall_max.map(|limit| Span(limit.0.saturating_sub(time_used))),
             grace: template.grace_time(),
             streams: template.streams.clone(),
             software: software.map(|file| InputFile::clone(file)),

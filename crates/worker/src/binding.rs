@@ -5,18 +5,12 @@
 //! switches the binding off.
 
 /// The binding variables defined by the OpenMP standard, GCC and Intel's compilers.
-pub const VARIABLES: [&str; 4] = [
-    "OMP_PROC_BIND",
-    "OMP_PLACES",
-    "GOMP_CPU_AFFINITY",
-    "KMP_AFFINITY",
-];
+pub const VARIABLES: [&str; 4] =
+    ["OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY"];
 
 /// Returns whether an environment asks for binding, or `None` if it has none of the variables.
 pub fn is_requested(environment: &[(String, String)]) -> Option<bool> {
-    let settings = environment
-        .iter()
-        .filter(|(name, _)| VARIABLES.contains(&name.as_str()));
+    let settings = environment.iter().filter(|(name, _)| VARIABLES.contains(&name.as_str()));
     settings.map(|(_, value)| !is_off(value)).max()
 }
 
@@ -45,8 +39,6 @@ pub fn confine(environment: &mut Vec<(String, String)>, cpus: &[u32]) {
 fn is_off(value: &str) -> bool {
     value.is_empty()
         || value.split(',').any(|item| {
-            ["false", "none", "disabled"]
-                .iter()
-                .any(|off| item.trim().eq_ignore_ascii_case(off))
+            ["false", "none", "disabled"].iter().any(|off| item.trim().eq_ignore_ascii_case(off))
         })
 }

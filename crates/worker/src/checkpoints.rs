@@ -21,10 +21,7 @@ impl Worker {
             .values()
             .filter(|attempt| matches!(attempt.stage, AttemptStage::Running { .. }));
         let checkpointing = running.filter(|attempt| attempt.template.checkpoint);
-        checkpointing
-            .map(|attempt| attempt.template.grace_time())
-            .max()
-            .unwrap_or_default()
+        checkpointing.map(|attempt| attempt.template.grace_time()).max().unwrap_or_default()
     }
 
     /// Vacates the attempts that the parent wants to run elsewhere.
@@ -60,9 +57,7 @@ impl Worker {
             Arc::make_mut(&mut run_result).result = Err(Failure::Cancelled);
             self.report_run(id, run_result);
         } else {
-            run_result
-                .files()
-                .for_each(|file| self.add_unneeded_file(file));
+            run_result.files().for_each(|file| self.add_unneeded_file(file));
             self.report(id, AttemptEnd::Lost(Loss::Evicted));
         }
     }
@@ -80,9 +75,8 @@ impl Worker {
             return None;
         }
         let previous = attempt.body.checkpoint().cloned().unwrap_or_default();
-        let interval = template
-            .checkpoint_interval
-            .map(|configured| previous.next_interval(configured));
+        let interval =
+            template.checkpoint_interval.map(|configured| previous.next_interval(configured));
         // Stop the attempt one grace time before the worker exits, so that it can save its state.
         //
         // There is no early stop in three cases:
@@ -99,9 +93,6 @@ impl Worker {
         let stop_before_exit =
             time_left.filter(|time_left| *time_left >= grace && grace > LEAVING_GRACE_MAX);
         let stop_after = interval.into_iter().chain(stop_before_exit).min();
-        Some(Box::new(CheckpointRun {
-            previous,
-            stop_after,
-        }))
+        Some(Box::new(CheckpointRun { previous, stop_after }))
     }
 }

@@ -37,10 +37,7 @@ pub(crate) struct DeviceGrant {
 
 impl Devices {
     pub fn new(gpus: u32) -> Devices {
-        Devices {
-            gpus,
-            ..Devices::default()
-        }
+        Devices { gpus, ..Devices::default() }
     }
 
     pub fn set_topology(&mut self, mut topology: Topology) {
@@ -50,22 +47,13 @@ impl Devices {
 
     /// Returns the number of CPUs to which a task is pinned, which is 0 for an unpinned task.
     pub fn wanted_cpus(&self, template: &Template, request: &Request) -> usize {
-        let Topology {
-            cpus,
-            pinning,
-            inherits_binding,
-            ..
-        } = &self.topology;
+        let Topology { cpus, pinning, inherits_binding, .. } = &self.topology;
         // Pin if the worker always pins, or if the task's OpenMP variables ask for thread binding.
         // A task that sets none of them inherits the worker's setting.
         let is_pinned = !cpus.is_empty()
             && (*pinning == Pinning::Always
                 || binding::is_requested(&template.environment).unwrap_or(*inherits_binding));
-        if is_pinned {
-            request.resources.cores_milli.div_ceil(1_000) as usize
-        } else {
-            0
-        }
+        if is_pinned { request.resources.cores_milli.div_ceil(1_000) as usize } else { 0 }
     }
 
     /// Allocates the devices for a request, if they are free. A fractional request goes to the
@@ -77,28 +65,15 @@ impl Devices {
             return Some(DeviceGrant::default());
         }
         let (gpu_count, gpu_share) = (request.resources.gpus as usize, request.milli_of_each_gpu());
-        let shareable = self
-            .gpu_use
-            .iter()
-            .filter(|(_, used)| **used + gpu_share <= WHOLE_GPU);
-        let fullest = shareable
-            .max_by_key(|(_, used)| **used)
-            .map(|(gpu, _)| *gpu);
+        let shareable = self.gpu_use.iter().filter(|(_, used)| **used + gpu_share <= WHOLE_GPU);
+        let fullest = shareable.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
         let idle_gpus = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
         // Among idle GPUs, prefer those whose NUMA node has enough free CPUs for the task.
         let (near, far): (Vec<u32>, Vec<u32>) =
             idle_gpus.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
-        let gpus: Vec<u32> = fullest
-            .into_iter()
-            .chain(near)
-            .chain(far)
-            .take(gpu_count)
-            .collect();
+        let gpus: Vec<u32> = fullest.into_iter().chain(near).chain(far).take(gpu_count).collect();
         if gpus.len() < gpu_count
-            || request
-                .counted
-                .times_in_remaining(&self.counted_use, &self.counted)
-                == 0
+            || request.counted.times_in_remaining(&self.counted_use, &self.counted) == 0
         {
             return None;
         }
@@ -106,16 +81,10 @@ impl Devices {
             *self.gpu_use.entry(*gpu).or_default() += gpu_share;
         }
         self.counted_use.add(&request.counted, 1);
-        let cpus = self
-            .topology
-            .choose_cpus(cpu_count, &gpus, |cpu| !self.cpu_use.contains_key(&cpu));
+        let cpus =
+            self.topology.choose_cpus(cpu_count, &gpus, |cpu| !self.cpu_use.contains_key(&cpu));
         self.cpu_use.extend(cpus.iter().map(|cpu| (*cpu, 1)));
-        Some(DeviceGrant {
-            cpus,
-            gpus,
-            gpu_share,
-            counted: request.counted.clone(),
-        })
+        Some(DeviceGrant { cpus, gpus, gpu_share, counted: request.counted.clone() })
     }
 
     fn free_cpus_near(&self, gpu: u32) -> usize {
@@ -124,8 +93,7 @@ impl Devices {
             .cpus
             .iter()
             .filter(|cpu| Some(cpu.node) == self.topology.node_of_gpu(gpu));
-        near.filter(|cpu| !self.cpu_use.contains_key(&cpu.number))
-            .count()
+        near.filter(|cpu| !self.cpu_use.contains_key(&cpu.number)).count()
     }
 
     /// Pins `queued` to the same CPUs as `running`, behind which it waits in the same slot.
@@ -134,13 +102,7 @@ impl Devices {
         for cpu in &cpus {
             *self.cpu_use.entry(*cpu).or_default() += 1;
         }
-        self.assign(
-            queued,
-            DeviceGrant {
-                cpus,
-                ..DeviceGrant::default()
-            },
-        );
+        self.assign(queued, DeviceGrant { cpus, ..DeviceGrant::default() });
     }
 
     /// Returns the CPUs of a run, or an empty list if the run is not pinned.
@@ -169,10 +131,7 @@ impl Devices {
 
     /// Returns the numbers of a run's GPUs, counted from 0.
     pub fn gpus_of(&self, run: RunId) -> Vec<u32> {
-        self.grants
-            .get(&run)
-            .map(|grant| grant.gpus.clone())
-            .unwrap_or_default()
+        self.grants.get(&run).map(|grant| grant.gpus.clone()).unwrap_or_default()
     }
 
     /// Frees a run's devices.
@@ -182,9 +141,7 @@ impl Devices {
         };
         self.counted_use.subtract(&grant.counted, 1);
         for gpu in &grant.gpus {
-            self.gpu_use
-                .entry(*gpu)
-                .and_modify(|used| *used -= grant.gpu_share);
+            self.gpu_use.entry(*gpu).and_modify(|used| *used -= grant.gpu_share);
         }
         self.gpu_use.retain(|_, used| *used > 0);
         for cpu in grant.cpus {
@@ -210,10 +167,7 @@ mod tests {
 
     fn request(gpus: u32, gpu_share_milli: u32) -> Request {
         Request {
-            resources: Resources {
-                gpus,
-                ..Resources::cores(1)
-            },
+            resources: Resources { gpus, ..Resources::cores(1) },
             gpu_share_milli,
             counted: Counted::NONE,
         }
@@ -233,17 +187,9 @@ mod tests {
         let [has_adjacent_threads, is_interleaved, is_reversed] =
             [(); 3].map(|()| rng.permille(500));
         let cpus = (0..cores * threads).map(|number| {
-            let core = if has_adjacent_threads {
-                number / threads
-            } else {
-                number % cores
-            };
+            let core = if has_adjacent_threads { number / threads } else { number % cores };
             Cpu {
-                node: if is_interleaved {
-                    core % nodes
-                } else {
-                    core * nodes / cores
-                },
+                node: if is_interleaved { core % nodes } else { core * nodes / cores },
                 core,
                 number,
             }
@@ -275,11 +221,10 @@ mod tests {
                         running.swap_remove(rng.below(running.len() as u64) as usize);
                     devices.release(finished);
                 }
-                let free_cpus = Vec::from_iter(host.cpus.iter().filter(|cpu| {
-                    running
-                        .iter()
-                        .all(|(_, cpus, _)| !cpus.contains(&cpu.number))
-                }));
+                let free_cpus =
+                    Vec::from_iter(host.cpus.iter().filter(|cpu| {
+                        running.iter().all(|(_, cpus, _)| !cpus.contains(&cpu.number))
+                    }));
                 let idle_gpus = Vec::from_iter(
                     (0..nodes).filter(|gpu| running.iter().all(|(.., gpus)| !gpus.contains(gpu))),
                 );
@@ -293,10 +238,7 @@ mod tests {
                     .expect("a task never waits for CPUs");
 
                 let granted_cpus = Vec::from_iter(
-                    free_cpus
-                        .iter()
-                        .copied()
-                        .filter(|cpu| grant.cpus.contains(&cpu.number)),
+                    free_cpus.iter().copied().filter(|cpu| grant.cpus.contains(&cpu.number)),
                 );
                 let expected = if free_cpus.len() < count { 0 } else { count };
                 assert_eq!(
@@ -310,22 +252,13 @@ mod tests {
                 // cores as possible.
                 if (0..nodes).any(fits) {
                     let node = granted_cpus[0].node;
-                    assert!(
-                        granted_cpus.iter().all(|cpu| cpu.node == node),
-                        "seed {seed}"
-                    );
+                    assert!(granted_cpus.iter().all(|cpu| cpu.node == node), "seed {seed}");
                     let possible = whole_cores(&free_cpus, node, threads).min(count / threads);
-                    assert_eq!(
-                        whole_cores(&granted_cpus, node, threads),
-                        possible,
-                        "seed {seed}"
-                    );
+                    assert_eq!(whole_cores(&granted_cpus, node, threads), possible, "seed {seed}");
                 }
                 // If the task fits on an idle GPU's node, its CPUs and GPU share a node.
                 if gpus > 0
-                    && idle_gpus
-                        .iter()
-                        .any(|gpu| fits(host.gpu_nodes[*gpu as usize].unwrap()))
+                    && idle_gpus.iter().any(|gpu| fits(host.gpu_nodes[*gpu as usize].unwrap()))
                 {
                     assert_eq!(
                         host.gpu_nodes[grant.gpus[0] as usize],
@@ -342,10 +275,7 @@ mod tests {
     /// Counts the cores of `node` that have all their `threads` hardware threads in `cpus`.
     fn whole_cores(cpus: &[&Cpu], node: u32, threads: usize) -> usize {
         let is_whole = |core| cpus.iter().filter(|cpu| cpu.core == core).count() == threads;
-        cpus.iter()
-            .filter(|cpu| cpu.node == node && is_whole(cpu.core))
-            .count()
-            / threads
+        cpus.iter().filter(|cpu| cpu.node == node && is_whole(cpu.core)).count() / threads
     }
 
     #[test]
@@ -358,11 +288,7 @@ mod tests {
         assert_eq!(start(&mut devices, 3, 2, 0), Some(vec![1, 2]));
         assert_eq!(start(&mut devices, 4, 1, 500), None);
         devices.release(RunId(1));
-        assert_eq!(
-            start(&mut devices, 4, 1, 0),
-            None,
-            "run 2 still uses a part of GPU 0"
-        );
+        assert_eq!(start(&mut devices, 4, 1, 0), None, "run 2 still uses a part of GPU 0");
         devices.release(RunId(2));
         assert_eq!(start(&mut devices, 4, 1, 0), Some(vec![0]));
     }

@@ -55,9 +55,7 @@ impl Worker {
 
     /// Returns the total size of the input copies in all slots.
     pub(crate) fn copies_bytes(&self) -> u64 {
-        self.copy_bytes_by_slot
-            .values()
-            .fold(0, |sum, bytes| sum.saturating_add(*bytes))
+        self.copy_bytes_by_slot.values().fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 
     /// Deletes all unused cache files and input copies. Returns whether the cache had any.
@@ -95,14 +93,10 @@ impl Worker {
     /// only reported as too large if the attempt had the disk to itself.
     pub(crate) fn confirm_too_large(&mut self, key: TaskKey, bytes: u64) -> AttemptEnd {
         // The files of other tasks' results also take up disk space.
-        let holds_results = self
-            .results
-            .values()
-            .any(|run_result| run_result.files().next().is_some());
-        let Some(attempt) = self
-            .attempts
-            .get(&key)
-            .filter(|attempt| attempt.stop.is_none() && !holds_results)
+        let holds_results =
+            self.results.values().any(|run_result| run_result.files().next().is_some());
+        let Some(attempt) =
+            self.attempts.get(&key).filter(|attempt| attempt.stop.is_none() && !holds_results)
         else {
             return AttemptEnd::Lost(Loss::DiskFull);
         };
@@ -119,10 +113,8 @@ impl Worker {
     /// have filled does not count, because that space may become free again.
     pub(crate) fn exceeds_disk(&self, bytes: u64) -> bool {
         let space = self.cache.space();
-        let without_cache = DiskSpace::new(
-            space.total_bytes,
-            space.free_bytes + self.cache.bytes_stored(),
-        );
+        let without_cache =
+            DiskSpace::new(space.total_bytes, space.free_bytes + self.cache.bytes_stored());
         // The inputs exceed the worker's disk allowance, the whole disk, or the space that an empty
         // cache would leave. The last test is skipped if other files have nearly filled the disk.
         bytes > self.config.shape.disk_bytes
@@ -133,10 +125,8 @@ impl Worker {
     /// Gives back attempts that have waited too long for disk space. The parent considers them
     /// running, and would otherwise leave a free worker idle (guarantee S1).
     pub(crate) fn return_parked(&mut self, now: Time) {
-        let first_parked = self
-            .admission
-            .first()
-            .filter(|_| !self.slots.is_empty() && self.link().is_some());
+        let first_parked =
+            self.admission.first().filter(|_| !self.slots.is_empty() && self.link().is_some());
         // The timer restarts when a different attempt becomes the first parked attempt. When the
         // timer expires, all parked attempts go back.
         self.parked_until = first_parked.map(|first_parked| {
@@ -144,18 +134,11 @@ impl Worker {
                 .filter(|(key, _)| *key == first_parked.key)
                 .unwrap_or((first_parked.key, now + PARKED_MAX))
         });
-        if self
-            .parked_until
-            .take_if(|(_, deadline)| *deadline <= now)
-            .is_some()
-        {
+        if self.parked_until.take_if(|(_, deadline)| *deadline <= now).is_some() {
             while let Some(first_parked) = self.admission.first()
                 && let Some(attempt) = self.end_attempt(first_parked.key)
             {
-                self.report(
-                    attempt.id(first_parked.key),
-                    AttemptEnd::Lost(Loss::DiskFull),
-                );
+                self.report(attempt.id(first_parked.key), AttemptEnd::Lost(Loss::DiskFull));
             }
         }
     }

@@ -285,10 +285,7 @@ impl Worker {
         } else if self.linger.is_over(now, self.outbox.report_count()) || !may_wait {
             self.linger.end();
             // The worker has no journal, so messages need not wait for any record.
-            let gates = Gates {
-                recorded: Lsn(0),
-                assigned: Lsn(0),
-            };
+            let gates = Gates { recorded: Lsn(0), assigned: Lsn(0) };
             self.outbox.flush(gates, out);
         }
         self.report_activity_if_due(now, out);
@@ -300,10 +297,7 @@ impl Worker {
             return out.push(send_now(link, self.status()));
         }
         if self.link() != Some(link) {
-            return out.push(Output::Close {
-                link,
-                code: CloseCode::WrongRole,
-            });
+            return out.push(Output::Close { link, code: CloseCode::WrongRole });
         }
         self.handle_parent_frame(now, link, frame, out);
     }
@@ -394,10 +388,9 @@ impl Worker {
             | Frame::StatusReply(_)
             | Frame::Explain(_)
             | Frame::ExplainReply(_)
-            | Frame::ReadOutputReply(_) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
+            | Frame::ReadOutputReply(_) => {
+                out.push(Output::Close { link, code: CloseCode::Protocol })
+            }
         }
     }
 
@@ -421,9 +414,7 @@ impl Worker {
         let parent = self.parent.iter();
         StatusReply {
             tasks: Box::new(tasks),
-            links: parent
-                .map(|parent| parent_link_status(&parent.peer))
-                .collect(),
+            links: parent.map(|parent| parent_link_status(&parent.peer)).collect(),
             cache: Box::new(self.cache.status()),
             protection: self.protection.clone().into(),
             ..StatusReply::default()
@@ -433,11 +424,7 @@ impl Worker {
     /// Sends the worker's resources to the parent. A draining worker offers none.
     fn send_offer(&self, link: LinkId, out: &mut Vec<Effect>) {
         // Foremen send offers too, so an entry has a number of workers. Here it is always 1.
-        let shapes = if self.is_draining {
-            Vec::new()
-        } else {
-            vec![(self.config.shape, 1)]
-        };
+        let shapes = if self.is_draining { Vec::new() } else { vec![(self.config.shape, 1)] };
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
         // An offer lists workers with features, and workers with counted resources, separately.
@@ -447,16 +434,12 @@ impl Worker {
             counted: self.devices.counted.clone(),
         };
         let has_features = !self.is_draining && !featured.features.is_empty();
-        let counted = CountedWorker {
-            shape: self.config.shape,
-            counted: self.devices.counted.clone(),
-        };
+        let counted =
+            CountedWorker { shape: self.config.shape, counted: self.devices.counted.clone() };
         let has_counted = !self.is_draining && !counted.counted.is_empty();
         let offer = Offer {
             counted: Vec::from_iter(has_counted.then_some((counted, 1))),
-            featured: within_offer(has_features.then_some(&featured))
-                .cloned()
-                .collect(),
+            featured: within_offer(has_features.then_some(&featured)).cloned().collect(),
             host,
             shapes,
             processor_level,
@@ -491,11 +474,7 @@ impl Worker {
         // If no space can be freed, count the fetch as failed, so that the attempt moves to another
         // worker.
         let cannot_free_space = result == FetchResult::DiskFull && !self.park_all_but_first(out);
-        let effective_result = if cannot_free_space {
-            FetchResult::Failed
-        } else {
-            result
-        };
+        let effective_result = if cannot_free_space { FetchResult::Failed } else { result };
         match self.cache.finish_fetch(link, digest, effective_result) {
             FetchCompletion::Stored(tasks) => {
                 let bytes = self.cache.bytes_of(digest).unwrap_or_default();
@@ -503,9 +482,9 @@ impl Worker {
                 tasks.into_iter().for_each(|key| self.add_input(key));
             }
             FetchCompletion::Retry(_) => out.extend(self.cache.fetch_from(link, digest)),
-            FetchCompletion::Failed(tasks) => tasks
-                .into_iter()
-                .for_each(|key| self.fail_input(key, digest, result)),
+            FetchCompletion::Failed(tasks) => {
+                tasks.into_iter().for_each(|key| self.fail_input(key, digest, result))
+            }
             FetchCompletion::Ignored => {}
         }
         if result == FetchResult::DiskFull && self.cache.bytes_of(digest).is_none() {
@@ -524,23 +503,15 @@ impl Worker {
     /// Reports the end of an attempt to the parent. A result is kept until it is acknowledged.
     fn report(&mut self, attempt: AttemptId, end: AttemptEnd) {
         if let AttemptEnd::Ran(run_result) = &end {
-            run_result
-                .files()
-                .for_each(|file| self.cache.insert_pinned(file));
+            run_result.files().for_each(|file| self.cache.insert_pinned(file));
             // There can be an earlier result, because a foreman may assign the same attempt twice.
             if let Some(earlier) = self.results.insert(attempt, run_result.clone()) {
-                earlier
-                    .files()
-                    .for_each(|file| self.cache.unpin(file.digest));
+                earlier.files().for_each(|file| self.cache.unpin(file.digest));
             }
         }
         if let Some(link) = self.link() {
             let AttemptId { key, attempt_no } = attempt;
-            let report = AttemptReport {
-                task: key.task,
-                attempt_no,
-                end,
-            };
+            let report = AttemptReport { task: key.task, attempt_no, end };
             self.outbox.report(link, key.master, report);
         }
     }
@@ -548,10 +519,7 @@ impl Worker {
 
 /// Returns the effect that deletes a file.
 fn delete_file(digest: Digest) -> Effect {
-    Output::Forget {
-        digest,
-        gate: Gate::Now,
-    }
+    Output::Forget { digest, gate: Gate::Now }
 }
 
 impl Machine for Worker {
@@ -561,16 +529,9 @@ impl Machine for Worker {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
             Input::Tick => return self.handle_tick(now, out),
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            } => match relation {
+            Input::LinkUp { link, peer, relation } => match relation {
                 Relation::Parent => self.connect_parent(now, link, peer, out),
-                Relation::Child => out.push(Output::Close {
-                    link,
-                    code: CloseCode::WrongRole,
-                }),
+                Relation::Child => out.push(Output::Close { link, code: CloseCode::WrongRole }),
                 Relation::User => {}
             },
             Input::LinkDown { link } => self.disconnect(link),
@@ -588,11 +549,7 @@ impl Machine for Worker {
                 StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
             ) => {}
             Input::Drain => self.drain(out),
-            Input::Local(RunnerEvent::Ended {
-                run,
-                end,
-                missing_inputs,
-            }) => {
+            Input::Local(RunnerEvent::Ended { run, end, missing_inputs }) => {
                 self.replace_missing_inputs(&missing_inputs, out);
                 self.finish_run(now, run, end, out);
             }
@@ -607,23 +564,15 @@ impl Machine for Worker {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let tick = self.needs_tick.then_some(Deadline {
-            at: Time(0),
-            why: "a turn has something to hand out",
-        });
+        let tick = self
+            .needs_tick
+            .then_some(Deadline { at: Time(0), why: "a turn has something to hand out" });
         let is_paused = self.paused_until > Time(0) && !self.waiting.is_empty();
-        let pause = is_paused.then_some(Deadline {
-            at: self.paused_until,
-            why: "a full disk may have room again",
-        });
-        let activity = self
-            .activity
-            .as_ref()
-            .and_then(|reports| reports.debounce.deadline());
-        let parked = self.parked_until.map(|(_, at)| Deadline {
-            at,
-            why: "attempts without space go back",
-        });
+        let pause = is_paused
+            .then_some(Deadline { at: self.paused_until, why: "a full disk may have room again" });
+        let activity = self.activity.as_ref().and_then(|reports| reports.debounce.deadline());
+        let parked =
+            self.parked_until.map(|(_, at)| Deadline { at, why: "attempts without space go back" });
         let deadlines = [tick.or(self.linger.deadline()), pause, parked, activity];
         deadlines.into_iter().flatten().min()
     }

@@ -62,21 +62,12 @@ impl Worker {
         if self.link() != Some(read.link) {
             return;
         }
-        let result = if self.slots.contains(read.run) {
-            result
-        } else {
-            Err(OutputUnavailable::Waiting)
-        };
+        let result =
+            if self.slots.contains(read.run) { result } else { Err(OutputUnavailable::Waiting) };
         out.push(reply(read.link, read.request, result));
     }
 }
 
 fn reply(link: LinkId, request_id: u64, result: Result<OutputChunk, OutputUnavailable>) -> Effect {
-    send_now(
-        link,
-        ReadOutputReply {
-            ask: request_id,
-            seen: result,
-        },
-    )
+    send_now(link, ReadOutputReply { ask: request_id, seen: result })
 }

@@ -26,10 +26,7 @@ impl Worker {
     ) {
         if let Some(old) = self.parent.replace(ParentLink { link, peer }) {
             self.cache.disconnect(old.link);
-            out.push(Output::Close {
-                link: old.link,
-                code: CloseCode::Superseded,
-            });
+            out.push(Output::Close { link: old.link, code: CloseCode::Superseded });
         }
         self.templates.clear();
         if let Some(ends) = self.config.ends {
@@ -40,10 +37,7 @@ impl Worker {
         self.send_offer(link, out);
         send_results(link, &self.results, Gate::Now, out);
         let held = self.attempts.iter().map(|(key, attempt)| HeldAttempt {
-            attempt: AttemptId {
-                key: *key,
-                attempt_no: attempt.attempt_no,
-            },
+            attempt: AttemptId { key: *key, attempt_no: attempt.attempt_no },
             resources: attempt.template.resources,
             basis: attempt.body.basis(),
             run_time: if matches!(attempt.stage, AttemptStage::Running { .. }) {
@@ -66,13 +60,7 @@ impl Worker {
         assign: Assign,
         out: &mut Vec<Effect>,
     ) {
-        let Assign {
-            master,
-            epoch,
-            templates,
-            tasks,
-            ..
-        } = assign;
+        let Assign { master, epoch, templates, tasks, .. } = assign;
         if !self.note_epoch(now, master, epoch) {
             return;
         }
@@ -81,8 +69,7 @@ impl Worker {
             return out.push(Output::Close { link, code });
         }
         let templates = templates.into_iter();
-        self.templates
-            .extend(templates.map(|(id, template)| ((master, id), template)));
+        self.templates.extend(templates.map(|(id, template)| ((master, id), template)));
         for task in tasks {
             let attempt = AttemptId::new(master, task.task, task.attempt_no);
             match self.templates.get(&(master, task.template)).cloned() {
@@ -154,11 +141,7 @@ impl Worker {
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);
-            if self
-                .results
-                .get(&id)
-                .is_some_and(|run_result| !run_result.has_overlapped())
-            {
+            if self.results.get(&id).is_some_and(|run_result| !run_result.has_overlapped()) {
                 self.drop_result(id);
             }
             let attempt = self.attempts.get(&id.key);
@@ -221,10 +204,8 @@ impl Worker {
                 attempt.has_changed_options = true;
                 // All attempts of a task share one time limit, so subtract what earlier attempts
                 // used.
-                let time_used = attempt
-                    .body
-                    .checkpoint()
-                    .map_or(Span::ZERO, |saved| saved.charged_time);
+                let time_used =
+                    attempt.body.checkpoint().map_or(Span::ZERO, |saved| saved.charged_time);
                 if attempt.template.policy.wall_max.is_some() {
                     out.push(Output::Local(RunnerCommand::Extend(
                         run,
@@ -246,10 +227,7 @@ impl Worker {
         }
         let attempts = self.attempts.iter();
         let attempts: Vec<AttemptId> = attempts
-            .map(|(key, attempt)| AttemptId {
-                key: *key,
-                attempt_no: attempt.attempt_no,
-            })
+            .map(|(key, attempt)| AttemptId { key: *key, attempt_no: attempt.attempt_no })
             .collect();
         for attempt in attempts {
             self.vacate(attempt, out);
@@ -258,9 +236,7 @@ impl Worker {
 
     pub(crate) fn drop_result(&mut self, attempt: AttemptId) {
         if let Some(run_result) = self.results.remove(&attempt) {
-            run_result
-                .files()
-                .for_each(|file| self.cache.unpin(file.digest));
+            run_result.files().for_each(|file| self.cache.unpin(file.digest));
         }
     }
 }

@@ -21,40 +21,25 @@ pub(crate) struct DirectMasters {
 impl Worker {
     /// Drops attempts of replaced masters until the tasks that `master` has just assigned fit.
     pub(crate) fn drop_replaced_attempts(&mut self, master: MasterId, out: &mut Vec<Effect>) {
-        let Some(parent) = self
-            .parent
-            .as_ref()
-            .filter(|parent| parent.peer.role == Role::Master)
+        let Some(parent) = self.parent.as_ref().filter(|parent| parent.peer.role == Role::Master)
         else {
             return;
         };
-        if self
-            .direct_masters
-            .last
-            .as_ref()
-            .is_none_or(|(_, last)| *last != master)
-        {
+        if self.direct_masters.last.as_ref().is_none_or(|(_, last)| *last != master) {
             // The master has changed. If the previous master had the same name, its project was
             // recreated.
-            let last = self
-                .direct_masters
-                .last
-                .replace((parent.peer.clone(), master));
+            let last = self.direct_masters.last.replace((parent.peer.clone(), master));
+            self.direct_masters.replaced.retain(|other| *other != master);
             self.direct_masters
                 .replaced
-                .retain(|other| *other != master);
-            self.direct_masters.replaced.extend(
-                last.filter(|(peer, _)| *peer == parent.peer)
-                    .map(|(_, last)| last),
-            );
+                .extend(last.filter(|(peer, _)| *peer == parent.peer).map(|(_, last)| last));
         }
         if self.direct_masters.replaced.is_empty() {
             return;
         }
         let keys = self.attempts.keys().copied();
-        let mut old_tasks: Vec<TaskKey> = keys
-            .filter(|key| self.direct_masters.replaced.contains(&key.master))
-            .collect();
+        let mut old_tasks: Vec<TaskKey> =
+            keys.filter(|key| self.direct_masters.replaced.contains(&key.master)).collect();
         if old_tasks.is_empty() {
             self.direct_masters.replaced.clear();
         }
@@ -79,9 +64,7 @@ impl Worker {
         // An amount becomes `None` once the attempts need more of that resource than there is.
         let mut remaining = amounts(self.config.shape).map(Some);
         for (_, attempt) in self.attempts.iter() {
-            for (remaining, needed) in remaining
-                .iter_mut()
-                .zip(amounts(attempt.template.resources))
+            for (remaining, needed) in remaining.iter_mut().zip(amounts(attempt.template.resources))
             {
                 *remaining = remaining.and_then(|remaining| remaining.checked_sub(needed));
             }

@@ -78,13 +78,7 @@ pub(crate) struct SlotOccupant {
 
 impl SlotQueues {
     pub fn new(total: Resources) -> Self {
-        Self {
-            total,
-            free: total,
-            runs: SmallMap::new(),
-            last_id: 0,
-            mean_run_time: None,
-        }
+        Self { total, free: total, runs: SmallMap::new(), last_id: 0, mean_run_time: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -94,18 +88,15 @@ impl SlotQueues {
     /// Returns the number of runs that occupy a slot.
     pub fn running_count(&self) -> usize {
         let runs = self.runs.values();
-        runs.filter(|run| matches!(run.state, RunState::Running { .. }))
-            .count()
+        runs.filter(|run| matches!(run.state, RunState::Running { .. })).count()
     }
 
     /// Returns each run that occupies a slot.
     pub fn running(&self) -> impl Iterator<Item = SlotOccupant> {
         self.runs.values().filter_map(|run| match run.state {
-            RunState::Running { since, .. } => Some(SlotOccupant {
-                key: run.task?,
-                started_at: since,
-                resources: run.resources,
-            }),
+            RunState::Running { since, .. } => {
+                Some(SlotOccupant { key: run.task?, started_at: since, resources: run.resources })
+            }
             RunState::Queued { .. } | RunState::Recalled { .. } => None,
         })
     }
@@ -139,23 +130,15 @@ impl SlotQueues {
     /// Adds a run that starts at once, in a slot of its own.
     pub fn start(&mut self, now: Time, task: TaskKey, resources: Resources) -> RunId {
         self.free = self.free.minus(&resources);
-        let state = RunState::Running {
-            since: now,
-            queue: VecDeque::new(),
-        };
+        let state = RunState::Running { since: now, queue: VecDeque::new() };
         self.insert(task, resources, state)
     }
 
     /// Adds a run that is queued in the slot of a running one.
     pub fn enqueue(&mut self, now: Time, task: TaskKey, running: RunId) -> RunId {
         let ahead = self.runs.get(running);
-        let resources = ahead
-            .expect("a run is queued behind one that is known")
-            .resources;
-        let state = RunState::Queued {
-            behind: running,
-            since: now,
-        };
+        let resources = ahead.expect("a run is queued behind one that is known").resources;
+        let state = RunState::Queued { behind: running, since: now };
         let run = self.insert(task, resources, state);
         if let Some(queue) = self.queue_of(running) {
             queue.push_back(run);
@@ -166,11 +149,7 @@ impl SlotQueues {
     fn insert(&mut self, task: TaskKey, resources: Resources, state: RunState) -> RunId {
         self.last_id += 1;
         let id = RunId(self.last_id);
-        let run = Run {
-            task: Some(task),
-            resources,
-            state,
-        };
+        let run = Run { task: Some(task), resources, state };
         self.runs.insert(id, Box::new(run));
         id
     }
@@ -302,9 +281,7 @@ impl SlotQueues {
 
     /// Adds a run time to the mean.
     pub fn record_run_time(&mut self, wall: Span) {
-        let mean = self
-            .mean_run_time
-            .map_or(wall.0, |mean| mean.0 - mean.0 / 8 + wall.0 / 8);
+        let mean = self.mean_run_time.map_or(wall.0, |mean| mean.0 - mean.0 / 8 + wall.0 / 8);
         self.mean_run_time = Some(Span(mean));
     }
 
@@ -325,10 +302,7 @@ impl SlotQueues {
             self.running_count() + queued,
             "every run is running or in one queue"
         );
-        assert_eq!(
-            sum, self.total,
-            "occupied and free resources make the worker's shape"
-        );
+        assert_eq!(sum, self.total, "occupied and free resources make the worker's shape");
     }
 }
 
@@ -348,14 +322,8 @@ mod tests {
     #[test]
     fn a_later_run_does_not_overtake_an_overdue_run() {
         let at = |ms| Time(0) + Span::millis(ms);
-        let key = |task| TaskKey {
-            master: MasterId(1),
-            task: TaskId(task),
-        };
-        let core = Resources {
-            cores_milli: 1_000,
-            ..Resources::default()
-        };
+        let key = |task| TaskKey { master: MasterId(1), task: TaskId(task) };
+        let core = Resources { cores_milli: 1_000, ..Resources::default() };
         let mut slots = SlotQueues::new(core);
         let running = slots.start(at(0), key(1), core);
         let overdue = slots.enqueue(at(0), key(2), running);

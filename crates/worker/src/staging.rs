@@ -29,13 +29,9 @@ impl Worker {
             let (cache, attempts) = (&self.cache, &self.attempts);
             let missing_bytes = |position: StartPosition| {
                 let attempt = attempts.get(&position.key);
-                attempt.map_or(0, |attempt| {
-                    cache.unpinned_bytes(&attempt.template, &attempt.body)
-                })
+                attempt.map_or(0, |attempt| cache.unpinned_bytes(&attempt.template, &attempt.body))
             };
-            let admitted = self
-                .admission
-                .admit_next(cache.bytes_needed(), missing_bytes);
+            let admitted = self.admission.admit_next(cache.bytes_needed(), missing_bytes);
             let Some(position) = admitted else { return };
             self.stage(position.key, out);
         }

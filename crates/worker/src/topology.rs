@@ -57,20 +57,14 @@ impl Topology {
         is_free: impl Fn(u32) -> bool,
     ) -> Vec<u32> {
         let mut nodes: BTreeMap<u32, Vec<FreeCore>> = BTreeMap::new();
-        for core in self
-            .cpus
-            .chunk_by(|first, second| first.core == second.core)
-        {
-            let threads = Vec::from_iter(
-                core.iter()
-                    .map(|cpu| cpu.number)
-                    .filter(|cpu| is_free(*cpu)),
-            );
+        for core in self.cpus.chunk_by(|first, second| first.core == second.core) {
+            let threads =
+                Vec::from_iter(core.iter().map(|cpu| cpu.number).filter(|cpu| is_free(*cpu)));
             if !threads.is_empty() {
-                nodes.entry(core[0].node).or_default().push(FreeCore {
-                    is_whole: threads.len() == core.len(),
-                    threads,
-                });
+                nodes
+                    .entry(core[0].node)
+                    .or_default()
+                    .push(FreeCore { is_whole: threads.len() == core.len(), threads });
             }
         }
         let mut chosen = Vec::new();
@@ -78,27 +72,16 @@ impl Topology {
             let missing = count - chosen.len();
             let best = nodes.iter().min_by_key(|(node, cores)| {
                 let free: usize = cores.iter().map(|core| core.threads.len()).sum();
-                let whole_core_threads: usize = cores
-                    .iter()
-                    .filter(|core| core.is_whole)
-                    .map(|core| core.threads.len())
-                    .sum();
-                let is_far_from_gpus = gpus
-                    .iter()
-                    .all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
+                let whole_core_threads: usize =
+                    cores.iter().filter(|core| core.is_whole).map(|core| core.threads.len()).sum();
+                let is_far_from_gpus =
+                    gpus.iter().all(|gpu| self.node_of_gpu(*gpu) != Some(**node));
                 // The lowest key wins, and `false` sorts first. Ties go to the emptiest node, which
                 // has the most memory bandwidth left. Spreading tasks in this way also leaves some
                 // CPUs free on every node, for tasks that use that node's GPUs.
-                (
-                    free < missing,
-                    is_far_from_gpus,
-                    whole_core_threads < missing,
-                    Reverse(free),
-                )
+                (free < missing, is_far_from_gpus, whole_core_threads < missing, Reverse(free))
             });
-            let Some(cores) = best
-                .map(|(node, _)| *node)
-                .and_then(|node| nodes.remove(&node))
+            let Some(cores) = best.map(|(node, _)| *node).and_then(|node| nodes.remove(&node))
             else {
                 return Vec::new();
             };
@@ -121,12 +104,7 @@ fn choose_in_node(mut cores: Vec<FreeCore>, count: usize) -> Vec<u32> {
         !fits
     });
     let (whole, partly_used): (Vec<_>, Vec<_>) = cores.into_iter().partition(|core| core.is_whole);
-    chosen.extend(
-        partly_used
-            .into_iter()
-            .chain(whole)
-            .flat_map(|core| core.threads),
-    );
+    chosen.extend(partly_used.into_iter().chain(whole).flat_map(|core| core.threads));
     chosen.truncate(count);
     chosen
 }

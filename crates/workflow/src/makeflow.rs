@@ -159,14 +159,7 @@ impl FileNames {
 
 impl RuleResources {
     /// The variable names with which a workflow sets each resource.
-    pub const NAMES: [&str; 6] = [
-        "CORES",
-        "MEMORY",
-        "DISK",
-        "GPUS",
-        "WALL_TIME",
-        "MPI_PROCESSES",
-    ];
+    pub const NAMES: [&str; 6] = ["CORES", "MEMORY", "DISK", "GPUS", "WALL_TIME", "MPI_PROCESSES"];
 
     /// Returns the field for one of the `NAMES`.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Option<u64>> {
@@ -199,9 +192,7 @@ impl Rule {
     pub fn command(&self) -> String {
         match &self.action {
             Action::Command(command) => command.clone(),
-            Action::Workflow {
-                file, directory, ..
-            } => match directory {
+            Action::Workflow { file, directory, .. } => match directory {
                 Some(directory) => format!("MAKEFLOW {file} {directory}"),
                 None => format!("MAKEFLOW {file}"),
             },

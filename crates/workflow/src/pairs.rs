@@ -110,11 +110,11 @@ mod tests {
         for (symmetric, expected) in [(false, 7 * 5 - 2), (true, 15 + 2 * 5 - 2)] {
             let mut pairs = Pairs::new(7, 5);
             if symmetric {
-                pairs.take_mirrored(&[7, 5].map(|count| {
-                    (0..count)
-                        .map(|index| (index < 5).then_some(index))
-                        .collect()
-                }));
+                pairs.take_mirrored(
+                    &[7, 5].map(|count| {
+                        (0..count).map(|index| (index < 5).then_some(index)).collect()
+                    }),
+                );
             }
             pairs.take(1, 2);
             pairs.take(6, 0);

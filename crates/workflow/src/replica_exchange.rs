@@ -96,10 +96,7 @@ impl Exchange {
     /// [`round_tasks`](Exchange::round_tasks). On an error nothing has changed.
     pub fn finish_round(&mut self, energies: &[f64]) -> Result<Swaps, InvalidRound> {
         if energies.len() != self.replicas.len() {
-            return Err(InvalidRound::Count {
-                found: energies.len(),
-                wanted: self.replicas.len(),
-            });
+            return Err(InvalidRound::Count { found: energies.len(), wanted: self.replicas.len() });
         }
         if let Some(rung) = energies.iter().position(|energy| !energy.is_finite()) {
             return Err(InvalidRound::NotFinite { rung });
@@ -136,21 +133,10 @@ impl Exchange {
     fn try_swap(&self, rung: usize, energies: &[f64]) -> Swap {
         let temperatures = self.plan.ladder.temperatures();
         let inverse_gap = 1.0 / temperatures[rung] - 1.0 / temperatures[rung + 1];
-        let probability = (inverse_gap * (energies[rung] - energies[rung + 1]))
-            .exp()
-            .min(1.0);
-        let random = draw::random_fraction(
-            self.plan.seed,
-            draw::Purpose::Swap {
-                round: self.round,
-                rung,
-            },
-        );
-        let result = if random < probability {
-            SwapResult::Accepted
-        } else {
-            SwapResult::Refused
-        };
+        let probability = (inverse_gap * (energies[rung] - energies[rung + 1])).exp().min(1.0);
+        let random =
+            draw::random_fraction(self.plan.seed, draw::Purpose::Swap { round: self.round, rung });
+        let result = if random < probability { SwapResult::Accepted } else { SwapResult::Refused };
         Swap {
             rung,
             replica_cold: self.replicas[rung],
@@ -167,11 +153,7 @@ impl Exchange {
     /// neighbours must have both accepted and refused a swap.
     pub fn check_physics(&self) -> Result<(), Vec<String>> {
         let faults = physics::faults(self.plan.ladder.temperatures(), &self.energies, &self.pairs);
-        if faults.is_empty() {
-            Ok(())
-        } else {
-            Err(faults)
-        }
+        if faults.is_empty() { Ok(()) } else { Err(faults) }
     }
 
     pub fn plan(&self) -> &ExchangePlan {
@@ -307,15 +289,11 @@ impl fmt::Display for InvalidRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InvalidRound::Count { found, wanted } => {
-                write!(
-                    f,
-                    "a round of {wanted} tasks needs as many energies, not {found}"
-                )
+                write!(f, "a round of {wanted} tasks needs as many energies, not {found}")
             }
-            InvalidRound::NotFinite { rung } => write!(
-                f,
-                "the task on rung {rung} reported an energy that is not a number"
-            ),
+            InvalidRound::NotFinite { rung } => {
+                write!(f, "the task on rung {rung} reported an energy that is not a number")
+            }
         }
     }
 }

@@ -38,16 +38,9 @@ impl Wavefront {
     pub fn new(width: usize, height: usize, is_known: impl Fn(usize, usize) -> bool) -> Wavefront {
         let known = |y| {
             let known = (0..=width).take_while(|x| is_known(*x, y)).count();
-            RowProgress {
-                known,
-                claimed: known,
-            }
+            RowProgress { known, claimed: known }
         };
-        Wavefront {
-            width,
-            rows: (0..=height).map(known).collect(),
-            ready: (1..=height).collect(),
-        }
+        Wavefront { width, rows: (0..=height).map(known).collect(), ready: (1..=height).collect() }
     }
 
     /// Returns the number of computed cells, not counting the borders.
@@ -71,18 +64,11 @@ impl Wavefront {
             }
             // Extend the block upwards over idle rows that have reached the same column.
             let rows = self.rows[y..].iter().take(side);
-            let height = rows
-                .take_while(|row| row.known == x && row.claimed == x)
-                .count();
+            let height = rows.take_while(|row| row.known == x && row.claimed == x).count();
             for row in &mut self.rows[y..y + height] {
                 row.claimed = end;
             }
-            return Some(WavefrontBlock {
-                x,
-                y,
-                width: end - x,
-                height,
-            });
+            return Some(WavefrontBlock { x, y, width: end - x, height });
         }
         None
     }

@@ -14,11 +14,7 @@ pub fn root() -> PathBuf {
     // xtask binary, so the compile-time value may point to another checkout.
     let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let manifest_dir = manifest_dir.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    manifest_dir
-        .ancestors()
-        .nth(2)
-        .unwrap_or(&manifest_dir)
-        .to_path_buf()
+    manifest_dir.ancestors().nth(2).unwrap_or(&manifest_dir).to_path_buf()
 }
 
 /// Returns a cargo command that runs in the workspace root, using the same cargo that started
@@ -52,20 +48,11 @@ pub fn remove_package_variables(command: &mut Command) {
 /// not need.
 pub fn metadata() -> Result<Value> {
     let host = host()?;
-    let result = command(&[
-        "metadata",
-        "--format-version",
-        "1",
-        "--filter-platform",
-        &host,
-    ])
-    .output();
+    let result =
+        command(&["metadata", "--format-version", "1", "--filter-platform", &host]).output();
     let output = result.context("cargo cannot be started")?;
     if !output.status.success() {
-        bail!(
-            "cargo metadata failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
+        bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     serde_json::from_slice(&output.stdout).context("cargo metadata did not answer in JSON")
 }
@@ -89,18 +76,14 @@ pub fn artifacts() -> Result<Artifacts> {
 
 /// Returns where `cargo build --release` puts the `muster` binary.
 pub fn release_binary() -> Result<PathBuf> {
-    Ok(target()?
-        .join("release")
-        .join(format!("muster{EXE_SUFFIX}")))
+    Ok(target()?.join("release").join(format!("muster{EXE_SUFFIX}")))
 }
 
 /// Returns cargo's target directory.
 pub fn target() -> Result<PathBuf> {
     let metadata = metadata()?;
     let target = metadata["target_directory"].as_str();
-    Ok(target
-        .context("cargo metadata names no target directory")?
-        .into())
+    Ok(target.context("cargo metadata names no target directory")?.into())
 }
 
 /// Returns whether `cargo-nextest` is installed.
@@ -110,9 +93,7 @@ pub fn has_nextest() -> bool {
 
 /// Runs cargo silently with `arguments`, and returns whether it succeeded.
 pub fn succeeds(arguments: &[&str]) -> bool {
-    command(arguments)
-        .output()
-        .is_ok_and(|output| output.status.success())
+    command(arguments).output().is_ok_and(|output| output.status.success())
 }
 
 /// Returns the target triple of this host.

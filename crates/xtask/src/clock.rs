@@ -6,10 +6,7 @@ use std::time::{Duration, Instant};
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "developer commands time themselves"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "developer commands time themselves")]
     pub fn start() -> Self {
         Self(Instant::now())
     }

@@ -130,12 +130,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     }
     let [tasks, workers] = parse_numeric_options(options, [("--tasks", 2000), ("--workers", 2)])?;
     let muster = cargo::release_binary()?;
-    let workload = Workload {
-        tasks,
-        workers,
-        scratch: scratch(&muster)?,
-        muster,
-    };
+    let workload = Workload { tasks, workers, scratch: scratch(&muster)?, muster };
     let programs = programs(&workload);
     let mut entries = Vec::new();
     for system in System::ALL {
@@ -147,26 +142,20 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
             Err(error) => report_skipped(system, &error),
         }
     }
-    let entry = |(system, program)| Entry {
-        system,
-        program,
-        rates: Vec::new(),
-    };
+    let entry = |(system, program)| Entry { system, program, rates: Vec::new() };
     let mut entries: Vec<Entry> = entries.into_iter().map(entry).collect();
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
-        entries.retain_mut(
-            |entry| match entry.system.measure(&workload, &entry.program) {
-                Ok(rate) => {
-                    entry.rates.push(rate);
-                    true
-                }
-                Err(error) => {
-                    report_skipped(entry.system, &error);
-                    false
-                }
-            },
-        );
+        entries.retain_mut(|entry| match entry.system.measure(&workload, &entry.program) {
+            Ok(rate) => {
+                entry.rates.push(rate);
+                true
+            }
+            Err(error) => {
+                report_skipped(entry.system, &error);
+                false
+            }
+        });
     }
     print!("{}", table::format_table(&workload, &entries));
     Ok(ExitCode::SUCCESS)
@@ -188,9 +177,7 @@ fn python(options: &[&str]) -> Result<ExitCode> {
 /// Creates the systems' scratch directory under the target directory.
 fn scratch(muster: &Path) -> Result<PathBuf> {
     let target = muster.ancestors().nth(2);
-    let scratch = target
-        .context("there is no target directory")?
-        .join("compare");
+    let scratch = target.context("there is no target directory")?.join("compare");
     fs::create_dir_all(&scratch)
         .with_context(|| format!("{} cannot be made", scratch.display()))?;
     Ok(scratch)
@@ -250,10 +237,7 @@ fn capture_stdout(command: &mut Command) -> Result<String> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    let last_line = stderr
-        .lines()
-        .rfind(|line| !line.trim().is_empty())
-        .unwrap_or("no message");
+    let last_line = stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no message");
     bail!("{name} failed ({}): {last_line}", output.status)
 }
 

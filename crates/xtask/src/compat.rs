@@ -12,14 +12,9 @@ use crate::steps::{EarlyEnd, StepRunner};
 
 /// Builds both versions, and runs the checks.
 pub fn run(revision: &str) -> Result<ExitCode> {
-    let rev_parse = git(&[
-        "rev-parse",
-        "--verify",
-        "--quiet",
-        &format!("{revision}^{{commit}}"),
-    ])
-    .output()
-    .context("git cannot be started")?;
+    let rev_parse = git(&["rev-parse", "--verify", "--quiet", &format!("{revision}^{{commit}}")])
+        .output()
+        .context("git cannot be started")?;
     ensure!(
         rev_parse.status.success(),
         "git does not know {revision}; a shallow clone needs `git fetch --unshallow`."
@@ -35,23 +30,10 @@ pub fn run(revision: &str) -> Result<ExitCode> {
 
 fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(), EarlyEnd> {
     let archive = sources.with_extension("tar");
-    steps.run(
-        "export",
-        git(&["archive", commit, "--output"]).arg(&archive),
-    )?;
-    steps.run(
-        "unpack",
-        Command::new("tar")
-            .arg("-xf")
-            .arg(&archive)
-            .current_dir(sources),
-    )?;
-    let mut old_build = cargo::command(&[
-        "build",
-        "--locked",
-        "--package=muster",
-        "--target-dir=target",
-    ]);
+    steps.run("export", git(&["archive", commit, "--output"]).arg(&archive))?;
+    steps.run("unpack", Command::new("tar").arg("-xf").arg(&archive).current_dir(sources))?;
+    let mut old_build =
+        cargo::command(&["build", "--locked", "--package=muster", "--target-dir=target"]);
     old_build.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
     steps.run("build the release", old_build.current_dir(sources))?;
     steps.run("build the working tree", &mut cargo::command(&["build"]))?;
@@ -71,9 +53,5 @@ fn git(arguments: &[&str]) -> Command {
 
 /// Profile overrides for a fast build. Earlier releases optimise their development builds, which
 /// takes several times as long.
-const QUICK_BUILD: [&str; 4] = [
-    "opt-level=0",
-    "package.'*'.opt-level=0",
-    "debug=false",
-    "incremental=false",
-];
+const QUICK_BUILD: [&str; 4] =
+    ["opt-level=0", "package.'*'.opt-level=0", "debug=false", "incremental=false"];

@@ -78,10 +78,9 @@ impl Failure {
 pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
     let is_summary = |line: &String| line.trim_start().starts_with("Summary [");
     let names: Vec<&str> = match report.iter().rposition(is_summary) {
-        Some(summary) => report[summary + 1..]
-            .iter()
-            .filter_map(|line| parse_nextest_failure(line))
-            .collect(),
+        Some(summary) => {
+            report[summary + 1..].iter().filter_map(|line| parse_nextest_failure(line)).collect()
+        }
         None => report
             .iter()
             .filter_map(|line| line.strip_prefix("---- ")?.strip_suffix(" stdout ----"))
@@ -109,13 +108,9 @@ fn parse_nextest_failure(line: &str) -> Option<&str> {
 
 /// Extracts the failed tests and import errors from pytest's output.
 pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
-    let summary = report
-        .iter()
-        .skip_while(|line| !line.contains("= short test summary info ="));
+    let summary = report.iter().skip_while(|line| !line.contains("= short test summary info ="));
     let failure = |line: &String| {
-        let entry = line
-            .strip_prefix("FAILED ")
-            .or(line.strip_prefix("ERROR "))?;
+        let entry = line.strip_prefix("FAILED ").or(line.strip_prefix("ERROR "))?;
         // Cut off the message, which follows " - ". That separator may also occur inside a test's
         // `[parameters]`.
         let mut name = entry.split(" - ").next()?;
@@ -191,9 +186,7 @@ mod tests {
             .current_dir(cargo::root().join("crates"));
 
         let mut rerun = Command::new("sh");
-        rerun
-            .args(["-c", &Failure::of_step("step", &step).command])
-            .current_dir(cargo::root());
+        rerun.args(["-c", &Failure::of_step("step", &step).command]).current_dir(cargo::root());
 
         assert_eq!(rerun.output().unwrap(), step.output().unwrap());
     }

@@ -33,18 +33,12 @@ fn run_steps(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     steps.continue_after(python);
 
     let mut clippy = cargo::command(&["clippy", "--workspace", "--all-targets"]);
-    steps.run(
-        "clippy",
-        clippy.args(["--keep-going", "--", "-D", "warnings"]),
-    )
+    steps.run("clippy", clippy.args(["--keep-going", "--", "-D", "warnings"]))
 }
 
 fn lint_python(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     let environment = Environment::open("lint")?;
-    steps.run(
-        "pip: linters",
-        &mut environment.pip_install_pinned(&PYTHON_PACKAGES),
-    )?;
+    steps.run("pip: linters", &mut environment.pip_install_pinned(&PYTHON_PACKAGES))?;
     let arguments = ["-m", "ruff", "check", "--quiet"];
     steps.check("ruff", environment.python().args(arguments));
     let mut mypy = environment.python();

@@ -69,11 +69,9 @@ fn main() -> ExitCode {
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")
         }
-        ["soak", "objects"] => soak::run_test(
-            "objects",
-            "site_storage::x12_objects",
-            "every object is right",
-        ),
+        ["soak", "objects"] => {
+            soak::run_test("objects", "site_storage::x12_objects", "every object is right")
+        }
         ["soak", "resume"] => soak::run_models(),
         ["soak", "campuses"] => {
             soak::run_test("campuses", "far_campuses::c11_", "every result is right")
@@ -130,12 +128,9 @@ mod tests {
 
     #[test]
     fn invalid_options_are_rejected() {
-        for invalid_options in [
-            &["--rounds"][..],
-            &["--rounds", "0"],
-            &["--rounds", "few"],
-            &["--sleep", "3"],
-        ] {
+        for invalid_options in
+            [&["--rounds"][..], &["--rounds", "0"], &["--rounds", "few"], &["--sleep", "3"]]
+        {
             assert!(
                 parse_numeric_options(invalid_options, [("--rounds", 20)]).is_err(),
                 "{invalid_options:?} was accepted"

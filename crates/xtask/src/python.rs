@@ -52,12 +52,7 @@ pub const SUITES: [Suite; 4] = [
         package: Some("muster-slurm"),
         processes: "4",
     },
-    Suite {
-        name: "system",
-        path: "tests",
-        package: None,
-        processes: "4",
-    },
+    Suite { name: "system", path: "tests", package: None, processes: "4" },
 ];
 
 /// Runs the selected tests of `suites`, and returns a summary line for each suite.
@@ -121,10 +116,7 @@ pub fn run_folding(steps: &mut StepRunner, runner: &Runner) -> Result<(), EarlyE
     install_muster(steps, runner, &environment)?;
     let mut script = environment.python();
     script.args(["-u", "tests/batch/folding.py"]);
-    steps.run(
-        "folding",
-        script.env("MUSTER_BIN", &runner.artifacts.muster),
-    )
+    steps.run("folding", script.env("MUSTER_BIN", &runner.artifacts.muster))
 }
 
 /// Installs third-party workflow systems with Muster's plug-ins, and runs the integration tests.
@@ -137,10 +129,7 @@ pub fn test_integrations(
     let environment = install_dependencies("integrations", &arguments)?;
     install_muster(steps, runner, &environment)?;
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
-    steps.run(
-        "pip: workflow systems",
-        environment.pip_install().args(requirements),
-    )?;
+    steps.run("pip: workflow systems", environment.pip_install().args(requirements))?;
     let python = runner.command(&environment.interpreter());
     run_pytest(steps, "integrations", &environment, python, &arguments)
 }
@@ -150,10 +139,7 @@ fn install_dependencies(name: &str, tests: &[&str]) -> Result<Environment> {
     println!("== pip: dependencies");
     let environment = Environment::open(name)?;
     let mut pip = environment.pip_install_pinned(&requirements::needed_by(tests));
-    ensure!(
-        pip.status()?.success(),
-        "pip cannot install the packages that the tests need"
-    );
+    ensure!(pip.status()?.success(), "pip cannot install the packages that the tests need");
     Ok(environment)
 }
 
@@ -190,31 +176,22 @@ fn run_pytest(
         .arg(format!("pythonpath=\"{}\"", plugins.display()))
         .args(arguments);
     environment.activate(&mut pytest);
-    let lines = steps.run_tests(
-        name,
-        &mut pytest,
-        ReportStream::Stdout,
-        failures::find_python_tests,
-    )?;
+    let lines =
+        steps.run_tests(name, &mut pytest, ReportStream::Stdout, failures::find_python_tests)?;
     Ok(pytest_summary(name, &lines))
 }
 
 /// Returns pytest's summary line, prefixed with `name`.
 fn pytest_summary(name: &str, lines: &[String]) -> String {
     let last_line = lines.iter().rev().find(|line| !line.trim().is_empty());
-    format!(
-        "{name}: {}",
-        last_line.map_or("pytest printed nothing", |line| line.trim())
-    )
+    format!("{name}: {}", last_line.map_or("pytest printed nothing", |line| line.trim()))
 }
 
 /// Builds and tests archives and wheels for the CPU architectures in `architectures`, or for the
 /// host's architecture if the list is empty.
 pub fn release(architectures: &[&str]) -> Result<ExitCode> {
     let mut command = Command::new("python3");
-    command
-        .arg(cargo::root().join(PACKAGES[0]).join("build/release.py"))
-        .args(architectures);
+    command.arg(cargo::root().join(PACKAGES[0]).join("build/release.py")).args(architectures);
     cargo::remove_package_variables(&mut command);
     let status = command.status().context("python3 cannot be started")?;
     Ok(exit_code(status))
@@ -224,11 +201,8 @@ pub fn release(architectures: &[&str]) -> Result<ExitCode> {
 /// installed. pip builds the extension as it would for a user.
 pub fn compare(muster: &Path, options: &[&str]) -> Result<bool> {
     let environment = Environment::open("compare")?;
-    let install_status = environment
-        .pip_install()
-        .args(PACKAGES)
-        .env("MUSTER_BIN", muster)
-        .status()?;
+    let install_status =
+        environment.pip_install().args(PACKAGES).env("MUSTER_BIN", muster).status()?;
     if !install_status.success() {
         bail!("the Python packages cannot be installed");
     }
@@ -239,11 +213,7 @@ pub fn compare(muster: &Path, options: &[&str]) -> Result<bool> {
         }
     }
     let script = cargo::root().join(PACKAGES[0]).join("bench/compare.py");
-    let status = environment
-        .python()
-        .arg(script)
-        .args(options)
-        .env("MUSTER_BIN", muster)
-        .status()?;
+    let status =
+        environment.python().arg(script).args(options).env("MUSTER_BIN", muster).status()?;
     Ok(status.success())
 }

@@ -71,10 +71,7 @@ impl Runner {
         let mut command = cargo::command(arguments);
         // Set the runner for the exact target triple, so that it overrides the runner in
         // `.cargo/config.toml`.
-        command.args([
-            "--config",
-            &format!("target.{}.runner={runner_command}", self.host),
-        ]);
+        command.args(["--config", &format!("target.{}.runner={runner_command}", self.host)]);
         self.set_variables(&mut command);
         command
     }
@@ -82,10 +79,7 @@ impl Runner {
     /// Returns a command that starts `program` through the runner.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(self.xtask_path());
-        command
-            .arg(SUBCOMMAND)
-            .arg(program)
-            .current_dir(cargo::root());
+        command.arg(SUBCOMMAND).arg(program).current_dir(cargo::root());
         cargo::remove_package_variables(&mut command);
         self.set_variables(&mut command);
         command
@@ -134,11 +128,7 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
         // Without nextest, a binary's tests share one process. Run them one at a time, because some
         // fork or measure their own process. The end-to-end tests are the exception, because they
         // mostly wait.
-        let threads = if package == END_TO_END_PACKAGE {
-            "8"
-        } else {
-            "1"
-        };
+        let threads = if package == END_TO_END_PACKAGE { "8" } else { "1" };
         command.env("RUST_TEST_THREADS", threads);
         command
     };
@@ -178,16 +168,8 @@ fn run_as_both_users(
     eprintln!("Again as root:");
     // Redirect to stderr, because the summary would count these tests twice if their results
     // appeared on stdout again.
-    let root_status = new_command()
-        .arg("--exact")
-        .args(tests)
-        .stdout(io::stderr())
-        .status()?;
-    Ok(if status.success() {
-        root_status
-    } else {
-        status
-    })
+    let root_status = new_command().arg("--exact").args(tests).stdout(io::stderr()).status()?;
+    Ok(if status.success() { root_status } else { status })
 }
 
 #[cfg(test)]

@@ -51,11 +51,7 @@ impl SkipLog {
             let [event, test, case, reason] = line.split('\t').collect::<Vec<_>>()[..] else {
                 bail!("the skip log has a malformed line: {line}");
             };
-            let name = if case.is_empty() {
-                test.to_owned()
-            } else {
-                format!("{test} ({case})")
-            };
+            let name = if case.is_empty() { test.to_owned() } else { format!("{test} ({case})") };
             match event {
                 "skipped" => {
                     log.reasons.insert(name, reason.to_owned());
@@ -85,12 +81,8 @@ impl SkipLog {
             let label = if policy.accepts(name) { "SKIP" } else { "FAIL" };
             text += &format!("  {label} {name}: {reason}\n");
         }
-        let rejected = Vec::from_iter(
-            self.reasons
-                .keys()
-                .filter(|name| !policy.accepts(name))
-                .cloned(),
-        );
+        let rejected =
+            Vec::from_iter(self.reasons.keys().filter(|name| !policy.accepts(name)).cloned());
         if !rejected.is_empty() {
             text += &format!(
                 "With CI=true a skip is a failure. Provide what the test needs (.ci/install-packages), or list it in {ALLOWED_FILE}.\n"
@@ -112,10 +104,8 @@ impl SkipPolicy {
 
     /// Reads lines of the form `NAME # REASON`.
     fn parse(list: &str) -> Result<Self> {
-        let entries = list
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let entries =
+            list.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let names = entries.map(|line| match line.split_once(" # ") {
             Some((name, _reason)) => Ok(name.trim().to_owned()),
             None => bail!("{ALLOWED_FILE} gives no reason for {line}"),

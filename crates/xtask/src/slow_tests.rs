@@ -23,10 +23,9 @@ impl TestSelection {
         let long = entries(LONG_TESTS).filter(|entry| !entry.contains(".py"));
         match self {
             TestSelection::All => Vec::new(),
-            TestSelection::Quick => ["--"]
-                .into_iter()
-                .chain(slow.flat_map(|name| ["--skip", name]))
-                .collect(),
+            TestSelection::Quick => {
+                ["--"].into_iter().chain(slow.flat_map(|name| ["--skip", name])).collect()
+            }
             TestSelection::Slow => ["--"]
                 .into_iter()
                 .chain(slow)
@@ -45,13 +44,10 @@ impl TestSelection {
             TestSelection::All => vec![path],
             TestSelection::Long => long.collect(),
             TestSelection::Quick if entries(SLOW_TESTS).any(|entry| entry == path) => Vec::new(),
-            TestSelection::Quick => slow
-                .flat_map(|name| [exclusion_option(name), name])
-                .chain([path])
-                .collect(),
-            TestSelection::Slow => slow
-                .chain(long.flat_map(|name| ["--deselect", name]))
-                .collect(),
+            TestSelection::Quick => {
+                slow.flat_map(|name| [exclusion_option(name), name]).chain([path]).collect()
+            }
+            TestSelection::Slow => slow.chain(long.flat_map(|name| ["--deselect", name])).collect(),
         };
         (!arguments.is_empty()).then_some(arguments)
     }
@@ -60,11 +56,7 @@ impl TestSelection {
 /// Returns the pytest option that excludes `name`. Whole files use `--ignore`, so that they are not
 /// imported and their dependencies need not be installed.
 fn exclusion_option(name: &str) -> &'static str {
-    if name.ends_with(".py") {
-        "--ignore"
-    } else {
-        "--deselect"
-    }
+    if name.ends_with(".py") { "--ignore" } else { "--deselect" }
 }
 
 fn entries(list: &'static str) -> impl Iterator<Item = &'static str> {
@@ -79,10 +71,7 @@ mod tests {
     #[test]
     fn long_tests_are_also_listed_as_slow() {
         for long in entries(LONG_TESTS) {
-            assert!(
-                entries(SLOW_TESTS).any(|slow| long.contains(slow)),
-                "{long}"
-            );
+            assert!(entries(SLOW_TESTS).any(|slow| long.contains(slow)), "{long}");
         }
     }
 
@@ -92,23 +81,15 @@ mod tests {
             let python = crate::python::SUITES
                 .iter()
                 .filter_map(|suite| selection.python_arguments(suite.path));
-            python
-                .flatten()
-                .chain(selection.rust_arguments())
-                .collect::<Vec<_>>()
+            python.flatten().chain(selection.rust_arguments()).collect::<Vec<_>>()
         };
-        let (quick, slow) = (
-            arguments(TestSelection::Quick),
-            arguments(TestSelection::Slow),
-        );
+        let (quick, slow) = (arguments(TestSelection::Quick), arguments(TestSelection::Slow));
 
         for entry in entries(SLOW_TESTS) {
             // The quick selection may name a slow test only after an option such as `--skip`.
             let occurrences = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
-                occurrences
-                    .map(|pair| pair[0])
-                    .all(|option| option.starts_with("--")),
+                occurrences.map(|pair| pair[0]).all(|option| option.starts_with("--")),
                 "{entry}"
             );
             assert!(slow.contains(&entry), "{entry}");

@@ -59,11 +59,7 @@ pub fn run_folding() -> Result<ExitCode> {
     let mut steps = StepRunner::default();
     let result =
         suite::build_artifacts(&mut steps).and_then(|()| python::run_folding(&mut steps, &runner));
-    suite::finish(
-        steps,
-        &runner,
-        result.map(|()| "both campaigns are right".to_owned()),
-    )
+    suite::finish(steps, &runner, result.map(|()| "both campaigns are right".to_owned()))
 }
 
 /// Runs the long multi-site scenario in `tests/network/unattended.py` with a release build.
@@ -76,16 +72,9 @@ pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
         .arg(cargo::release_binary()?)
         .arg(seed.to_string());
     let result = steps
-        .run(
-            "build: release",
-            &mut cargo::command(&["build", "--release"]),
-        )
+        .run("build: release", &mut cargo::command(&["build", "--release"]))
         .and_then(|()| steps.run("campaign", &mut campaign));
-    suite::finish(
-        steps,
-        &runner,
-        result.map(|()| "every output is right".to_owned()),
-    )
+    suite::finish(steps, &runner, result.map(|()| "every output is right".to_owned()))
 }
 
 fn run_steps(
@@ -99,17 +88,10 @@ fn run_steps(
         run_chaos(steps, profile, seeds / divisor)?;
     }
     // This script installs batch systems, so it needs root on a dedicated host.
-    steps.run(
-        "workers on batch systems",
-        Command::new("python3").arg("tests/batch/check.py"),
-    )?;
+    steps.run("workers on batch systems", Command::new("python3").arg("tests/batch/check.py"))?;
     for round in 1..=rounds {
-        let summary = suite::run_tests(
-            steps,
-            &["--package", "muster-tests"],
-            runner,
-            FaultTestLength::Long,
-        )?;
+        let summary =
+            suite::run_tests(steps, &["--package", "muster-tests"], runner, FaultTestLength::Long)?;
         println!("round {round} of {rounds}: {summary}");
     }
     Ok(())

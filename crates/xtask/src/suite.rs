@@ -197,11 +197,7 @@ fn test_simulator(
     runner: &Runner,
     selection: TestSelection,
 ) -> Result<String, EarlyEnd> {
-    let option = if cargo::has_nextest() {
-        "--cargo-profile"
-    } else {
-        "--profile"
-    };
+    let option = if cargo::has_nextest() { "--cargo-profile" } else { "--profile" };
     let mut arguments = vec![option, OPTIMISED_PROFILE, "--package", SIMULATOR, "--lib"];
     arguments.extend(selection.rust_arguments());
     run_tests(steps, &arguments, runner, FaultTestLength::Short)
@@ -222,37 +218,17 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
             build_binary(steps)?;
         }
         let selection = ["--package", package, "--package", PYTHON_EXTENSION];
-        summaries.push(run_tests(
-            steps,
-            &selection,
-            runner,
-            FaultTestLength::Short,
-        )?);
+        summaries.push(run_tests(steps, &selection, runner, FaultTestLength::Short)?);
     }
     let mut suites = python::SUITES.into_iter();
     if let Some(suite) = suites.find(|suite| suite.package == Some(package)) {
         build_artifacts(steps)?;
-        summaries.push(python::test_suites(
-            steps,
-            runner,
-            &[suite],
-            TestSelection::All,
-        )?);
+        summaries.push(python::test_suites(steps, runner, &[suite], TestSelection::All)?);
     } else if is_linked_into_muster {
         build_binary(steps)?;
-        let selection = [
-            "--package",
-            END_TO_END_PACKAGE,
-            "--package",
-            PYTHON_EXTENSION,
-            SMOKE_TESTS,
-        ];
-        summaries.push(run_tests(
-            steps,
-            &selection,
-            runner,
-            FaultTestLength::Short,
-        )?);
+        let selection =
+            ["--package", END_TO_END_PACKAGE, "--package", PYTHON_EXTENSION, SMOKE_TESTS];
+        summaries.push(run_tests(steps, &selection, runner, FaultTestLength::Short)?);
     }
     Ok(summaries.join("\n"))
 }
@@ -268,29 +244,16 @@ pub fn require_python() -> Result<()> {
 
 /// Returns nextest's summary line.
 fn nextest_summary(lines: &[String]) -> String {
-    let summary = lines
-        .iter()
-        .rev()
-        .find(|line| line.trim_start().starts_with("Summary ["));
-    summary.map_or_else(
-        || "nextest printed no summary.".to_owned(),
-        |line| line.trim().to_owned(),
-    )
+    let summary = lines.iter().rev().find(|line| line.trim_start().starts_with("Summary ["));
+    summary.map_or_else(|| "nextest printed no summary.".to_owned(), |line| line.trim().to_owned())
 }
 
 /// Returns each test binary's result line from plain `cargo test` output, followed by the totals.
 fn harness_summary(lines: &[String]) -> String {
-    let results: Vec<&str> = lines
-        .iter()
-        .map(String::as_str)
-        .filter(|line| line.starts_with("test result: "))
-        .collect();
-    let count = |label: &str| -> u64 {
-        results
-            .iter()
-            .filter_map(|line| parse_count(line, label))
-            .sum()
-    };
+    let results: Vec<&str> =
+        lines.iter().map(String::as_str).filter(|line| line.starts_with("test result: ")).collect();
+    let count =
+        |label: &str| -> u64 { results.iter().filter_map(|line| parse_count(line, label)).sum() };
     let (passed, failed, ignored) = (count("passed"), count("failed"), count("ignored"));
     let run = passed + failed;
     let binaries = results.len();
@@ -301,10 +264,7 @@ fn harness_summary(lines: &[String]) -> String {
 }
 
 fn parse_count(line: &str, label: &str) -> Option<u64> {
-    let words: Vec<&str> = line
-        .split([' ', ';', '.'])
-        .filter(|word| !word.is_empty())
-        .collect();
+    let words: Vec<&str> = line.split([' ', ';', '.']).filter(|word| !word.is_empty()).collect();
     let index = words.iter().position(|word| *word == label)?;
     words.get(index.checked_sub(1)?)?.parse().ok()
 }

@@ -32,19 +32,11 @@ pub struct Finding {
 
 impl Finding {
     fn at_line(file: &File, line: usize, advice: impl Into<String>) -> Self {
-        Self {
-            path: file.path.clone(),
-            line: Some(line),
-            advice: advice.into(),
-        }
+        Self { path: file.path.clone(), line: Some(line), advice: advice.into() }
     }
 
     fn in_file(path: &str, advice: impl Into<String>) -> Self {
-        Self {
-            path: path.to_owned(),
-            line: None,
-            advice: advice.into(),
-        }
+        Self { path: path.to_owned(), line: None, advice: advice.into() }
     }
 }
 
@@ -71,10 +63,7 @@ impl File {
 
     /// Returns the lines with their 1-based numbers.
     fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.text
-            .lines()
-            .enumerate()
-            .map(|(index, line)| (index + 1, line))
+        self.text.lines().enumerate().map(|(index, line)| (index + 1, line))
     }
 }
 
@@ -120,25 +109,13 @@ fn read_files(root: &Path) -> Result<Vec<File>> {
             .env("GIT_DIR", repository.path())
             .env("GIT_WORK_TREE", root)
             .env_remove("GIT_INDEX_FILE");
-        let output = command
-            .current_dir(root)
-            .args(arguments)
-            .output()
-            .context("git cannot be started")?;
-        ensure!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let output =
+            command.current_dir(root).args(arguments).output().context("git cannot be started")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?)
     };
     git(&["init"])?;
-    let listing = git(&[
-        "ls-files",
-        "-z",
-        "--others",
-        "--exclude-per-directory=.gitignore",
-    ])?;
+    let listing = git(&["ls-files", "-z", "--others", "--exclude-per-directory=.gitignore"])?;
     let mut files = Vec::new();
     for path in listing.split_terminator('\0').map(str::to_owned) {
         if root.join(&path).symlink_metadata()?.is_file()

@@ -67,9 +67,7 @@ impl Command {
             "step" => Step::parse(Flags::parse(rest, &STEP_FLAGS)?).map(Command::Step),
             "describe" => {
                 let mut flags = Flags::parse(rest, &["--native"])?;
-                Ok(Command::Describe {
-                    native: flags.require("--native")?.into(),
-                })
+                Ok(Command::Describe { native: flags.require("--native")?.into() })
             }
             other => Err(format!("there is no command {other}")),
         }
@@ -82,9 +80,8 @@ impl Step {
             native: flags.require("--native")?.into(),
             state: flags.take("--state").map(PathBuf::from),
             out: flags.require("--out")?.into(),
-            temperature: flags.number("--temperature", "a number above 0", |t: &f64| {
-                t.is_finite() && *t > 0.0
-            })?,
+            temperature: flags
+                .number("--temperature", "a number above 0", |t: &f64| t.is_finite() && *t > 0.0)?,
             steps: flags.number("--steps", "a count from 1 to 1000000000", |n| {
                 (1..=STEPS_MAX).contains(n)
             })?,
@@ -161,9 +158,7 @@ impl Flags {
             if pairs.iter().any(|(seen, _)| seen == flag) {
                 return Err(format!("{flag} is given twice"));
             }
-            let value = arguments
-                .next()
-                .ok_or_else(|| format!("{flag} needs a value"))?;
+            let value = arguments.next().ok_or_else(|| format!("{flag} needs a value"))?;
             pairs.push((flag, value));
         }
         Ok(Flags { pairs })
@@ -185,22 +180,13 @@ impl Flags {
         is_valid: impl FnOnce(&T) -> bool,
     ) -> Result<T, String> {
         let argument = self.require(flag)?;
-        let number = argument
-            .to_str()
-            .and_then(|argument| argument.parse().ok())
-            .filter(is_valid);
+        let number = argument.to_str().and_then(|argument| argument.parse().ok()).filter(is_valid);
         number.ok_or_else(|| format!("{flag} {} is not {expected}", argument.to_string_lossy()))
     }
 }
 
-const STEP_FLAGS: [&str; 6] = [
-    "--native",
-    "--state",
-    "--out",
-    "--temperature",
-    "--steps",
-    "--seed",
-];
+const STEP_FLAGS: [&str; 6] =
+    ["--native", "--state", "--out", "--temperature", "--steps", "--seed"];
 
 /// Upper limit for `--steps`. This many take hours of CPU time even for a small protein, so a
 /// larger value is a mistake.

@@ -26,10 +26,7 @@ impl Bath {
     /// Returns the bath that the command line uses. Friction is low enough not to slow folding, and
     /// high enough that 5000 steps (100 time units) span ten velocity relaxation times.
     pub fn at(temperature: f64) -> Bath {
-        Bath {
-            temperature,
-            friction: 0.1,
-        }
+        Bath { temperature, friction: 0.1 }
     }
 }
 
@@ -59,11 +56,8 @@ pub fn integrate(
     let (mut energy_sum, mut kinetic_sum) = (0.0, 0.0);
 
     for _ in 0..steps {
-        for ((bead, velocity), force) in state
-            .beads
-            .iter_mut()
-            .zip(&mut state.velocities)
-            .zip(&forces)
+        for ((bead, velocity), force) in
+            state.beads.iter_mut().zip(&mut state.velocities).zip(&forces)
         {
             let kicked = add(*velocity, scale(TIME_STEP / 2.0, *force));
             let halfway = add(*bead, scale(TIME_STEP / 2.0, kicked));

@@ -18,10 +18,8 @@ pub const BEADS_MAX: usize = 2000;
 
 /// Reads the C-alpha positions, in angstrom, in the order of the chain.
 pub fn read(path: &Path) -> Result<Vec<Vec3>, Trouble> {
-    let text = fs::read_to_string(path).map_err(|source| Trouble::Read {
-        path: path.into(),
-        source,
-    })?;
+    let text =
+        fs::read_to_string(path).map_err(|source| Trouble::Read { path: path.into(), source })?;
     parse(&text, path)
 }
 
@@ -35,28 +33,20 @@ pub fn parse(text: &str, path: &Path) -> Result<Vec<Vec3>, Trouble> {
         if !is_alpha_carbon(line) {
             continue;
         }
-        beads.push(parse_position(line).ok_or(Trouble::Record {
-            path: path.into(),
-            line: index + 1,
-        })?);
+        beads.push(
+            parse_position(line).ok_or(Trouble::Record { path: path.into(), line: index + 1 })?,
+        );
         if beads.len() > BEADS_MAX {
             break;
         }
     }
     if !(BEADS_MIN..=BEADS_MAX).contains(&beads.len()) {
-        return Err(Trouble::Beads {
-            path: path.into(),
-            found: beads.len(),
-        });
+        return Err(Trouble::Beads { path: path.into(), found: beads.len() });
     }
     for (index, pair) in beads.windows(2).enumerate() {
         let length = norm(sub(pair[1], pair[0]));
         if !(BOND_LENGTH_MIN..=BOND_LENGTH_MAX).contains(&length) {
-            return Err(Trouble::Gap {
-                path: path.into(),
-                bead: index + 1,
-                length,
-            });
+            return Err(Trouble::Gap { path: path.into(), bead: index + 1, length });
         }
     }
     Ok(beads)
@@ -75,11 +65,7 @@ fn is_alpha_carbon(line: &str) -> bool {
 fn parse_position(line: &str) -> Option<Vec3> {
     let mut coordinates = [0.0; 3];
     for (axis, value) in coordinates.iter_mut().enumerate() {
-        let number: f64 = line
-            .get(30 + 8 * axis..38 + 8 * axis)?
-            .trim()
-            .parse()
-            .ok()?;
+        let number: f64 = line.get(30 + 8 * axis..38 + 8 * axis)?.trim().parse().ok()?;
         *value = Some(number).filter(|n| n.is_finite())?;
     }
     Some(coordinates)

@@ -42,20 +42,13 @@ impl State {
             .iter()
             .map(|_| scale(speed, [random.normal(), random.normal(), random.normal()]))
             .collect();
-        State {
-            steps: 0,
-            temperature,
-            beads: native.to_vec(),
-            velocities,
-        }
+        State { steps: 0, temperature, beads: native.to_vec(), velocities }
     }
 
     /// Reads the state of a protein of `bead_count` beads.
     pub fn read(path: &Path, bead_count: usize) -> Result<State, Trouble> {
-        let text = fs::read_to_string(path).map_err(|source| Trouble::Read {
-            path: path.into(),
-            source,
-        })?;
+        let text = fs::read_to_string(path)
+            .map_err(|source| Trouble::Read { path: path.into(), source })?;
         State::parse(&text, path, bead_count)
     }
 
@@ -64,10 +57,7 @@ impl State {
         let mut temp_path = path.as_os_str().to_owned();
         temp_path.push(".part");
         let result = fs::write(&temp_path, self.text()).and_then(|()| fs::rename(&temp_path, path));
-        result.map_err(|source| Trouble::Write {
-            path: path.into(),
-            source,
-        })
+        result.map_err(|source| Trouble::Write { path: path.into(), source })
     }
 
     /// Rescales the velocities to a new temperature, as a replica exchange requires.
@@ -76,9 +66,7 @@ impl State {
     pub fn move_to(&mut self, temperature: f64) {
         if temperature != self.temperature {
             let factor = (temperature / self.temperature).sqrt();
-            self.velocities
-                .iter_mut()
-                .for_each(|velocity| *velocity = scale(factor, *velocity));
+            self.velocities.iter_mut().for_each(|velocity| *velocity = scale(factor, *velocity));
             self.temperature = temperature;
         }
     }
@@ -100,34 +88,19 @@ impl State {
 
     /// Parses a state file. `path` is used in error messages.
     pub fn parse(text: &str, path: &Path, bead_count: usize) -> Result<State, Trouble> {
-        let mut lines = Lines {
-            lines: text.lines(),
-            number: 0,
-            path,
-        };
+        let mut lines = Lines { lines: text.lines(), number: 0, path };
         lines.next(HEADER, |line| (line == HEADER).then_some(()))?;
-        let steps = lines.next("steps and a count", |line| {
-            line.strip_prefix("steps ")?.parse().ok()
-        })?;
+        let steps =
+            lines.next("steps and a count", |line| line.strip_prefix("steps ")?.parse().ok())?;
         let temperature = lines.next("temperature and a number above 0", |line| {
             parse_finite(line.strip_prefix("temperature ")?).filter(|t| *t > 0.0)
         })?;
-        let found: usize = lines.next("beads and a count", |line| {
-            line.strip_prefix("beads ")?.parse().ok()
-        })?;
+        let found: usize =
+            lines.next("beads and a count", |line| line.strip_prefix("beads ")?.parse().ok())?;
         if found != bead_count {
-            return Err(Trouble::OtherProtein {
-                path: path.into(),
-                found,
-                wanted: bead_count,
-            });
+            return Err(Trouble::OtherProtein { path: path.into(), found, wanted: bead_count });
         }
-        let mut state = State {
-            steps,
-            temperature,
-            beads: Vec::new(),
-            velocities: Vec::new(),
-        };
+        let mut state = State { steps, temperature, beads: Vec::new(), velocities: Vec::new() };
         for _ in 0..bead_count {
             let [x, y, z, vx, vy, vz] = lines.next("six numbers", parse_six_numbers)?;
             state.beads.push([x, y, z]);
@@ -159,11 +132,7 @@ impl Lines<'_> {
     ) -> Result<T, Trouble> {
         self.number += 1;
         let line = self.lines.next().and_then(read);
-        line.ok_or_else(|| Trouble::State {
-            path: self.path.into(),
-            line: self.number,
-            wanted,
-        })
+        line.ok_or_else(|| Trouble::State { path: self.path.into(), line: self.number, wanted })
     }
 }
 

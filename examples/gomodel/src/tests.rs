@@ -22,10 +22,7 @@ pub fn hairpin() -> Vec<Vec3> {
 /// Adds Gaussian noise with a standard deviation of `sigma` angstrom to every coordinate.
 pub fn shaken(beads: &[Vec3], sigma: f64, seed: u64) -> Vec<Vec3> {
     let mut random = Random::seeded(seed, 0);
-    beads
-        .iter()
-        .map(|bead| bead.map(|x| x + sigma * random.normal()))
-        .collect()
+    beads.iter().map(|bead| bead.map(|x| x + sigma * random.normal())).collect()
 }
 
 #[test]
@@ -55,10 +52,7 @@ fn a_record_without_coordinates_is_refused_with_its_line() {
 #[test]
 fn non_pdb_file_is_rejected() {
     let error = native::parse("once upon a time\n", Path::new("tale.txt")).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "tale.txt has 0 CA atoms; this model takes 4 to 2000"
-    );
+    assert_eq!(error.to_string(), "tale.txt has 0 CA atoms; this model takes 4 to 2000");
 }
 
 #[test]

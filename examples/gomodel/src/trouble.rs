@@ -21,23 +21,11 @@ pub enum Trouble {
     /// The structure has too few or too many beads for this model.
     Beads { path: PathBuf, found: usize },
     /// Two consecutive C-alpha atoms are too close or too far apart to be neighbours in one chain.
-    Gap {
-        path: PathBuf,
-        bead: usize,
-        length: f64,
-    },
+    Gap { path: PathBuf, bead: usize, length: f64 },
     /// A line of a state file is malformed.
-    State {
-        path: PathBuf,
-        line: usize,
-        wanted: &'static str,
-    },
+    State { path: PathBuf, line: usize, wanted: &'static str },
     /// The state belongs to a protein of a different length.
-    OtherProtein {
-        path: PathBuf,
-        found: usize,
-        wanted: usize,
-    },
+    OtherProtein { path: PathBuf, found: usize, wanted: usize },
     /// The integration diverged, because the state or temperature is unphysical.
     BlewUp { step: u64 },
 }
@@ -71,17 +59,9 @@ impl fmt::Display for Trouble {
                 bead + 1
             ),
             Trouble::State { path, line, wanted } => {
-                write!(
-                    f,
-                    "{} line {line}: {wanted} should stand here",
-                    path.display()
-                )
+                write!(f, "{} line {line}: {wanted} should stand here", path.display())
             }
-            Trouble::OtherProtein {
-                path,
-                found,
-                wanted,
-            } => {
+            Trouble::OtherProtein { path, found, wanted } => {
                 write!(
                     f,
                     "{} is a state of {found} beads, but the native structure has {wanted}",

@@ -1,9 +1,6 @@
 //! End-to-end tests of the `gomodel` executable: its arguments, files, output and exit codes.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test whose preparations fail has failed"
-)]
+#![allow(clippy::unwrap_used, reason = "a test whose preparations fail has failed")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,16 +23,10 @@ fn chained_runs_are_reproducible() {
         fs::write(folder.path.join(format!("{name}.json")), second.stdout).unwrap();
     }
     for name in ["1", "2", ".json"] {
-        assert_eq!(
-            folder.read(&format!("a{name}")),
-            folder.read(&format!("b{name}")),
-            "{name}"
-        );
+        assert_eq!(folder.read(&format!("a{name}")), folder.read(&format!("b{name}")), "{name}");
     }
     assert!(
-        folder
-            .read("a2")
-            .starts_with("gomodel state 1\nsteps 100\ntemperature 0.9\nbeads 76\n")
+        folder.read("a2").starts_with("gomodel state 1\nsteps 100\ntemperature 0.9\nbeads 76\n")
     );
     assert_ne!(folder.read("a1"), folder.read("a2"));
 }
@@ -46,15 +37,9 @@ fn a_step_prints_one_line_of_json_with_every_measurement() {
     let output = folder.step(&["--out", "o", "--temperature", "0.5"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text.lines().count(), 1);
-    let fields = text
-        .trim_end()
-        .strip_prefix('{')
-        .and_then(|t| t.strip_suffix('}'))
-        .unwrap();
-    let names: Vec<&str> = fields
-        .split(',')
-        .map(|field| field.split_once(':').unwrap().0)
-        .collect();
+    let fields = text.trim_end().strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap();
+    let names: Vec<&str> =
+        fields.split(',').map(|field| field.split_once(':').unwrap().0).collect();
     let expected = [
         "\"energy\"",
         "\"energy_mean\"",
@@ -89,10 +74,7 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
         (&["describe"], "--native is missing"),
         (&["describe", "--seed", "1"], "there is no flag --seed"),
         (&["describe", "--native"], "--native needs a value"),
-        (
-            &["describe", "--native", "a", "--native", "b"],
-            "--native is given twice",
-        ),
+        (&["describe", "--native", "a", "--native", "b"], "--native is given twice"),
         (
             &[
                 "step",
@@ -122,11 +104,7 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
     }
     let help = gomodel(Path::new("."), &["--help"]);
     assert_eq!(help.status.code(), Some(0));
-    assert!(
-        String::from_utf8(help.stdout)
-            .unwrap()
-            .starts_with("usage: gomodel step")
-    );
+    assert!(String::from_utf8(help.stdout).unwrap().starts_with("usage: gomodel step"));
 }
 
 #[test]

@@ -62,11 +62,7 @@ pub const SEED: u64 = 4;
 pub fn exchange(seed: u64) -> Exchange {
     let ladder = Ladder::geometric(TEMPERATURE_COLDEST, TEMPERATURE_HOTTEST, RUNGS);
     let ladder = ladder.expect("the demo's temperatures rise from one above zero");
-    Exchange::new(ExchangePlan {
-        ladder,
-        seed,
-        equilibration_rounds: ROUNDS_EQUILIBRATION,
-    })
+    Exchange::new(ExchangePlan { ladder, seed, equilibration_rounds: ROUNDS_EQUILIBRATION })
 }
 
 /// Returns the arguments with which the simulation program, `gomodel`, runs `task`. The working

@@ -15,25 +15,17 @@ use super::summary;
 /// Returns the HTML of the report.
 pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String)]) -> String {
     let timeline = record.timeline();
-    let checks = checks
-        .iter()
-        .map(|(check, sentence)| (*check, sentence.as_str()));
+    let checks = checks.iter().map(|(check, sentence)| (*check, sentence.as_str()));
     let sections = [
         headline_numbers(record),
         page::checks(checks),
         section(
             "Workers and tasks over time",
-            [
-                timeline.chart().draw("timeline").html(),
-                list_events(&timeline.event_marks()),
-            ],
+            [timeline.chart().draw("timeline").html(), list_events(&timeline.event_marks())],
         ),
         section(
             "Energy and exchanges",
-            [side_by_side([
-                energy_chart(exchange),
-                acceptance_chart(exchange),
-            ])],
+            [side_by_side([energy_chart(exchange), acceptance_chart(exchange)])],
         ),
         section("Replicas on the ladder", [replica_paths_chart(exchange)]),
         section(
@@ -46,11 +38,7 @@ pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String
             ])],
         ),
     ];
-    page::page(
-        "Replica exchange on an embedded federation",
-        &introduction(exchange),
-        sections,
-    )
+    page::page("Replica exchange on an embedded federation", &introduction(exchange), sections)
 }
 
 fn introduction(exchange: &Exchange) -> String {
@@ -66,10 +54,7 @@ fn introduction(exchange: &Exchange) -> String {
 }
 
 fn headline_numbers(record: &Record) -> Markup {
-    let headline = |number: String, what: &str| Headline {
-        number,
-        label: what.to_owned(),
-    };
+    let headline = |number: String, what: &str| Headline { number, label: what.to_owned() };
     let (tasks, counters) = (&record.last_status().tasks, record.counted());
     headlines(&[
         headline(tasks.submitted.to_string(), "tasks"),
@@ -83,14 +68,11 @@ fn headline_numbers(record: &Record) -> Markup {
 
 fn energy_chart(exchange: &Exchange) -> Markup {
     let temperatures = exchange.plan().ladder.temperatures();
-    let points = temperatures
-        .iter()
-        .zip(exchange.energies())
-        .map(|(t, energy)| Point {
-            x: *t,
-            mean: energy.mean(),
-            deviation: energy.standard_deviation(),
-        });
+    let points = temperatures.iter().zip(exchange.energies()).map(|(t, energy)| Point {
+        x: *t,
+        mean: energy.mean(),
+        deviation: energy.standard_deviation(),
+    });
     let figure = ErrorBarPlot {
         title: "Energy by temperature.".to_owned(),
         description: "Mean potential energy at the end of a round; bars are one standard \
@@ -105,14 +87,11 @@ fn energy_chart(exchange: &Exchange) -> Markup {
 
 fn acceptance_chart(exchange: &Exchange) -> Markup {
     let temperatures = exchange.plan().ladder.temperatures();
-    let bars = temperatures
-        .windows(2)
-        .zip(exchange.pairs())
-        .map(|(pair, counts)| StackedBar {
-            name: summary::pair_name(pair),
-            lengths: vec![counts.acceptance().unwrap_or(0.0)],
-            note: format!("{} of {}", counts.accepted, counts.tried),
-        });
+    let bars = temperatures.windows(2).zip(exchange.pairs()).map(|(pair, counts)| StackedBar {
+        name: summary::pair_name(pair),
+        lengths: vec![counts.acceptance().unwrap_or(0.0)],
+        note: format!("{} of {}", counts.accepted, counts.tried),
+    });
     let figure = StackedBarChart {
         title: "Acceptance of exchanges.".to_owned(),
         description: "Accepted share of the exchanges tried between neighbouring \
@@ -126,12 +105,7 @@ fn acceptance_chart(exchange: &Exchange) -> Markup {
 }
 
 fn replica_paths_chart(exchange: &Exchange) -> Markup {
-    let rungs = exchange
-        .plan()
-        .ladder
-        .temperatures()
-        .iter()
-        .map(|t| format!("{t:.4}"));
+    let rungs = exchange.plan().ladder.temperatures().iter().map(|t| format!("{t:.4}"));
     let figure = RankPlot {
         title: "Walks of the replicas.".to_owned(),
         description: "Each line is a replica; two lines cross where an exchange was \
@@ -147,12 +121,7 @@ fn replica_paths_chart(exchange: &Exchange) -> Markup {
 fn sites_table(record: &Record) -> Table {
     let mut table = Table::new("Sites", ["site", "workers", "results", "share"]);
     for site in record.sites() {
-        let workers = site
-            .workers
-            .iter()
-            .map(|(_, count)| *count)
-            .max()
-            .unwrap_or(0);
+        let workers = site.workers.iter().map(|(_, count)| *count).max().unwrap_or(0);
         let share = site.runs.len() as f64 / f64::from(record.received().max(1));
         table.push([
             site.name.clone(),

@@ -25,11 +25,7 @@ enum Style {
 impl Progress {
     /// Creates a display whose style depends on whether standard error is a terminal.
     pub fn new(now: Time) -> Progress {
-        let style = if io::stderr().is_terminal() {
-            Style::Terminal
-        } else {
-            Style::Lines(now)
-        };
+        let style = if io::stderr().is_terminal() { Style::Terminal } else { Style::Lines(now) };
         Progress { style }
     }
 

@@ -79,10 +79,7 @@ impl Record {
     /// Records an event for the timeline.
     pub fn add_event(&mut self, now: Time, description: impl Into<String>) {
         if self.events.len() < EVENTS_MAX {
-            self.events.push(Event {
-                at_s: seconds(now),
-                description: description.into(),
-            });
+            self.events.push(Event { at_s: seconds(now), description: description.into() });
         }
     }
 
@@ -106,18 +103,12 @@ impl Record {
         }
         let mut slots: BTreeMap<&str, u32> =
             self.sites.keys().map(|name| (name.as_str(), 0)).collect();
-        for link in status
-            .links
-            .iter()
-            .filter(|link| link.peer.role == Role::Foreman)
-        {
+        for link in status.links.iter().filter(|link| link.peer.role == Role::Foreman) {
             *slots.entry(&link.peer.site).or_default() += link.slots;
         }
         let connected: u32 = slots.values().sum();
-        let slots: Vec<(String, u32)> = slots
-            .into_iter()
-            .map(|(name, count)| (name.to_owned(), count))
-            .collect();
+        let slots: Vec<(String, u32)> =
+            slots.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
         for (name, count) in slots {
             let site = self.site(&name);
             if site.workers.last().map_or(0, |(_, before)| *before) != count {
@@ -140,15 +131,11 @@ impl Record {
     /// when all workers are connected.
     fn workers_changed(&mut self, now: Time, connected: u32) {
         let expected = self.workers_expected;
-        let has_started_up = self
-            .events
-            .iter()
-            .any(|event| event.description.starts_with(ALL_CONNECTED_PREFIX));
+        let has_started_up =
+            self.events.iter().any(|event| event.description.starts_with(ALL_CONNECTED_PREFIX));
         match (has_started_up, connected == expected) {
-            (false, true) => self.add_event(
-                now,
-                format!("{ALL_CONNECTED_PREFIX} {expected} workers are connected"),
-            ),
+            (false, true) => self
+                .add_event(now, format!("{ALL_CONNECTED_PREFIX} {expected} workers are connected")),
             (true, true) => self.add_event(now, format!("again {expected} workers")),
             (true, false) => {
                 self.add_event(now, format!("{connected} of {expected} workers connected"))
@@ -170,9 +157,7 @@ impl Record {
         }
         self.walls.add(wall);
         self.last_result = time_s;
-        self.site(site)
-            .runs
-            .push(((time_s - wall).max(previous_end), time_s));
+        self.site(site).runs.push(((time_s - wall).max(previous_end), time_s));
     }
 
     pub fn add_failure(&mut self, message: String) {
@@ -191,10 +176,9 @@ impl Record {
     }
 
     fn site(&mut self, name: &str) -> &mut Site {
-        self.sites.entry(name.to_owned()).or_insert_with(|| Site {
-            name: name.to_owned(),
-            ..Site::default()
-        })
+        self.sites
+            .entry(name.to_owned())
+            .or_insert_with(|| Site { name: name.to_owned(), ..Site::default() })
     }
 
     /// Iterates over the sites by name.
@@ -251,9 +235,7 @@ impl Record {
     /// Returns the data of the timeline.
     pub fn timeline(&self) -> Timeline {
         Timeline {
-            end_s: self
-                .last_result
-                .max(self.events.last().map_or(0.0, |event| event.at_s)),
+            end_s: self.last_result.max(self.events.last().map_or(0.0, |event| event.at_s)),
             sites: self.sites.values().cloned().collect(),
             events: self.events.clone(),
         }

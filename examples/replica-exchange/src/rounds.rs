@@ -107,8 +107,7 @@ impl<'a> Rounds<'a> {
                 self.record.add_failure(error.to_string());
                 return Ok(Ending::Failed);
             }
-            self.progress
-                .show(self.clock.now(), &self.exchange, &self.record, rounds);
+            self.progress.show(self.clock.now(), &self.exchange, &self.record, rounds);
         }
         self.download(dir).await?;
         self.poll(rounds).await?;
@@ -170,11 +169,9 @@ impl<'a> Rounds<'a> {
 
     fn record_outcome(&mut self, outcome: &Outcome) {
         match &outcome.kind {
-            OutcomeKind::Ran {
-                ran: run_result, ..
-            } => self
-                .record
-                .add_result(self.clock.now(), &outcome.site, run_result),
+            OutcomeKind::Ran { ran: run_result, .. } => {
+                self.record.add_result(self.clock.now(), &outcome.site, run_result)
+            }
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {}
         }
     }
@@ -183,8 +180,7 @@ impl<'a> Rounds<'a> {
         let status = self.client.status().await?;
         let now = self.clock.now();
         self.record.add_status(now, status);
-        self.progress
-            .show(now, &self.exchange, &self.record, rounds);
+        self.progress.show(now, &self.exchange, &self.record, rounds);
         Ok(())
     }
 
@@ -234,27 +230,18 @@ fn download_target(replica: usize, state: &ReturnedFile) -> DownloadTarget {
 }
 
 fn ids(ranges: &[TaskRange]) -> Vec<TaskId> {
-    ranges
-        .iter()
-        .flat_map(|(first, last)| (first.0..=last.0).map(TaskId))
-        .collect()
+    ranges.iter().flat_map(|(first, last)| (first.0..=last.0).map(TaskId)).collect()
 }
 
 /// Returns a task's parsed output and state file, or a description of its failure.
 fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
     let run_result = match &outcome.kind {
-        OutcomeKind::Ran {
-            ran: run_result, ..
-        } => run_result,
+        OutcomeKind::Ran { ran: run_result, .. } => run_result,
         OutcomeKind::GivenUp(reason) => return Err(format!("given up ({reason:?})")),
         OutcomeKind::Cancelled => return Err("it was cancelled".to_owned()),
     };
     if let Err(reason) = &run_result.result {
-        return Err(format!(
-            "{reason:?} on {}: {}",
-            run_result.worker,
-            last_line(run_result)
-        ));
+        return Err(format!("{reason:?} on {}: {}", run_result.worker, last_line(run_result)));
     }
     let answer = Answer::parse(&run_result.stdout.tail).ok_or("its answer cannot be read")?;
     let state = run_result.outputs.first().ok_or("it left no state")?;
@@ -265,9 +252,7 @@ fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
 fn last_line(run_result: &RunResult) -> String {
     let text = String::from_utf8_lossy(&run_result.stderr.tail);
     let line = text.trim().lines().next_back().unwrap_or("it said nothing");
-    line.chars()
-        .map(|c| if c.is_control() { '?' } else { c })
-        .collect()
+    line.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
 /// Time between requests for the master's status.

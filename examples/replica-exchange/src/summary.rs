@@ -11,19 +11,14 @@ use crate::record::Record;
 /// Returns a table of the mean energy and native contacts at each temperature. Native contacts
 /// measure folding: they are the pairs of residues that touch in the folded protein.
 pub fn energies(exchange: &Exchange, record: &Record) -> Table {
-    let sampled_rounds = exchange
-        .energies()
-        .first()
-        .map_or(0, |energy| energy.count());
+    let sampled_rounds = exchange.energies().first().map_or(0, |energy| energy.count());
     let caption = format!(
         "Energy and native contacts by temperature ({sampled_rounds} rounds after equilibration)"
     );
     let mut table = Table::new(caption, ["T", "mean energy", "sd", "contacts Q"]);
     let temperatures = exchange.plan().ladder.temperatures();
-    for ((t, energy), contacts) in temperatures
-        .iter()
-        .zip(exchange.energies())
-        .zip(record.contacts_by_rung())
+    for ((t, energy), contacts) in
+        temperatures.iter().zip(exchange.energies()).zip(record.contacts_by_rung())
     {
         table.push([
             format!("{t:.4}"),
@@ -39,17 +34,14 @@ pub fn energies(exchange: &Exchange, record: &Record) -> Table {
 pub fn pairs(exchange: &Exchange) -> Table {
     let columns = ["pair", "tried", "accepted", "acceptance"];
     let mut table = Table::new("Exchanges between neighbouring temperatures", columns);
-    for (pair, temperatures) in exchange
-        .pairs()
-        .iter()
-        .zip(exchange.plan().ladder.temperatures().windows(2))
+    for (pair, temperatures) in
+        exchange.pairs().iter().zip(exchange.plan().ladder.temperatures().windows(2))
     {
         table.push([
             pair_name(temperatures),
             pair.tried.to_string(),
             pair.accepted.to_string(),
-            pair.acceptance()
-                .map_or("-".to_owned(), |share| format!("{share:.2}")),
+            pair.acceptance().map_or("-".to_owned(), |share| format!("{share:.2}")),
         ]);
     }
     table
@@ -68,10 +60,7 @@ pub fn ledger(record: &Record) -> Table {
     let mut table = Table::new(caption, ["what", "value"]);
     let received = u64::from(record.received());
     table.push(["Tasks submitted".to_owned(), tasks.submitted.to_string()]);
-    table.push([
-        "Attempts assigned".to_owned(),
-        counters.attempts.to_string(),
-    ]);
+    table.push(["Attempts assigned".to_owned(), counters.attempts.to_string()]);
     table.push(["= results received".to_owned(), received.to_string()]);
     for (cause, count) in &counters.losses {
         table.push([format!("+ lost: {cause}"), count.to_string()]);
@@ -91,42 +80,29 @@ pub fn ledger(record: &Record) -> Table {
         table.push([name.to_owned(), unaccounted.to_string()]);
     }
     let run_times = record.walls();
-    table.push([
-        "Execution time, mean (s)".to_owned(),
-        format!("{:.3}", run_times.mean()),
-    ]);
+    table.push(["Execution time, mean (s)".to_owned(), format!("{:.3}", run_times.mean())]);
     table.push([
         "Execution time, sd (s)".to_owned(),
         format!("{:.3}", run_times.standard_deviation()),
     ]);
     table.push(["Workers".to_owned(), workers(record).to_string()]);
     table.push(["Sites".to_owned(), record.sites().count().to_string()]);
-    table.push([
-        "Makespan (s)".to_owned(),
-        format!("{:.1}", record.makespan()),
-    ]);
+    table.push(["Makespan (s)".to_owned(), format!("{:.1}", record.makespan())]);
     table
 }
 
 /// Returns the sum of the sites' peak worker counts.
 pub fn workers(record: &Record) -> u32 {
-    let peaks = record.sites().map(|site| {
-        site.workers
-            .iter()
-            .map(|(_, count)| *count)
-            .max()
-            .unwrap_or(0)
-    });
+    let peaks =
+        record.sites().map(|site| site.workers.iter().map(|(_, count)| *count).max().unwrap_or(0));
     peaks.sum()
 }
 
 /// Summarizes the numbers of a run in one sentence.
 pub fn counts(record: &Record) -> String {
     let (tasks, counters) = (&record.last_status().tasks, record.counted());
-    let sites: Vec<String> = record
-        .sites()
-        .map(|site| format!("{} {}", site.name, site.runs.len()))
-        .collect();
+    let sites: Vec<String> =
+        record.sites().map(|site| format!("{} {}", site.name, site.runs.len())).collect();
     format!(
         "{} tasks, {} attempts, {} lost; tasks by site: {}; makespan {:.1} s, with start {:.1} s",
         tasks.submitted,
@@ -154,17 +130,11 @@ pub fn progress(exchange: &Exchange, record: &Record, rounds: u32) -> String {
 pub fn checks(exchange: &Exchange, record: &Record) -> Vec<(CheckResult, String)> {
     let failures = record.failures();
     if !failures.is_empty() {
-        return failures
-            .iter()
-            .map(|failure| (CheckResult::NotOk, failure.clone()))
-            .collect();
+        return failures.iter().map(|failure| (CheckResult::NotOk, failure.clone())).collect();
     }
     let tasks = (
         CheckResult::Ok,
-        format!(
-            "all {} tasks ran and their results were received",
-            record.received()
-        ),
+        format!("all {} tasks ran and their results were received", record.received()),
     );
     let mut checks = vec![tasks];
     if exchange.round() < ensemble::ROUNDS {
@@ -192,10 +162,7 @@ fn passed_checks(exchange: &Exchange) -> [String; 2] {
     let rates = || exchange.pairs().iter().filter_map(|pair| pair.acceptance());
     let (lowest, highest) = (rates().fold(1.0, f64::min), rates().fold(0.0, f64::max));
     [
-        format!(
-            "the mean energy rises with the temperature, from {:.1} to {:.1}",
-            ends.0, ends.1
-        ),
+        format!("the mean energy rises with the temperature, from {:.1} to {:.1}", ends.0, ends.1),
         format!(
             "every pair of neighbours traded replicas and refused to: acceptance from {lowest:.2} to {highest:.2}"
         ),

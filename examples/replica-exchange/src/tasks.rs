@@ -32,10 +32,9 @@ impl DemoTasks {
     pub fn new(dir: &Path) -> Result<DemoTasks, CommandError> {
         let mut files = Vec::new();
         let mut inputs = Vec::new();
-        for (name, contents, mode) in [
-            (PROGRAM, GOMODEL, 0o755),
-            (STRUCTURE_FILE, UBIQUITIN, 0o644),
-        ] {
+        for (name, contents, mode) in
+            [(PROGRAM, GOMODEL, 0o755), (STRUCTURE_FILE, UBIQUITIN, 0o644)]
+        {
             let path = dir.join(name);
             let result = fs::write(&path, contents)
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)));
@@ -43,15 +42,8 @@ impl DemoTasks {
             let digest = Digest(*blake3::hash(contents).as_bytes());
             inputs.push(InputFile {
                 name: sandbox_path(name),
-                file: FileRef {
-                    digest,
-                    bytes: contents.len() as u64,
-                },
-                kind: if name == PROGRAM {
-                    InputKind::Program
-                } else {
-                    InputKind::Data
-                },
+                file: FileRef { digest, bytes: contents.len() as u64 },
+                kind: if name == PROGRAM { InputKind::Program } else { InputKind::Data },
             });
             files.push((digest, path));
         }
@@ -81,11 +73,7 @@ impl DemoTasks {
     /// Builds the body of `task`. `state` is the replica's state file from the previous round.
     pub fn body(&self, task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
         let mut command = vec![PROGRAM_PATH.to_owned()];
-        command.extend(ensemble::arguments(
-            task,
-            STRUCTURE_FILE,
-            ensemble::MD_STEPS,
-        ));
+        command.extend(ensemble::arguments(task, STRUCTURE_FILE, ensemble::MD_STEPS));
         let inputs = state.map(|state| InputFile {
             name: state.name.clone(),
             file: state.file,
@@ -136,19 +124,13 @@ mod tests {
         let body = tasks.body(task, None);
         let arguments: Vec<&str> = body.argv.iter().collect();
         // Run 50 simulation steps instead of `MD_STEPS`, to keep the test fast.
-        let shorter = arguments
-            .iter()
-            .map(|word| if *word == "5000" { "50" } else { word });
+        let shorter = arguments.iter().map(|word| if *word == "5000" { "50" } else { word });
         let output = process::Command::new(arguments[0])
             .args(shorter.skip(1))
             .current_dir(dir.path())
             .output()
             .expect("the simulation program starts");
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         assert!(crate::rounds::Answer::parse(&output.stdout).is_some());
         assert!(dir.path().join(body.outputs[0].name.as_str()).is_file());
     }
@@ -159,20 +141,13 @@ mod tests {
         let tasks = DemoTasks::new(dir.path()).expect("the demo's files can be written");
         let mut exchange = ensemble::exchange(1);
         // Finish the first round with an arbitrary energy for each replica.
-        exchange
-            .finish_round(&[-80.0; ensemble::RUNGS])
-            .expect("a round");
+        exchange.finish_round(&[-80.0; ensemble::RUNGS]).expect("a round");
         let task = &exchange.round_tasks()[0];
         let state = ReturnedFile::new(
             sandbox_path(
-                task.state_in
-                    .as_ref()
-                    .expect("a task of the second round has an input state"),
+                task.state_in.as_ref().expect("a task of the second round has an input state"),
             ),
-            FileRef {
-                digest: Digest([7; 32]),
-                bytes: 9,
-            },
+            FileRef { digest: Digest([7; 32]), bytes: 9 },
             OutputLocation::Master,
         );
         let body = tasks.body(task, Some(&state));

@@ -76,20 +76,10 @@ fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let width = end / f64::from(BINS);
     let points = (0..=BINS).map(|bin| {
         let (from, to) = (f64::from(bin) * width, f64::from(bin + 1) * width);
-        let busy = site
-            .runs
-            .iter()
-            .map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
+        let busy = site.runs.iter().map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
         let mean = busy.sum::<f64>() / width;
         // The last point only closes the last bin.
-        (
-            from,
-            if bin < BINS && mean.is_finite() {
-                mean
-            } else {
-                0.0
-            },
-        )
+        (from, if bin < BINS && mean.is_finite() { mean } else { 0.0 })
     });
     points.collect()
 }
@@ -114,10 +104,7 @@ fn finished_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let counts = (0..=site.runs.len()).map(|count| count as f64);
     // The line starts at the origin, and repeats the final count at `end`.
     std::iter::once((0.0, 0.0))
-        .chain(
-            ends.into_iter()
-                .zip(counts.skip(1).chain([site.runs.len() as f64])),
-        )
+        .chain(ends.into_iter().zip(counts.skip(1).chain([site.runs.len() as f64])))
         .collect()
 }
 
@@ -142,14 +129,7 @@ mod tests {
         let running = running_tasks(&site(), 42.0);
         assert_eq!(running[..3], [(0.0, 1.0), (1.0, 1.5), (2.0, 1.0)]);
         assert_eq!(running.last(), Some(&(42.0, 0.0)));
-        let workers = [
-            (0.0, 0.0),
-            (0.5, 0.0),
-            (0.5, 1.0),
-            (0.6, 1.0),
-            (0.6, 2.0),
-            (42.0, 2.0),
-        ];
+        let workers = [(0.0, 0.0), (0.5, 0.0), (0.5, 1.0), (0.6, 1.0), (0.6, 2.0), (42.0, 2.0)];
         assert_eq!(connected_workers(&site(), 42.0), workers);
         let finished = [(0.0, 0.0), (2.0, 1.0), (42.0, 2.0), (42.0, 2.0)];
         assert_eq!(finished_tasks(&site(), 42.0), finished);
@@ -160,18 +140,12 @@ mod tests {
         let full = Timeline {
             end_s: 42.0,
             sites: vec![site()],
-            events: vec![Event {
-                at_s: 0.5,
-                description: "tasks & more".to_owned(),
-            }],
+            events: vec![Event { at_s: 0.5, description: "tasks & more".to_owned() }],
         };
         for (timeline, letters) in [(full, 1), (Timeline::default(), 0)] {
             let figure = timeline.chart().draw("timeline").html();
             let figure = figure.as_str();
-            assert!(
-                !figure.contains("NaN") && !figure.contains("inf"),
-                "{figure}"
-            );
+            assert!(!figure.contains("NaN") && !figure.contains("inf"), "{figure}");
             assert_eq!(figure.matches("class=\"event\"").count(), letters);
         }
     }

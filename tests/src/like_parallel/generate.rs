@@ -158,23 +158,13 @@ impl Case {
     /// Generates a case from `seed`.
     pub fn generate(seed: u64) -> Case {
         let (mut rng, mut case) = (Rng::new(seed), Case::default());
-        for name in [
-            "ref.txt",
-            "beside.txt",
-            "in/beside.txt",
-            "parts/1.txt",
-            "parts/2.txt",
-        ] {
+        for name in ["ref.txt", "beside.txt", "in/beside.txt", "parts/1.txt", "parts/2.txt"] {
             case.add_file(name.as_bytes());
         }
-        case.files
-            .push((b"settings.sh".to_vec(), b"SETTING=7\n".to_vec()));
+        case.files.push((b"settings.sh".to_vec(), b"SETTING=7\n".to_vec()));
         let has_files = rng.permille(600);
-        let first_arguments = if has_files {
-            case.draw_files(&mut rng)
-        } else {
-            draw_values(&mut rng)
-        };
+        let first_arguments =
+            if has_files { case.draw_files(&mut rng) } else { draw_values(&mut rng) };
         let position = case.draw_sources(&mut rng, first_arguments);
         match rng.below(100) {
             0..5 => case.draw_difference(&mut rng),
@@ -198,10 +188,7 @@ impl Case {
     pub fn arguments(&self, command: &[String]) -> Vec<OsString> {
         let options = self.options.iter().map(OsString::from);
         let sources = self.sources.iter().cloned().map(OsString::from_vec);
-        options
-            .chain(command.iter().map(OsString::from))
-            .chain(sources)
-            .collect()
+        options.chain(command.iter().map(OsString::from)).chain(sources).collect()
     }
 
     fn add_file(&mut self, path: &[u8]) {
@@ -238,11 +225,7 @@ impl Case {
             Vec::from_iter(pairs.flat_map(|(one, other)| [one, between, other, end].concat()))
         };
         let terminated_by = |end: &[u8]| {
-            Vec::from_iter(
-                first_arguments
-                    .iter()
-                    .flat_map(|argument| [argument, end].concat()),
-            )
+            Vec::from_iter(first_arguments.iter().flat_map(|argument| [argument, end].concat()))
         };
         let (options, list_file): (&[&str], _) = match kind {
             0..3 => (&[], None),
@@ -266,13 +249,11 @@ impl Case {
             self.files.push((b"list".to_vec(), list_file));
             self.sources.extend([b"::::".to_vec(), b"list".to_vec()]);
         } else {
-            self.sources
-                .extend([b":::".to_vec()].into_iter().chain(first_arguments));
+            self.sources.extend([b":::".to_vec()].into_iter().chain(first_arguments));
         }
         if matches!(kind, 8 | 10 | 11) {
             let separator = if kind == 11 { ":::+" } else { ":::" };
-            self.sources
-                .extend([separator.into()].into_iter().chain(second_arguments));
+            self.sources.extend([separator.into()].into_iter().chain(second_arguments));
         }
         if kind < 5 { "" } else { "1" }
     }
@@ -306,13 +287,8 @@ impl Case {
         self.parallel_command = vec![line.clone()];
         self.muster_command = vec![line.clone()];
         if line.contains('{') && rng.permille(150) {
-            let shell = *rng.pick(&[
-                "bash -c",
-                "bash --norc -O extglob -c",
-                "bash -uo nounset -c",
-            ]);
-            self.muster_command
-                .splice(0..0, shell.split(' ').map(str::to_owned));
+            let shell = *rng.pick(&["bash -c", "bash --norc -O extglob -c", "bash -uo nounset -c"]);
+            self.muster_command.splice(0..0, shell.split(' ').map(str::to_owned));
         }
     }
 
@@ -328,11 +304,7 @@ impl fmt::Debug for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list_file = self.files.iter().find(|(name, _)| name == b"list");
         let list_file = list_file.map(|(_, contents)| contents.escape_ascii().to_string());
-        write!(
-            f,
-            "{:?}, list: {list_file:?}",
-            self.arguments(&self.muster_command)
-        )
+        write!(f, "{:?}, list: {list_file:?}", self.arguments(&self.muster_command))
     }
 }
 

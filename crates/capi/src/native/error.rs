@@ -38,8 +38,7 @@ thread_local! {
 /// Returns the error code of this thread's most recent call that can fail.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_error_code() -> c_int {
-    LAST.try_with(|last| last.borrow().0)
-        .unwrap_or(MUSTER_FAILED)
+    LAST.try_with(|last| last.borrow().0).unwrap_or(MUSTER_FAILED)
 }
 
 /// Returns the error message of this thread's most recent call that can fail, or "" if the call

@@ -8,8 +8,7 @@ use std::{env, mem};
 /// Returns the directories to search: this library's directory and its sibling `bin` directory.
 pub fn program_dirs() -> Vec<PathBuf> {
     let dirs = library_dir().into_iter();
-    dirs.flat_map(|dir| [dir.clone(), dir.join("../bin")])
-        .collect()
+    dirs.flat_map(|dir| [dir.clone(), dir.join("../bin")]).collect()
 }
 
 /// Returns the directory of the shared library, or of the executable if linked statically.
@@ -21,10 +20,7 @@ fn library_dir() -> Option<PathBuf> {
         (!info.dli_fname.is_null()).then(|| CStr::from_ptr(info.dli_fname))?
     };
     let object_path = Path::new(OsStr::from_bytes(name.to_bytes()));
-    let file = if object_path
-        .extension()
-        .is_some_and(|extension| extension == "so")
-    {
+    let file = if object_path.extension().is_some_and(|extension| extension == "so") {
         object_path.canonicalize()
     } else {
         env::current_exe()

@@ -74,9 +74,7 @@ pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<
         if let Some(project) = project.optional() {
             settings.register_as(project, catalog_addresses(None))?;
         }
-        Ok(muster_queue::new(without_signals(|| {
-            QueueHandle::open(&settings, CLIENT_TYPE)
-        })?))
+        Ok(muster_queue::new(without_signals(|| QueueHandle::open(&settings, CLIENT_TYPE))?))
     })
 }
 
@@ -94,10 +92,7 @@ pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
     // Leave the thread's last error unchanged, because a garbage collector may call this function
     // at any time.
     catch_panic(|| {
-        if let Err(error) = queue
-            .as_ref()
-            .map_or(Ok(()), |queue| queue.queue.check_not_forked())
-        {
+        if let Err(error) = queue.as_ref().map_or(Ok(()), |queue| queue.queue.check_not_forked()) {
             // Leak the queue, because after a fork its locks may be held by threads that no longer
             // exist.
             std::mem::forget(queue);
@@ -170,12 +165,8 @@ pub extern "C" fn muster_update(
         if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
-        let value = value
-            .optional()
-            .map_or(OptionValue::Flag(true), OptionValue::Text);
-        queue
-            .queue
-            .update(vec![number], &[(name.required()?, value)])?;
+        let value = value.optional().map_or(OptionValue::Flag(true), OptionValue::Text);
+        queue.queue.update(vec![number], &[(name.required()?, value)])?;
         Ok(())
     })
 }
@@ -189,9 +180,7 @@ pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int 
         if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
-        queue
-            .queue
-            .request(|reply| QueueRequest::Cancel(vec![number], reply))?;
+        queue.queue.request(|reply| QueueRequest::Cancel(vec![number], reply))?;
         Ok(())
     })
 }
@@ -222,23 +211,15 @@ pub extern "C" fn muster_get_stats(
 
 impl muster_queue {
     fn new(queue: QueueHandle) -> Box<muster_queue> {
-        let tasks = Mutex::new(Tasks {
-            pending_tags: BTreeMap::new(),
-            returned: 0,
-            failed: 0,
-        });
+        let tasks = Mutex::new(Tasks { pending_tags: BTreeMap::new(), returned: 0, failed: 0 });
         Box::new(muster_queue { queue, tasks })
     }
 
     pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
         let settings = MasterSettings::private("local")?;
-        let queue = muster_queue::new(without_signals(|| {
-            QueueHandle::open(&settings, CLIENT_TYPE)
-        })?);
-        let host_cores = thread::available_parallelism()?
-            .get()
-            .try_into()
-            .unwrap_or(u16::MAX);
+        let queue =
+            muster_queue::new(without_signals(|| QueueHandle::open(&settings, CLIENT_TYPE))?);
+        let host_cores = thread::available_parallelism()?.get().try_into().unwrap_or(u16::MAX);
         queue.add_workers(1, if cores == 0 { host_cores } else { cores })?;
         Ok(queue)
     }
@@ -283,30 +264,21 @@ impl muster_queue {
             let mut tasks = lock(&self.tasks);
             if let Some(ended) = state.take_ended(1).pop() {
                 state.accept_taken(&ended);
-                let tag = tasks
-                    .pending_tags
-                    .remove(&ended.record.number)
-                    .unwrap_or_default();
+                let tag = tasks.pending_tags.remove(&ended.record.number).unwrap_or_default();
                 let result = muster_result::new(ended, tag);
                 tasks.returned += 1;
                 tasks.failed += u64::from(result.ok == 0);
                 return Ok(result);
             }
             if tasks.pending_tags.is_empty() {
-                return Err(Error(
-                    MUSTER_EMPTY,
-                    "there is no task to wait for".to_owned(),
-                ));
+                return Err(Error(MUSTER_EMPTY, "there is no task to wait for".to_owned()));
             }
             drop(tasks);
             let remaining =
                 timeout.saturating_sub(Duration::from_micros(clock.now().since(start).0));
             state.wait_for_ended(remaining.min(POLL_INTERVAL))?;
             if remaining.is_zero() {
-                return Err(Error(
-                    MUSTER_TIMEOUT,
-                    "no task ended before the timeout".to_owned(),
-                ));
+                return Err(Error(MUSTER_TIMEOUT, "no task ended before the timeout".to_owned()));
             }
         }
     }
@@ -326,9 +298,7 @@ impl Drop for muster_queue {
 fn run_on_masked_thread<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T> {
     thread::scope(|scope| {
         let thread = without_signals(|| thread::Builder::new().spawn_scoped(scope, call))?;
-        Ok(thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }
 

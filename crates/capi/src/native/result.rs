@@ -59,16 +59,10 @@ impl muster_result {
     pub fn new(mut ended: EndedTask, tag: OwnedText) -> muster_result {
         let read = |stream: &StreamContents| {
             let bytes = stream.read().unwrap_or_else(|error| {
-                ended.error = Some(TaskError::NotDownloaded {
-                    cause: error.to_string(),
-                    code: 0,
-                });
+                ended.error = Some(TaskError::NotDownloaded { cause: error.to_string(), code: 0 });
                 Vec::new()
             });
-            muster_bytes {
-                length: bytes.len(),
-                data: OwnedText::new(bytes),
-            }
+            muster_bytes { length: bytes.len(), data: OwnedText::new(bytes) }
         };
         let [output, errors] = [&ended.downloaded.stdout, &ended.downloaded.stderr].map(read);
         muster_result {
@@ -80,13 +74,7 @@ impl muster_result {
                 Some(error) => error.exit_code().unwrap_or(-1),
             },
             kind: OwnedText::new(ended.status_word()),
-            detail: OwnedText::new(
-                ended
-                    .error
-                    .as_ref()
-                    .map(TaskError::detail)
-                    .unwrap_or_default(),
-            ),
+            detail: OwnedText::new(ended.error.as_ref().map(TaskError::detail).unwrap_or_default()),
             tag,
             output,
             errors,

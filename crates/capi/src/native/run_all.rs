@@ -33,10 +33,8 @@ pub unsafe extern "C" fn muster_run_all(
         codes.write(code_of(|| {
             let count = in_range("the count", *present(count)?)?;
             let mut tasks = Vec::new();
-            for ((line, inputs), outputs) in array(lines, count)?
-                .iter()
-                .zip(array(inputs, count)?)
-                .zip(array(outputs, count)?)
+            for ((line, inputs), outputs) in
+                array(lines, count)?.iter().zip(array(inputs, count)?).zip(array(outputs, count)?)
             {
                 tasks.push(build_task(line, inputs, outputs)?);
             }
@@ -63,11 +61,8 @@ fn build_task(line: &Text, inputs: &Text, outputs: &Text) -> Result<TaggedTask, 
 
 /// Returns the exit codes in the order of the tasks.
 fn run(project: String, tasks: Vec<TaggedTask>) -> Result<Vec<c_int>, Error> {
-    let queue = if project.is_empty() {
-        muster_queue::local(0)
-    } else {
-        muster_queue::connect(project)
-    }?;
+    let queue =
+        if project.is_empty() { muster_queue::local(0) } else { muster_queue::connect(project) }?;
     let count = tasks.len();
     for task in tasks {
         queue.submit(task)?;

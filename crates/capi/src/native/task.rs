@@ -29,11 +29,7 @@ pub struct TaggedTask {
 /// shell, pass NULL and call `muster_task_add_word`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_create(line: Text) -> Option<Box<muster_task>> {
-    value_of(|| {
-        Ok(Box::new(muster_task(Mutex::new(TaggedTask::new(
-            line.optional(),
-        )))))
-    })
+    value_of(|| Ok(Box::new(muster_task(Mutex::new(TaggedTask::new(line.optional()))))))
 }
 
 /// Frees a task. Copies that were already submitted are not affected.
@@ -45,9 +41,7 @@ pub extern "C" fn muster_task_free(task: Option<Box<muster_task>>) {
 /// Appends to the command: first the program, then one argument per call. No shell is involved.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -> c_int {
-    change(task, |description| {
-        description.task.add_word(word.required()?)
-    })
+    change(task, |description| description.task.add_word(word.required()?))
 }
 
 /// Sets the option that `muster submit` calls `name`. The value has the same syntax as on the
@@ -70,12 +64,8 @@ pub extern "C" fn muster_task_set_option(
     name: Text,
     value: Text,
 ) -> c_int {
-    let value = value
-        .optional()
-        .map_or(OptionValue::Flag(true), OptionValue::Text);
-    change(task, |description| {
-        description.task.set(&name.required()?, &value)
-    })
+    let value = value.optional().map_or(OptionValue::Flag(true), OptionValue::Text);
+    change(task, |description| description.task.set(&name.required()?, &value))
 }
 
 /// Adds a file, directory or URL as an input, which is read when the task is submitted. The task
@@ -123,10 +113,7 @@ pub extern "C" fn muster_task_set_env(
     value: Text,
 ) -> c_int {
     change(task, |description| {
-        description.task.set(
-            "env",
-            &OptionValue::Named(name.required()?, value.required()?),
-        )
+        description.task.set("env", &OptionValue::Named(name.required()?, value.required()?))
     })
 }
 
@@ -134,11 +121,8 @@ pub extern "C" fn muster_task_set_env(
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Text) -> c_int {
     change(task, |description| {
-        description.task.options_mut().feature = names
-            .required()?
-            .split_ascii_whitespace()
-            .map(str::to_owned)
-            .collect();
+        description.task.options_mut().feature =
+            names.required()?.split_ascii_whitespace().map(str::to_owned).collect();
         Ok(())
     })
 }
@@ -156,9 +140,7 @@ pub extern "C" fn muster_task_set_tag(task: Option<&muster_task>, tag: Text) -> 
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_category(task: Option<&muster_task>, category: Text) -> c_int {
     change(task, |description| {
-        description
-            .task
-            .set("category", &OptionValue::Text(category.required()?))
+        description.task.set("category", &OptionValue::Text(category.required()?))
     })
 }
 
@@ -225,22 +207,16 @@ impl TaggedTask {
     }
 
     pub fn add_output(&mut self, path: PathBuf, name: Option<String>) -> Result<(), CallError> {
-        self.task
-            .add_output(sandbox_name(&path, name)?, path::absolute(path)?)
+        self.task.add_output(sandbox_name(&path, name)?, path::absolute(path)?)
     }
 }
 
 fn set_number(task: Option<&muster_task>, name: &str, number: f64) -> c_int {
-    change(task, |description| {
-        description.task.set(name, &OptionValue::Number(number))
-    })
+    change(task, |description| description.task.set(name, &OptionValue::Number(number)))
 }
 
 fn sandbox_name(path: &Path, name: Option<String>) -> Result<String, CallError> {
-    remote_name(
-        &os_text::encode(path.as_os_str().as_encoded_bytes()),
-        name.as_deref(),
-    )
+    remote_name(&os_text::encode(path.as_os_str().as_encoded_bytes()), name.as_deref())
 }
 
 /// Locks the task, applies `change` to it and returns a `MUSTER_*` error code.

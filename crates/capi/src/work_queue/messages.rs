@@ -36,13 +36,7 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
 pub fn refuse(name: &str, reason: &str) {
     static WARNED_FUNCTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if lock(&WARNED_FUNCTIONS).insert(name.to_owned()) {
-        print(
-            name,
-            &format!(
-                "not supported by Muster: {}",
-                limitation(reason).unwrap_or(reason)
-            ),
-        );
+        print(name, &format!("not supported by Muster: {}", limitation(reason).unwrap_or(reason)));
     }
     set_errno(libc::ENOSYS);
 }
@@ -50,9 +44,7 @@ pub fn refuse(name: &str, reason: &str) {
 /// Returns the `errno` of the underlying OS error, or `EIO` if there is none.
 fn error_number(error: &(dyn std::error::Error + 'static)) -> c_int {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
-    causes
-        .find_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error())
-        .unwrap_or(libc::EIO)
+    causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error()).unwrap_or(libc::EIO)
 }
 
 fn print(name: &str, text: &str) {

@@ -49,20 +49,11 @@ pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
     checked("create", || {
         let port = in_range("the port", port.max(0))?;
         let manager = without_signals(|| SharedManager::start((port, port), None))?;
-        let name = manager
-            .lock()?
-            .listener
-            .name
-            .as_ref()
-            .map(OwnedText::new)
-            .unwrap_or_default();
+        let name = manager.lock()?.listener.name.as_ref().map(OwnedText::new).unwrap_or_default();
         let port = manager.lock()?.listener.queue.address().port();
         Ok(Box::new(work_queue {
             port,
-            state: Arc::new(SharedQueueState {
-                manager,
-                tasks: Mutex::default(),
-            }),
+            state: Arc::new(SharedQueueState { manager, tasks: Mutex::default() }),
             name: Mutex::new(name),
             watches_children: AtomicBool::new(false),
         }))
@@ -88,11 +79,7 @@ pub extern "C" fn work_queue_ssl_create(
 pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
     let Some(queue) = queue else { return };
     checked("delete", || {
-        let close_result = queue
-            .state
-            .manager
-            .lock()
-            .map(|mut manager| manager.close());
+        let close_result = queue.state.manager.lock().map(|mut manager| manager.close());
         if close_result.is_err() {
             // Leak the queue, because it belongs to the parent of this forked process.
             mem::forget(queue);
@@ -157,9 +144,7 @@ pub extern "C" fn work_queue_wait_for_tag(
     tag: Text,
     timeout: c_int,
 ) -> Option<NonNull<work_queue_task>> {
-    checked("wait_for_tag", || {
-        present(queue)?.wait(tag.optional().as_deref(), timeout.into())
-    })?
+    checked("wait_for_tag", || present(queue)?.wait(tag.optional().as_deref(), timeout.into()))?
 }
 
 /// Like `work_queue_wait`, but accepts fractions of a second. This is a Muster extension.
@@ -182,11 +167,9 @@ pub extern "C" fn work_queue_enable_process_module(queue: Option<&work_queue>) {
 /// Returns whether all tasks have been returned, or no more can be returned.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_empty(queue: Option<&work_queue>) -> c_int {
-    with_manager("empty", queue, |manager| {
-        Ok(manager.first_task(None).is_none())
-    })
-    .unwrap_or(true)
-    .into()
+    with_manager("empty", queue, |manager| Ok(manager.first_task(None).is_none()))
+        .unwrap_or(true)
+        .into()
 }
 
 /// Returns whether more tasks would keep more workers busy.
@@ -201,10 +184,8 @@ pub extern "C" fn work_queue_task_state(
     queue: Option<&work_queue>,
     id: c_int,
 ) -> work_queue_task_state_t {
-    with_manager("task_state", queue, |manager| {
-        manager.task_state(id.try_into().unwrap_or(0))
-    })
-    .unwrap_or(0)
+    with_manager("task_state", queue, |manager| manager.task_state(id.try_into().unwrap_or(0)))
+        .unwrap_or(0)
 }
 
 /// Cancels a task and returns it; NULL if there is none.
@@ -236,9 +217,7 @@ pub extern "C" fn work_queue_cancel_by_tasktag(
 pub extern "C" fn work_queue_cancel_oldest(
     queue: Option<&work_queue>,
 ) -> Option<NonNull<work_queue_task>> {
-    let id = with_manager("cancel_oldest", queue, |manager| {
-        Ok(manager.first_task(None))
-    })??;
+    let id = with_manager("cancel_oldest", queue, |manager| Ok(manager.first_task(None)))??;
     work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
 }
 
@@ -266,10 +245,7 @@ impl work_queue {
     ) -> Result<Option<NonNull<work_queue_task>>, CallError> {
         let mut remaining = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         let report = loop {
-            let wait_result = self
-                .state
-                .manager
-                .wait(tag, remaining.min(CHILD_POLL_INTERVAL));
+            let wait_result = self.state.manager.wait(tag, remaining.min(CHILD_POLL_INTERVAL));
             remaining = remaining.saturating_sub(CHILD_POLL_INTERVAL);
             match wait_result {
                 Ok(Waited::Ended(report)) => break report,
@@ -280,15 +256,13 @@ impl work_queue {
                 Err(error) => self.state.manager.lock()?.fail_all(&error),
             }
         };
-        Ok(lock(&self.state.tasks)
-            .remove(&report.id)
-            .map(|SubmittedTask(mut pointer)| {
-                // SAFETY: see `SubmittedTask`.
-                let task = unsafe { pointer.as_mut() };
-                task.muster.queue = Weak::new();
-                task.end(&report);
-                pointer
-            }))
+        Ok(lock(&self.state.tasks).remove(&report.id).map(|SubmittedTask(mut pointer)| {
+            // SAFETY: see `SubmittedTask`.
+            let task = unsafe { pointer.as_mut() };
+            task.muster.queue = Weak::new();
+            task.end(&report);
+            pointer
+        }))
     }
 
     fn has_exited_child(&self) -> bool {
@@ -321,19 +295,14 @@ impl SharedQueueState {
 fn check_supported(task: &mut work_queue_task) -> Result<(), CallError> {
     // Coprocesses are unsupported, and so is an earliest start time (in seconds) in the future.
     let (name, reason) = if task.coprocess.optional().is_some() {
-        (
-            "task_specify_coprocess",
-            "coprocesses are available only in Python",
-        )
+        ("task_specify_coprocess", "coprocesses are available only in Python")
     } else if task.requested().start * 1e3 > (wall_ms() + 1) as f64 {
         ("task_specify_start_time_min", "specify_start_time_min")
     } else {
         return Ok(());
     };
     refuse(name, reason);
-    Err(CallError::invalid(format!(
-        "work_queue_{name} is not supported by Muster"
-    )))
+    Err(CallError::invalid(format!("work_queue_{name} is not supported by Muster")))
 }
 
 /// How often a wait checks for exited child processes.

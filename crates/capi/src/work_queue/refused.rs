@@ -66,10 +66,7 @@ pub extern "C" fn work_queue_enable_category_resource(
     _resource: Text,
     _on: c_int,
 ) -> c_int {
-    refuse(
-        "enable_category_resource",
-        "specify_category_autolabel_resource",
-    );
+    refuse("enable_category_resource", "specify_category_autolabel_resource");
     0
 }
 
@@ -135,49 +132,34 @@ pub extern "C" fn work_queue_specify_keepalive_timeout(
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_manager_preferred_connection(_queue: Option<&work_queue>, mode: Text) {
     if mode.bytes() != Some(b"by_ip") {
-        refuse(
-            "manager_preferred_connection",
-            "specify_manager_preferred_connection",
-        );
+        refuse("manager_preferred_connection", "specify_manager_preferred_connection");
     }
 }
 
 /// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_debug_path(_queue: Option<&work_queue>, _path: Text) {
-    refuse(
-        "specify_debug_path",
-        "Muster does not register logs with a log server",
-    );
+    refuse("specify_debug_path", "Muster does not register logs with a log server");
 }
 
 /// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_tlq_port(_queue: Option<&work_queue>, port: c_int) {
     if port != 0 {
-        refuse(
-            "specify_tlq_port",
-            "Muster does not register logs with a log server",
-        );
+        refuse("specify_tlq_port", "Muster does not register logs with a log server");
     }
 }
 
 /// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_set_bandwidth_limit(_queue: Option<&work_queue>, _bandwidth: Text) {
-    refuse(
-        "set_bandwidth_limit",
-        "set bandwidth limits at the foreman of each site",
-    );
+    refuse("set_bandwidth_limit", "set bandwidth limits at the foreman of each site");
 }
 
 /// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_get_effective_bandwidth(_queue: Option<&work_queue>) -> f64 {
-    refuse(
-        "get_effective_bandwidth",
-        "the time of transfers is not measured",
-    );
+    refuse("get_effective_bandwidth", "the time of transfers is not measured");
     0.0
 }
 
@@ -235,9 +217,6 @@ pub extern "C" fn work_queue_generate_disk_alloc_full_filename(
     _directory: Text,
     _id: c_int,
 ) -> OwnedText {
-    refuse(
-        "generate_disk_alloc_full_filename",
-        "workers do not create loop devices",
-    );
+    refuse("generate_disk_alloc_full_filename", "workers do not create loop devices");
     OwnedText::default()
 }

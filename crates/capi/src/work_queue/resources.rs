@@ -85,9 +85,7 @@ impl rmsummary {
     /// Sets each resource that is in `amounts` to `choose(old amount, new amount)`.
     fn merge(&mut self, amounts: &Amounts, choose: fn(f64, f64) -> f64) {
         for (name, field) in self.fields() {
-            *field = amounts
-                .get(name)
-                .map_or(*field, |amount| choose(*field, *amount));
+            *field = amounts.get(name).map_or(*field, |amount| choose(*field, *amount));
         }
     }
 }
@@ -113,20 +111,14 @@ pub extern "C" fn muster_rmsummary_copy(
     deep: c_int,
 ) -> Option<Box<rmsummary>> {
     summary.map(|summary| {
-        if deep == 0 {
-            rmsummary::of(&summary.amounts())
-        } else {
-            Box::new(summary.clone())
-        }
+        if deep == 0 { rmsummary::of(&summary.amounts()) } else { Box::new(summary.clone()) }
     })
 }
 
 /// Returns the amount of a resource.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_get(summary: Option<&rmsummary>, name: Text) -> f64 {
-    summary
-        .and_then(|summary| summary.amounts().remove(&name.optional()?))
-        .unwrap_or(-1.0)
+    summary.and_then(|summary| summary.amounts().remove(&name.optional()?)).unwrap_or(-1.0)
 }
 
 /// Sets the amount of a resource. Returns 0 if the name is unknown.
@@ -137,9 +129,7 @@ pub extern "C" fn muster_rmsummary_set(
     amount: f64,
 ) -> c_int {
     let entry = summary.and_then(|summary| {
-        summary
-            .fields()
-            .find(|(field_name, _)| name.bytes() == Some(field_name.as_bytes()))
+        summary.fields().find(|(field_name, _)| name.bytes() == Some(field_name.as_bytes()))
     });
     entry.map(|(_, field)| *field = amount).is_some().into()
 }
@@ -180,11 +170,8 @@ pub extern "C" fn muster_rmsummary_parse_string(json: Text) -> Option<Box<rmsumm
             None => {}
         }
     }
-    summary.category = object
-        .get("category")
-        .and_then(Value::as_str)
-        .map(OwnedText::new)
-        .unwrap_or_default();
+    summary.category =
+        object.get("category").and_then(Value::as_str).map(OwnedText::new).unwrap_or_default();
     Some(summary)
 }
 
@@ -202,9 +189,8 @@ pub extern "C" fn muster_rmsummary_print_string(
         .into_iter()
         .map(|(name, amount)| (name.clone(), json!([amount, unit_of(&name)])));
     let category = summary.category.optional().filter(|_| only_resources == 0);
-    let fields: Value = pairs
-        .chain(category.map(|name| ("category".to_owned(), name.into())))
-        .collect();
+    let fields: Value =
+        pairs.chain(category.map(|name| ("category".to_owned(), name.into()))).collect();
     OwnedText::new(fields.to_string())
 }
 

@@ -40,10 +40,7 @@ pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_password(queue: Option<&work_queue>, password: Text) {
     with_manager("specify_password", queue, |manager| {
-        restart(
-            manager,
-            ListenerChange::Password(present(password.bytes())?.to_vec()),
-        )
+        restart(manager, ListenerChange::Password(present(password.bytes())?.to_vec()))
     });
 }
 
@@ -70,10 +67,7 @@ pub extern "C" fn work_queue_specify_catalog_server(
     port: c_int,
 ) {
     with_manager("specify_catalog_server", queue, |manager| {
-        restart(
-            manager,
-            ListenerChange::Catalog(format!("{}:{port}", host.required()?)),
-        )
+        restart(manager, ListenerChange::Catalog(format!("{}:{port}", host.required()?)))
     });
 }
 
@@ -88,11 +82,9 @@ pub extern "C" fn work_queue_specify_catalog_servers(queue: Option<&work_queue>,
 /// Writes statistics to a file. Returns 1, or 0 on an error.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_log(queue: Option<&work_queue>, path: Text) -> c_int {
-    with_manager("specify_log", queue, |manager| {
-        Ok(manager.logs.open_stats(&path.path()?)?)
-    })
-    .is_some()
-    .into()
+    with_manager("specify_log", queue, |manager| Ok(manager.logs.open_stats(&path.path()?)?))
+        .is_some()
+        .into()
 }
 
 /// Logs task events to a file. Returns 1, or 0 on an error.
@@ -123,17 +115,13 @@ pub extern "C" fn work_queue_specify_algorithm(
     queue: Option<&work_queue>,
     algorithm: work_queue_schedule_t,
 ) {
-    with_manager("specify_algorithm", queue, |manager| {
-        manager.settings.set_algorithm(algorithm)
-    });
+    with_manager("specify_algorithm", queue, |manager| manager.settings.set_algorithm(algorithm));
 }
 
 /// Sets one of `WORK_QUEUE_TASK_ORDER_*`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_task_order(queue: Option<&work_queue>, order: c_int) {
-    with_manager("specify_task_order", queue, |manager| {
-        manager.settings.set_task_order(order)
-    });
+    with_manager("specify_task_order", queue, |manager| manager.settings.set_task_order(order));
 }
 
 /// Aborts attempts that exceed this multiple of their category's mean run time. A multiple of 0
@@ -159,9 +147,7 @@ pub extern "C" fn work_queue_activate_fast_abort_category(
     multiplier: f64,
 ) -> c_int {
     with_manager("activate_fast_abort_category", queue, |manager| {
-        manager
-            .settings
-            .set_fast_abort(category.optional(), multiplier);
+        manager.settings.set_fast_abort(category.optional(), multiplier);
         Ok(multiplier == 0.0)
     })
     .unwrap_or(true)
@@ -176,9 +162,7 @@ pub extern "C" fn work_queue_specify_category_mode(
     mode: work_queue_category_mode_t,
 ) -> c_int {
     with_manager("specify_category_mode", queue, |manager| {
-        manager
-            .settings
-            .set_mode(category.optional().unwrap_or("default".to_owned()), mode)
+        manager.settings.set_mode(category.optional().unwrap_or("default".to_owned()), mode)
     })
     .is_some()
     .into()
@@ -192,9 +176,7 @@ pub extern "C" fn work_queue_specify_category_max_concurrent(
     most: c_int,
 ) {
     with_manager("specify_category_max_concurrent", queue, |manager| {
-        category
-            .required()
-            .map(|name| manager.set_max_concurrent(&name, most.into()))
+        category.required().map(|name| manager.set_max_concurrent(&name, most.into()))
     });
 }
 
@@ -223,13 +205,7 @@ pub extern "C" fn work_queue_specify_category_max_resources(
     category: Text,
     resources: Option<&rmsummary>,
 ) {
-    set_bound(
-        "specify_category_max_resources",
-        queue,
-        category.optional(),
-        Bound::Max,
-        resources,
-    );
+    set_bound("specify_category_max_resources", queue, category.optional(), Bound::Max, resources);
 }
 
 /// Sets the minimum resources per task in a category.
@@ -239,13 +215,7 @@ pub extern "C" fn work_queue_specify_category_min_resources(
     category: Text,
     resources: Option<&rmsummary>,
 ) {
-    set_bound(
-        "specify_category_min_resources",
-        queue,
-        category.optional(),
-        Bound::Min,
-        resources,
-    );
+    set_bound("specify_category_min_resources", queue, category.optional(), Bound::Min, resources);
 }
 
 /// Sets the resources for tasks in a category that request none.
@@ -293,9 +263,7 @@ pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text
 /// Unblocks all hosts.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_unblock_all(queue: Option<&work_queue>) {
-    with_manager("unblock_all", queue, |manager| {
-        manager.listener.unblock(None)
-    });
+    with_manager("unblock_all", queue, |manager| manager.listener.unblock(None));
 }
 
 /// Blocks or unblocks a host, and returns the number of workers with this name. The workers stay
@@ -325,11 +293,7 @@ pub extern "C" fn work_queue_tune(queue: Option<&work_queue>, name: Text, value:
         if let Some(reason) = limitation(&name) {
             refuse(&format!("tune({name})"), reason);
         }
-        Ok(if manager.settings.tune(&name, value) {
-            0
-        } else {
-            -1
-        })
+        Ok(if manager.settings.tune(&name, value) { 0 } else { -1 })
     })
     .unwrap_or(-1)
 }

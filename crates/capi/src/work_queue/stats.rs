@@ -136,42 +136,28 @@ pub extern "C" fn work_queue_get_stats_category(
     category: Text,
     stats: Option<&mut MaybeUninit<work_queue_stats>>,
 ) {
-    fill(
-        queue,
-        StatsScope::Category(category.optional().as_deref().unwrap_or("default")),
-        stats,
-    );
+    fill(queue, StatsScope::Category(category.optional().as_deref().unwrap_or("default")), stats);
 }
 
 /// Returns a JSON list, which the caller must free. `request` is "queue", "tasks", "workers" or
 /// "categories".
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_status(queue: Option<&work_queue>, request: Text) -> OwnedText {
-    let status = with_manager("status", queue, |manager| {
-        manager.status(&request.required()?)
-    });
-    status
-        .map(|status| OwnedText::new(status.to_string()))
-        .unwrap_or_default()
+    let status = with_manager("status", queue, |manager| manager.status(&request.required()?));
+    status.map(|status| OwnedText::new(status.to_string())).unwrap_or_default()
 }
 
 /// Returns a NULL-terminated array that gives the number of `workers` for each number of `cores`.
 /// The caller must free the summaries and the array.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_workers_summary(queue: Option<&work_queue>) -> *mut *mut rmsummary {
-    let counts = with_manager("workers_summary", queue, |manager| {
-        manager.workers_by_cores()
-    });
+    let counts = with_manager("workers_summary", queue, |manager| manager.workers_by_cores());
     let summaries = counts.into_iter().flatten().map(|(cores, workers)| {
         let mut summary = muster_rmsummary_create(-1.0);
         (summary.cores, summary.workers) = (cores as f64, workers as f64);
         Box::into_raw(summary)
     });
-    summaries
-        .chain([ptr::null_mut()])
-        .collect::<Vec<_>>()
-        .leak()
-        .as_mut_ptr()
+    summaries.chain([ptr::null_mut()]).collect::<Vec<_>>().leak().as_mut_ptr()
 }
 
 fn fill(

@@ -125,10 +125,7 @@ pub extern "C" fn work_queue_task_specify_environment_variable(
     value: Text,
 ) {
     if let Some(task) = task {
-        task.muster
-            .spec
-            .environment
-            .extend(name.optional().map(|name| (name, value.optional())));
+        task.muster.spec.environment.extend(name.optional().map(|name| (name, value.optional())));
     }
 }
 
@@ -235,9 +232,5 @@ pub extern "C" fn work_queue_task_specify_coprocess(
 }
 
 fn to_seconds_or_unset(microseconds: i64) -> f64 {
-    if microseconds > 0 {
-        microseconds as f64 / 1e6
-    } else {
-        -1.0
-    }
+    if microseconds > 0 { microseconds as f64 / 1e6 } else { -1.0 }
 }

@@ -39,9 +39,7 @@ pub extern "C" fn work_queue_task_specify_directory(
     recursive: c_int,
 ) -> c_int {
     if kind == WORK_QUEUE_INPUT && recursive == 0 {
-        add_file("task_specify_directory", task, &remote, || {
-            Ok(FileSpec::EmptyDirectory)
-        })
+        add_file("task_specify_directory", task, &remote, || Ok(FileSpec::EmptyDirectory))
     } else {
         work_queue_task_specify_file(task, local, remote, kind, flags)
     }
@@ -160,10 +158,7 @@ fn add_file(
     spec: impl FnOnce() -> Result<FileSpec, CallError>,
 ) -> c_int {
     let result = checked(name, || {
-        let file = TaskFile {
-            remote: remote_name("", Some(&remote.required()?))?,
-            spec: spec()?,
-        };
+        let file = TaskFile { remote: remote_name("", Some(&remote.required()?))?, spec: spec()? };
         present(task)?.muster.spec.files.push(file);
         Ok(())
     });

@@ -111,8 +111,7 @@ impl work_queue_task {
 
     /// Returns the requested resources, creating an empty summary if the field is NULL.
     pub fn requested(&mut self) -> &mut rmsummary {
-        self.resources_requested
-            .get_or_insert_with(|| muster_rmsummary_create(-1.0))
+        self.resources_requested.get_or_insert_with(|| muster_rmsummary_create(-1.0))
     }
 
     /// Builds the task's specification from the current values of the C fields.
@@ -124,10 +123,7 @@ impl work_queue_task {
             category: self.category.optional().unwrap_or_default(),
             priority: self.priority,
             algorithm: self.worker_selection_algorithm,
-            end_ms: resources
-                .get("end")
-                .filter(|end| **end > 0.0)
-                .map(|end| (end * 1e3) as u64),
+            end_ms: resources.get("end").filter(|end| **end > 0.0).map(|end| (end * 1e3) as u64),
             resources,
             ..self.muster.spec.clone()
         }
@@ -161,9 +157,7 @@ impl work_queue_task {
         );
         self.hostname = OwnedText::new(ended.map_or("", |ended| &ended.worker));
         self.host = OwnedText::new(
-            ended
-                .map(|ended| format!("{}@{}", ended.worker, ended.site))
-                .unwrap_or_default(),
+            ended.map(|ended| format!("{}@{}", ended.worker, ended.site)).unwrap_or_default(),
         );
         self.try_count = ended.map_or(0, |ended| ended.attempts.cast_signed());
         let outputs = ended.iter().flat_map(|ended| &ended.downloaded.outputs);
@@ -178,9 +172,7 @@ impl work_queue_task {
 
     /// Fills in the time fields. Transfers are not timed, so they appear to take no time.
     fn set_times(&mut self, end: u64, run_time_us: u64) {
-        let start_us = end
-            .saturating_sub(run_time_us)
-            .max(self.time_when_submitted);
+        let start_us = end.saturating_sub(run_time_us).max(self.time_when_submitted);
         [
             self.time_when_commit_start,
             self.time_when_commit_end,
@@ -205,14 +197,8 @@ impl work_queue_task {
             self.cmd_execution_time,
             self.total_cmd_execution_time,
         ] = [run_time_us; 4];
-        let exhausted_time = if self.exhausted_attempts > 0 {
-            run_time_us
-        } else {
-            0
-        };
-        [
-            self.time_workers_execute_exhaustion,
-            self.total_cmd_exhausted_execute_time,
-        ] = [exhausted_time; 2];
+        let exhausted_time = if self.exhausted_attempts > 0 { run_time_us } else { 0 };
+        [self.time_workers_execute_exhaustion, self.total_cmd_exhausted_execute_time] =
+            [exhausted_time; 2];
     }
 }

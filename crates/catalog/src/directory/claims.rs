@@ -45,13 +45,7 @@ impl Directory {
             Some(_) => return Err(Refusal::OwnedByOther),
             // The name is unclaimed, but it may be registered. With `replaces`, remove a
             // registration that was made under the requester's own certificate name.
-            None => {
-                replaces
-                    && self
-                        .items
-                        .get(key)
-                        .is_some_and(|item| item.owner == *requester)
-            }
+            None => replaces && self.items.get(key).is_some_and(|item| item.owner == *requester),
         };
         if must_remove_old_registration {
             self.remove_item(key);
@@ -74,9 +68,7 @@ impl Directory {
         master: MasterId,
         epoch: Epoch,
     ) -> CommandResult {
-        if self
-            .claim_of(key)
-            .is_some_and(|existing| existing.master != master)
+        if self.claim_of(key).is_some_and(|existing| existing.master != master)
             || self.has_synced_standby(master)
         {
             return Err(Refusal::OwnedByOther);
@@ -117,8 +109,5 @@ impl Directory {
 }
 
 fn claim_key(project: &Key) -> Key {
-    Key {
-        kind: KeyKind::Claim,
-        name: project.name.clone(),
-    }
+    Key { kind: KeyKind::Claim, name: project.name.clone() }
 }

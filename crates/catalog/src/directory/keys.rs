@@ -25,10 +25,7 @@ impl Directory {
         if member.peer != *requester {
             return CommandReply::Refused(Refusal::NotAllowed);
         }
-        let member = Member {
-            addresses: addresses.to_vec(),
-            ..member.clone()
-        };
+        let member = Member { addresses: addresses.to_vec(), ..member.clone() };
         let item = self.new_item(requester, Value::Member(member), None);
         let version = item.version;
         self.insert_item(key, item);
@@ -59,17 +56,11 @@ impl Directory {
 
 /// Returns the key of a replica's member entry.
 pub(crate) fn member_key(node: NodeId) -> Key {
-    Key {
-        kind: KeyKind::Member,
-        name: format!("{:016x}", node.0),
-    }
+    Key { kind: KeyKind::Member, name: format!("{:016x}", node.0) }
 }
 
 pub(crate) fn token_key(hash: &[u8; 32]) -> Key {
-    Key {
-        kind: KeyKind::Token,
-        name: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
-    }
+    Key { kind: KeyKind::Token, name: hash.iter().map(|byte| format!("{byte:02x}")).collect() }
 }
 
 /// What an item adds to the directory's hash and size.
@@ -82,10 +73,7 @@ pub(super) struct HashAndSize {
 /// Returns the hash of an item with its key, and its encoded size.
 pub(super) fn hash_and_size(key: &Key, item: &Item) -> HashAndSize {
     let bytes = encode(&(key, item));
-    HashAndSize {
-        hash: short_hash(&bytes),
-        bytes: bytes.len() as u64,
-    }
+    HashAndSize { hash: short_hash(&bytes), bytes: bytes.len() as u64 }
 }
 
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {

@@ -38,21 +38,18 @@ impl Directory {
             version: version + 1,
             ..new
         };
-        self.check_capacity(&key, &item)
-            .map(|()| self.insert_item(key, item))
+        self.check_capacity(&key, &item).map(|()| self.insert_item(key, item))
     }
 
     /// Returns whether the process of `master` that runs in `epoch` has been superseded by a newer
     /// primary. The epoch is a counter that grows when a master restarts or its standby takes over.
     pub(super) fn has_later_primary(&self, master: MasterId, epoch: Epoch) -> bool {
-        self.primary_of(master)
-            .is_some_and(|record| record.epoch > epoch)
+        self.primary_of(master).is_some_and(|record| record.epoch > epoch)
     }
 
     /// Returns whether `master` has a standby that is in sync.
     pub(super) fn has_synced_standby(&self, master: MasterId) -> bool {
-        self.primary_of(master)
-            .is_some_and(|record| record.standby.is_some())
+        self.primary_of(master).is_some_and(|record| record.standby.is_some())
     }
 
     fn primary_of(&self, master: MasterId) -> Option<&PrimaryRecord> {
@@ -65,16 +62,11 @@ impl Directory {
     /// Evicts the oldest unused record if there are already `PRIMARIES_MAX` records. A record is
     /// unused if its master holds no project name and has no standby in sync.
     fn evict_primary_if_full(&mut self) -> Result<(), Refusal> {
-        if self
-            .count_by_kind
-            .get(&KeyKind::Primary)
-            .is_none_or(|count| *count < PRIMARIES_MAX)
-        {
+        if self.count_by_kind.get(&KeyKind::Primary).is_none_or(|count| *count < PRIMARIES_MAX) {
             return Ok(());
         }
-        let records = self
-            .items
-            .range(Key::of_primary(MasterId(0))..=Key::of_primary(MasterId(u64::MAX)));
+        let records =
+            self.items.range(Key::of_primary(MasterId(0))..=Key::of_primary(MasterId(u64::MAX)));
         let unused = records.filter(|(key, item)| self.is_unused(key, item));
         let oldest: Option<(Revision, &Key)> = unused.map(|(key, item)| (item.changed, key)).min();
         let key = oldest.ok_or(Refusal::Full)?.1.clone();
@@ -86,13 +78,9 @@ impl Directory {
         let Value::Primary(record) = &item.value else {
             return false;
         };
-        let project_key = Key {
-            kind: KeyKind::Project,
-            name: record.project.clone(),
-        };
-        let holds_project_name = self
-            .claim_of(&project_key)
-            .is_some_and(|claim| Key::of_primary(claim.master) == *key);
+        let project_key = Key { kind: KeyKind::Project, name: record.project.clone() };
+        let holds_project_name =
+            self.claim_of(&project_key).is_some_and(|claim| Key::of_primary(claim.master) == *key);
         !holds_project_name && record.standby.is_none()
     }
 }

@@ -93,15 +93,9 @@ impl Directory {
 
     pub(super) fn insert_session(&mut self, number: u64, session: Session) {
         self.hash_sum = self.hash_sum.wrapping_add(hash_of(&(number, &session)));
-        let last_use = SessionUse {
-            log_index: session.last_used,
-            number,
-        };
+        let last_use = SessionUse { log_index: session.last_used, number };
         self.sessions_by_use.insert(last_use);
-        let client_sessions = self
-            .sessions_by_owner
-            .entry(session.owner.clone())
-            .or_default();
+        let client_sessions = self.sessions_by_owner.entry(session.owner.clone()).or_default();
         client_sessions.insert(last_use);
         self.sessions.insert(number, session);
     }
@@ -110,10 +104,7 @@ impl Directory {
         let Some(session) = self.sessions.remove(&number) else {
             return;
         };
-        let last_use = SessionUse {
-            log_index: session.last_used,
-            number,
-        };
+        let last_use = SessionUse { log_index: session.last_used, number };
         self.sessions_by_use.remove(&last_use);
         if let Some(client_sessions) = self.sessions_by_owner.get_mut(&session.owner) {
             client_sessions.remove(&last_use);

@@ -49,9 +49,8 @@ impl Directory {
     /// # Errors
     /// Fails if the bytes are damaged, malformed or were written by a newer release.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        let (checksum, body) = bytes
-            .split_at_checked(CHECKSUM_BYTES)
-            .ok_or(InvalidSnapshot::Damaged)?;
+        let (checksum, body) =
+            bytes.split_at_checked(CHECKSUM_BYTES).ok_or(InvalidSnapshot::Damaged)?;
         if blake3::hash(body).as_bytes() != checksum {
             return Err(InvalidSnapshot::Damaged);
         }
@@ -92,22 +91,13 @@ impl Directory {
             sum = sum.wrapping_add(encoded.hash);
             bytes += encoded.bytes;
             *counts.entry(key.kind).or_insert(0_usize) += 1;
-            assert!(
-                item.created <= item.changed,
-                "{key:?} changed before it was created"
-            );
-            assert!(
-                item.changed <= self.revision,
-                "{key:?} changed after the current revision"
-            );
+            assert!(item.created <= item.changed, "{key:?} changed before it was created");
+            assert!(item.changed <= self.revision, "{key:?} changed after the current revision");
         }
         let sessions_by_use: BTreeSet<SessionUse> = self
             .sessions
             .iter()
-            .map(|(number, session)| SessionUse {
-                log_index: session.last_used,
-                number: *number,
-            })
+            .map(|(number, session)| SessionUse { log_index: session.last_used, number: *number })
             .collect();
         let owner_entries = self.sessions_by_owner.values().flatten().copied();
         assert_eq!(
@@ -120,15 +110,9 @@ impl Directory {
         }
         assert_eq!(self.hash_sum, sum, "the hash follows from the state");
         assert_eq!(self.item_bytes, bytes, "the bytes follow from the items");
-        assert_eq!(
-            self.sessions_by_use, sessions_by_use,
-            "sessions_by_use matches the sessions"
-        );
+        assert_eq!(self.sessions_by_use, sessions_by_use, "sessions_by_use matches the sessions");
         let nonzero_counts = self.count_by_kind.iter().filter(|(_, count)| **count > 0);
-        assert!(
-            nonzero_counts.eq(counts.iter()),
-            "the counts follow from the items"
-        );
+        assert!(nonzero_counts.eq(counts.iter()), "the counts follow from the items");
         let changes_with_revisions = self.changes.iter().rev().zip((0..=self.revision.0).rev());
         changes_with_revisions.for_each(|(change, expected)| {
             assert_eq!(change.revision.0, expected, "changes have no gaps")

@@ -16,10 +16,7 @@ impl Directory {
     /// Returns a page that contains only the item under `key`, or an empty page if there is none.
     pub(crate) fn get_page(&self, key: &Key, age: Span) -> ItemPage {
         let item = self.items.get(key).cloned();
-        let named_item = item.map(|item| NamedItem {
-            key: key.clone(),
-            item,
-        });
+        let named_item = item.map(|item| NamedItem { key: key.clone(), item });
         ItemPage {
             items: named_item.into_iter().collect(),
             next: None,
@@ -31,10 +28,7 @@ impl Directory {
     /// Returns one page of the matching items, sorted by name and starting after the name `after`.
     /// Costs O(items of `filter.kind`).
     pub fn list(&self, filter: &Filter, after: Option<&str>, limit: u32, age: Span) -> ItemPage {
-        let key = |name: &str| Key {
-            kind: filter.kind,
-            name: name.to_owned(),
-        };
+        let key = |name: &str| Key { kind: filter.kind, name: name.to_owned() };
         let prefix = match &filter.names {
             Pattern::All => "",
             Pattern::Prefix(prefix) => prefix,
@@ -47,27 +41,16 @@ impl Directory {
         let candidates = self.items.range((first, Bound::Unbounded));
         let candidates = candidates
             .take_while(|(key, _)| key.kind == filter.kind && key.name.starts_with(prefix));
-        let mut page = ItemPage {
-            items: Vec::new(),
-            next: None,
-            revision: self.revision,
-            age,
-        };
+        let mut page = ItemPage { items: Vec::new(), next: None, revision: self.revision, age };
         let limit = (limit.max(1) as usize).min(PAGE_ITEMS_MAX);
         let mut bytes = 0;
         for (key, item) in candidates.filter(|(key, _)| matches(&filter.names, &key.name)) {
             if page.items.len() >= limit || bytes >= PAGE_BYTES_MAX {
-                page.next = page
-                    .items
-                    .last()
-                    .map(|named_item| named_item.key.name.clone());
+                page.next = page.items.last().map(|named_item| named_item.key.name.clone());
                 break;
             }
             bytes += encode(&(key, item)).len();
-            page.items.push(NamedItem {
-                key: key.clone(),
-                item: item.clone(),
-            });
+            page.items.push(NamedItem { key: key.clone(), item: item.clone() });
         }
         page
     }

@@ -38,14 +38,7 @@ impl Fixture {
     ) -> CommandReply {
         self.log_index += 1;
         let requester = requester.clone();
-        self.directory.apply(
-            self.log_index,
-            &Proposal {
-                requester,
-                id,
-                command,
-            },
-        )
+        self.directory.apply(self.log_index, &Proposal { requester, id, command })
     }
 
     fn open_session(&mut self, requester: &Peer) -> u64 {
@@ -150,18 +143,12 @@ fn name_is_exclusive_until_its_owner_removes_it() {
         expect_refusal(&fixture.run(&master("other"), remove.clone())),
         Refusal::OwnedByOther
     );
-    assert!(matches!(
-        fixture.run(&master("fold"), remove),
-        CommandReply::Done { version: 0, .. }
-    ));
+    assert!(matches!(fixture.run(&master("fold"), remove), CommandReply::Done { version: 0, .. }));
     assert!(matches!(
         fixture.run(&master("other"), register("fold", 9)),
         CommandReply::Done { version: 1, .. }
     ));
-    assert_eq!(
-        fixture.item(&key).map(|item| item.owner.name.as_str()),
-        Some("other")
-    );
+    assert_eq!(fixture.item(&key).map(|item| item.owner.name.as_str()), Some("other"));
 }
 
 #[test]
@@ -172,14 +159,9 @@ fn older_epoch_cannot_replace_a_newer_registration() {
         expect_refusal(&fixture.run(&master("fold"), register("fold", 2))),
         Refusal::Outdated
     );
-    let old = CatalogCommand::Renew {
-        key: key(KeyKind::Project, "fold"),
-        value: Some(project(2, 0)),
-    };
-    assert_eq!(
-        expect_refusal(&fixture.run(&master("fold"), old)),
-        Refusal::Outdated
-    );
+    let old =
+        CatalogCommand::Renew { key: key(KeyKind::Project, "fold"), value: Some(project(2, 0)) };
+    assert_eq!(expect_refusal(&fixture.run(&master("fold"), old)), Refusal::Outdated);
     assert!(matches!(
         fixture.run(&master("fold"), register("fold", 4)),
         CommandReply::Done { version: 2, .. }
@@ -191,10 +173,7 @@ fn renewal_advances_the_revision_only_if_the_value_changes() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let before = fixture.directory.revision();
-    let renew = |value| CatalogCommand::Renew {
-        key: key(KeyKind::Project, "fold"),
-        value,
-    };
+    let renew = |value| CatalogCommand::Renew { key: key(KeyKind::Project, "fold"), value };
     fixture.run(&master("fold"), renew(None));
     // The project was registered with 5 waiting tasks, so this is the same value.
     fixture.run(&master("fold"), renew(Some(project(1, 5))));
@@ -204,10 +183,7 @@ fn renewal_advances_the_revision_only_if_the_value_changes() {
     assert_eq!(
         expect_refusal(&fixture.run(
             &master("fold"),
-            CatalogCommand::Renew {
-                key: key(KeyKind::Project, "gone"),
-                value: None
-            }
+            CatalogCommand::Renew { key: key(KeyKind::Project, "gone"), value: None }
         )),
         Refusal::NotFound
     );
@@ -219,17 +195,8 @@ fn expiry_is_refused_after_a_renewal() {
     fixture.run(&master("fold"), register("fold", 1));
     let key = key(KeyKind::Project, "fold");
     // `renewals` is how many renewals the catalog's leader had seen when it proposed the expiry.
-    let expire = |renewals| CatalogCommand::Expire {
-        key: key.clone(),
-        renewals,
-    };
-    fixture.run(
-        &master("fold"),
-        CatalogCommand::Renew {
-            key: key.clone(),
-            value: None,
-        },
-    );
+    let expire = |renewals| CatalogCommand::Expire { key: key.clone(), renewals };
+    fixture.run(&master("fold"), CatalogCommand::Renew { key: key.clone(), value: None });
     assert_eq!(
         expect_refusal(&fixture.apply(&catalog(), None, expire(0))),
         Refusal::AlreadySuperseded
@@ -239,45 +206,22 @@ fn expiry_is_refused_after_a_renewal() {
         Refusal::NotAllowed,
         "only the catalog ends leases"
     );
-    assert!(matches!(
-        fixture.apply(&catalog(), None, expire(1)),
-        CommandReply::Done { .. }
-    ));
+    assert!(matches!(fixture.apply(&catalog(), None, expire(1)), CommandReply::Done { .. }));
     assert!(fixture.item(&key).is_none());
-    assert_eq!(
-        expect_refusal(&fixture.apply(&catalog(), None, expire(1))),
-        Refusal::NotFound
-    );
+    assert_eq!(expect_refusal(&fixture.apply(&catalog(), None, expire(1))), Refusal::NotFound);
 }
 
 #[test]
 fn an_invitation_is_used_once() {
     let mut fixture = Fixture::default();
     let (hash, lease) = ([7; 32], Span::secs(600));
-    let grant = Grant {
-        role: Role::Foreman,
-        site: "east".to_owned(),
-        name: None,
-    };
-    let invite = CatalogCommand::Invite {
-        hash,
-        grant: grant.clone(),
-        lease,
-    };
-    assert_eq!(
-        expect_refusal(&fixture.run(&master("fold"), invite.clone())),
-        Refusal::NotAllowed
-    );
+    let grant = Grant { role: Role::Foreman, site: "east".to_owned(), name: None };
+    let invite = CatalogCommand::Invite { hash, grant: grant.clone(), lease };
+    assert_eq!(expect_refusal(&fixture.run(&master("fold"), invite.clone())), Refusal::NotAllowed);
     fixture.run(&user(), invite);
     let redeem = CatalogCommand::Redeem { hash };
-    assert_eq!(
-        fixture.run(&catalog(), redeem.clone()),
-        CommandReply::Granted { grant }
-    );
-    assert_eq!(
-        expect_refusal(&fixture.run(&catalog(), redeem)),
-        Refusal::NotFound
-    );
+    assert_eq!(fixture.run(&catalog(), redeem.clone()), CommandReply::Granted { grant });
+    assert_eq!(expect_refusal(&fixture.run(&catalog(), redeem)), Refusal::NotFound);
 }
 
 #[test]
@@ -303,10 +247,7 @@ fn settings_support_compare_and_swap() {
         expect_refusal(&fixture.run(&master("m"), put("a", b"3", Precondition::Any))),
         Refusal::NotAllowed
     );
-    let delete = |expect| CatalogCommand::Delete {
-        key: key(KeyKind::Setting, "a"),
-        expect,
-    };
+    let delete = |expect| CatalogCommand::Delete { key: key(KeyKind::Setting, "a"), expect };
     assert_eq!(
         expect_refusal(&fixture.run(&user(), delete(Precondition::Version(1)))),
         Refusal::VersionMismatch { version: 2 }
@@ -315,10 +256,7 @@ fn settings_support_compare_and_swap() {
         fixture.run(&user(), delete(Precondition::Version(2))),
         CommandReply::Done { version: 0, .. }
     ));
-    assert_eq!(
-        expect_refusal(&fixture.run(&user(), delete(Precondition::Any))),
-        Refusal::NotFound
-    );
+    assert_eq!(expect_refusal(&fixture.run(&user(), delete(Precondition::Any))), Refusal::NotFound);
 }
 
 #[test]
@@ -327,16 +265,8 @@ fn c10_retry_is_applied_once_and_evicted_session_is_refused() {
     let session = fixture.open_session(&user());
     let command_id = |seq| Some(CommandId { session, seq });
     let first = fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any));
-    assert_eq!(
-        fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any)),
-        first
-    );
-    assert_eq!(
-        fixture
-            .item(&key(KeyKind::Setting, "a"))
-            .map(|item| item.version),
-        Some(1)
-    );
+    assert_eq!(fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any)), first);
+    assert_eq!(fixture.item(&key(KeyKind::Setting, "a")).map(|item| item.version), Some(1));
     fixture.apply(&user(), command_id(2), put("a", b"2", Precondition::Any));
     assert_eq!(
         expect_refusal(&fixture.apply(&user(), command_id(1), put("a", b"1", Precondition::Any))),
@@ -382,10 +312,9 @@ fn user_raises_the_command_version_one_step_at_a_time() {
         Refusal::Outdated
     );
     assert_eq!(
-        expect_refusal(&fixture.run(
-            &master("m"),
-            CatalogCommand::SetCommandVersion { version: 2 }
-        )),
+        expect_refusal(
+            &fixture.run(&master("m"), CatalogCommand::SetCommandVersion { version: 2 })
+        ),
         Refusal::NotAllowed
     );
     fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 2 });
@@ -400,17 +329,11 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
         key: name.clone(),
         value: project(epoch, 5),
         lease: Span::secs(60),
-        claim: ProjectClaim {
-            master: MasterId(id),
-            owner: owner.to_owned(),
-        },
+        claim: ProjectClaim { master: MasterId(id), owner: owner.to_owned() },
         replaces,
     };
-    let release = |id| CatalogCommand::Release {
-        key: name.clone(),
-        master: MasterId(id),
-        epoch: Epoch(1),
-    };
+    let release =
+        |id| CatalogCommand::Release { key: name.clone(), master: MasterId(id), epoch: Epoch(1) };
     assert_eq!(
         expect_refusal(&fixture.run(&requester, claim(1, "ada", 1, false))),
         Refusal::NeedsUpgrade
@@ -438,10 +361,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     ] {
         let reply = fixture.run(&requester, command.clone());
         if is_done {
-            assert!(
-                matches!(reply, CommandReply::Done { .. }),
-                "{command:?}: {reply:?}"
-            );
+            assert!(matches!(reply, CommandReply::Done { .. }), "{command:?}: {reply:?}");
         } else {
             assert_eq!(expect_refusal(&reply), Refusal::OwnedByOther, "{command:?}");
         }
@@ -462,11 +382,7 @@ fn set_primary(
         process: 1,
         standby: standby.map(muster_proto::MirrorId),
     };
-    CatalogCommand::SetPrimary {
-        master: MasterId(master_id),
-        record,
-        expect: expected_version,
-    }
+    CatalogCommand::SetPrimary { master: MasterId(master_id), record, expect: expected_version }
 }
 
 #[test]
@@ -478,10 +394,7 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
         key: name.clone(),
         value: project(epoch, 5),
         lease: Span::secs(60),
-        claim: ProjectClaim {
-            master: MasterId(id),
-            owner: "ada".to_owned(),
-        },
+        claim: ProjectClaim { master: MasterId(id), owner: "ada".to_owned() },
         replaces: true,
     };
     let release = |epoch| CatalogCommand::Release {
@@ -499,10 +412,7 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
         // Master 1 runs in epoch 5 with standby 9. The last argument is the record's expected
         // version, so a second write with 0 fails.
         (set_primary(1, 5, Some(9), 0), None),
-        (
-            set_primary(1, 6, None, 0),
-            Some(Refusal::VersionMismatch { version: 1 }),
-        ),
+        (set_primary(1, 6, None, 0), Some(Refusal::VersionMismatch { version: 1 })),
         // Master 1 claims the name, which cannot be taken or released while the standby exists.
         (claim(1, 5), None),
         (claim(2, 1), Some(Refusal::OwnedByOther)),
@@ -512,21 +422,12 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
         (release(5), Some(Refusal::Outdated)),
         (release(6), None),
         (claim(1, 5), Some(Refusal::Outdated)),
-        (
-            CatalogCommand::Remove {
-                key: Key::of_primary(MasterId(1)),
-            },
-            Some(Refusal::NotAllowed),
-        ),
+        (CatalogCommand::Remove { key: Key::of_primary(MasterId(1)) }, Some(Refusal::NotAllowed)),
         (claim(2, 1), None),
     ] {
         let reply = fixture.run(&requester, command.clone());
         let is_done = matches!(reply, CommandReply::Done { .. });
-        assert_eq!(
-            (!is_done).then(|| expect_refusal(&reply)),
-            refusal,
-            "{command:?}"
-        );
+        assert_eq!((!is_done).then(|| expect_refusal(&reply)), refusal, "{command:?}");
     }
 }
 
@@ -539,12 +440,7 @@ fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
         fixture.run(&requester, set_primary(id, 1, (id == 1).then_some(9), 0));
     }
 
-    let is_kept = |id| {
-        fixture
-            .directory
-            .get(&Key::of_primary(MasterId(id)))
-            .is_some()
-    };
+    let is_kept = |id| fixture.directory.get(&Key::of_primary(MasterId(id))).is_some();
     // Master 1 is the oldest but has a standby, so master 2 is evicted.
     assert_eq!([1, 2, 3].map(is_kept), [true, false, true]);
 }
@@ -555,19 +451,14 @@ fn item_count_and_size_are_limited() {
     let big = vec![0; 16 << 10];
     let replies = (0..)
         .map(|number| fixture.run(&user(), put(&format!("s{number}"), &big, Precondition::Any)));
-    let count = replies
-        .take_while(|reply| matches!(reply, CommandReply::Done { .. }))
-        .count();
+    let count = replies.take_while(|reply| matches!(reply, CommandReply::Done { .. })).count();
     assert!(
         // The directory's 11 MiB hold about 700 settings of 16 KiB.
         (600..720).contains(&count),
         "{count} settings of 16 KiB fit"
     );
     let long = put("long", &vec![0; (16 << 10) + 1], Precondition::Any);
-    assert_eq!(
-        expect_refusal(&fixture.run(&user(), long)),
-        Refusal::Malformed
-    );
+    assert_eq!(expect_refusal(&fixture.run(&user(), long)), Refusal::Malformed);
 
     let mut fixture = Fixture::default();
     let session = fixture.open_session(&user());
@@ -592,20 +483,12 @@ fn item_count_and_size_are_limited() {
 fn lists_are_paginated_and_filtered() {
     let mut fixture = Fixture::default();
     for number in 0..2_500 {
-        fixture.run(
-            &user(),
-            put(&format!("n{number:04}"), b"", Precondition::Any),
-        );
+        fixture.run(&user(), put(&format!("n{number:04}"), b"", Precondition::Any));
     }
     fixture.run(&master("fold"), register("n-project", 1));
-    let filter = |names| Filter {
-        kind: KeyKind::Setting,
-        names,
-    };
+    let filter = |names| Filter { kind: KeyKind::Setting, names };
     let list = |names, after: Option<&str>, limit| {
-        fixture
-            .directory
-            .list(&filter(names), after, limit, Span::ZERO)
+        fixture.directory.list(&filter(names), after, limit, Span::ZERO)
     };
     let (mut names, mut after) = (Vec::new(), None);
     loop {
@@ -618,24 +501,11 @@ fn lists_are_paginated_and_filtered() {
         }
     }
     assert!(names.is_sorted() && names.len() == 2_500);
-    assert_eq!(
-        list(Pattern::Prefix("n01".to_owned()), None, u32::MAX)
-            .items
-            .len(),
-        100
-    );
+    assert_eq!(list(Pattern::Prefix("n01".to_owned()), None, u32::MAX).items.len(), 100);
     // The glob matches n0500, n0510, ..., n0590, and likewise n1500 to n1590.
-    assert_eq!(
-        list(Pattern::Glob("n?5*0".to_owned()), None, u32::MAX)
-            .items
-            .len(),
-        20
-    );
+    assert_eq!(list(Pattern::Glob("n?5*0".to_owned()), None, u32::MAX).items.len(), 20);
     let page = list(Pattern::Prefix("n01".to_owned()), Some("n0150"), 10);
-    assert_eq!(
-        page.items.first().map(|named| named.key.name.as_str()),
-        Some("n0151")
-    );
+    assert_eq!(page.items.first().map(|named| named.key.name.as_str()), Some("n0151"));
     assert_eq!(page.next.as_deref(), Some("n0160"));
 }
 
@@ -643,21 +513,13 @@ fn lists_are_paginated_and_filtered() {
 fn change_feed_is_complete_or_reports_compaction() {
     let mut fixture = Fixture::default();
     for number in 0..3_000 {
-        fixture.run(
-            &user(),
-            put(&format!("n{}", number % 7), b"", Precondition::Any),
-        );
+        fixture.run(&user(), put(&format!("n{}", number % 7), b"", Precondition::Any));
     }
-    let filter = Filter {
-        kind: KeyKind::Setting,
-        names: Pattern::Prefix("n3".to_owned()),
-    };
+    let filter = Filter { kind: KeyKind::Setting, names: Pattern::Prefix("n3".to_owned()) };
     let (mut since, mut change_count) = (Revision(0), 0);
     loop {
-        let (changes, complete_through) = fixture
-            .directory
-            .changes(since, &filter)
-            .expect("no change has been discarded yet");
+        let (changes, complete_through) =
+            fixture.directory.changes(since, &filter).expect("no change has been discarded yet");
         assert!(
             changes
                 .iter()
@@ -700,10 +562,7 @@ fn c5_a_damaged_snapshot_is_refused() {
             Some(InvalidSnapshot::Damaged),
             "byte {offset}"
         );
-        assert!(
-            Directory::from_snapshot(&bytes[..offset]).is_err(),
-            "cut at {offset}"
-        );
+        assert!(Directory::from_snapshot(&bytes[..offset]).is_err(), "cut at {offset}");
     }
 }
 
@@ -719,37 +578,21 @@ fn random_command(rng: &mut Rng) -> CatalogCommand {
         3 => Value::Weight(5),
         _ => Value::Setting(vec![1]),
     };
-    let expect = [
-        Precondition::Any,
-        Precondition::Absent,
-        Precondition::Version(rng.below(4)),
-    ][rng.below(3) as usize];
+    let expect = [Precondition::Any, Precondition::Absent, Precondition::Version(rng.below(4))]
+        [rng.below(3) as usize];
     let (hash, lease) = ([rng.below(2) as u8; 32], Span::secs(rng.below(100)));
-    let grant = Grant {
-        role: Role::Worker,
-        site: name.to_owned(),
-        name: None,
-    };
+    let grant = Grant { role: Role::Worker, site: name.to_owned(), name: None };
     match rng.below(11) {
         0 => CatalogCommand::OpenSession,
         1 | 2 => CatalogCommand::Register { key, value, lease },
-        3 => CatalogCommand::Renew {
-            key,
-            value: rng.permille(500).then_some(value),
-        },
+        3 => CatalogCommand::Renew { key, value: rng.permille(500).then_some(value) },
         4 => CatalogCommand::Remove { key },
         5 => CatalogCommand::Invite { hash, grant, lease },
         6 => CatalogCommand::Redeem { hash },
         7 => CatalogCommand::Put { key, value, expect },
         8 => CatalogCommand::Delete { key, expect },
-        9 => CatalogCommand::Expire {
-            key,
-            renewals: rng.below(3),
-        },
-        _ => CatalogCommand::CheckHash {
-            index: rng.next(),
-            hash: rng.next(),
-        },
+        9 => CatalogCommand::Expire { key, renewals: rng.below(3) },
+        _ => CatalogCommand::CheckHash { index: rng.next(), hash: rng.next() },
     }
 }
 

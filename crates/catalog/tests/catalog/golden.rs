@@ -39,11 +39,7 @@ fn site_info() -> SiteInfo {
 }
 
 fn grant() -> Grant {
-    Grant {
-        role: Role::Worker,
-        site: "east".to_owned(),
-        name: Some("w1".to_owned()),
-    }
+    Grant { role: Role::Worker, site: "east".to_owned(), name: Some("w1".to_owned()) }
 }
 
 /// Returns a sample of the variant that follows `command`. The exhaustive match forces a sample to
@@ -63,55 +59,40 @@ fn next_command(command: &CatalogCommand) -> Option<CatalogCommand> {
     });
     let setting = key(KeyKind::Setting, "a/b");
     Some(match command {
-        CatalogCommand::OpenSession => CatalogCommand::Register {
-            key: project,
-            value,
-            lease,
-        },
-        CatalogCommand::Register { .. } => CatalogCommand::Renew {
-            key: project,
-            value: Some(value),
-        },
+        CatalogCommand::OpenSession => CatalogCommand::Register { key: project, value, lease },
+        CatalogCommand::Register { .. } => {
+            CatalogCommand::Renew { key: project, value: Some(value) }
+        }
         CatalogCommand::Renew { .. } => CatalogCommand::Remove { key: project },
-        CatalogCommand::Remove { .. } => CatalogCommand::Invite {
-            hash: [7; 32],
-            grant: grant(),
-            lease,
-        },
+        CatalogCommand::Remove { .. } => {
+            CatalogCommand::Invite { hash: [7; 32], grant: grant(), lease }
+        }
         CatalogCommand::Invite { .. } => CatalogCommand::Redeem { hash: [7; 32] },
         CatalogCommand::Redeem { .. } => CatalogCommand::Put {
             key: setting,
             value: Value::Setting(vec![1, 2]),
             expect: Precondition::Version(300),
         },
-        CatalogCommand::Put { .. } => CatalogCommand::Delete {
-            key: setting,
-            expect: Precondition::Absent,
-        },
+        CatalogCommand::Put { .. } => {
+            CatalogCommand::Delete { key: setting, expect: Precondition::Absent }
+        }
         CatalogCommand::Delete { .. } => CatalogCommand::SetCommandVersion { version: 2 },
-        CatalogCommand::SetCommandVersion { .. } => CatalogCommand::Expire {
-            key: project,
-            renewals: 300,
-        },
-        CatalogCommand::Expire { .. } => CatalogCommand::CheckHash {
-            index: 1_000,
-            hash: 0x0102_0304_0506_0708,
-        },
+        CatalogCommand::SetCommandVersion { .. } => {
+            CatalogCommand::Expire { key: project, renewals: 300 }
+        }
+        CatalogCommand::Expire { .. } => {
+            CatalogCommand::CheckHash { index: 1_000, hash: 0x0102_0304_0506_0708 }
+        }
         CatalogCommand::CheckHash { .. } => CatalogCommand::Claim {
             key: project,
             value,
             lease,
-            claim: ProjectClaim {
-                master: MasterId(300),
-                owner: "ada".to_owned(),
-            },
+            claim: ProjectClaim { master: MasterId(300), owner: "ada".to_owned() },
             replaces: true,
         },
-        CatalogCommand::Claim { .. } => CatalogCommand::Release {
-            key: project,
-            master: MasterId(300),
-            epoch: Epoch(3),
-        },
+        CatalogCommand::Claim { .. } => {
+            CatalogCommand::Release { key: project, master: MasterId(300), epoch: Epoch(3) }
+        }
         CatalogCommand::Release { .. } => set_primary(),
         CatalogCommand::SetPrimary { .. } => CatalogCommand::MoveReplica {
             node: NodeId(0x1122),
@@ -129,11 +110,7 @@ fn set_primary() -> CatalogCommand {
         process: 500,
         standby: Some(muster_proto::MirrorId(600)),
     };
-    CatalogCommand::SetPrimary {
-        master: MasterId(300),
-        record,
-        expect: 2,
-    }
+    CatalogCommand::SetPrimary { master: MasterId(300), record, expect: 2 }
 }
 
 fn commands() -> Vec<CatalogCommand> {
@@ -142,21 +119,13 @@ fn commands() -> Vec<CatalogCommand> {
 
 /// Returns the encoded sample commands that belong to `command_version`.
 fn proposals(command_version: u16) -> Vec<u8> {
-    let command_ids = [
-        None,
-        Some(CommandId {
-            session: 300,
-            seq: 2,
-        }),
-    ];
+    let command_ids = [None, Some(CommandId { session: 300, seq: 2 })];
     let proposal = |(number, command)| Proposal {
         requester: identity(Role::User, "ada"),
         id: command_ids[number % 2],
         command,
     };
-    let commands = commands()
-        .into_iter()
-        .filter(|command| command.version() == command_version);
+    let commands = commands().into_iter().filter(|command| command.version() == command_version);
     let proposals = commands.enumerate().map(proposal);
     proposals
         .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("the sample serializes"))
@@ -172,20 +141,10 @@ fn directory() -> Directory {
         let index = 10 + 2 * number as u64;
         let mut apply = |index, id, command| {
             let requester = requester.clone();
-            directory.apply(
-                index,
-                &Proposal {
-                    requester,
-                    id,
-                    command,
-                },
-            )
+            directory.apply(index, &Proposal { requester, id, command })
         };
         apply(index, None, CatalogCommand::OpenSession);
-        let id = Some(CommandId {
-            session: index,
-            seq: 1,
-        });
+        let id = Some(CommandId { session: index, seq: 1 });
         let reply = apply(index + 1, id, command);
         assert!(matches!(reply, CommandReply::Done { .. }), "{reply:?}");
     }
@@ -204,12 +163,8 @@ fn registrations() -> Vec<(Peer, CatalogCommand)> {
         (user(), CatalogCommand::Put { key, value, expect })
     };
     let samples = commands();
-    let project = samples
-        .iter()
-        .find(|command| matches!(command, CatalogCommand::Register { .. }));
-    let invite = samples
-        .iter()
-        .find(|command| matches!(command, CatalogCommand::Invite { .. }));
+    let project = samples.iter().find(|command| matches!(command, CatalogCommand::Register { .. }));
+    let invite = samples.iter().find(|command| matches!(command, CatalogCommand::Invite { .. }));
     let sample_commands = [(identity(Role::Master, "m1"), project), (user(), invite)];
     let sample_commands = sample_commands
         .into_iter()
@@ -219,11 +174,7 @@ fn registrations() -> Vec<(Peer, CatalogCommand)> {
             put(KeyKind::Setting, "a/b", Value::Setting(vec![1, 2])),
             register(KeyKind::Site, "campus", Value::Site(site_info())),
             register(KeyKind::Foreman, "campus/f1", Value::Foreman(site_info())),
-            put(
-                KeyKind::Revocation,
-                "campus/worker/w9",
-                Value::Revocation("lost".to_owned()),
-            ),
+            put(KeyKind::Revocation, "campus/worker/w9", Value::Revocation("lost".to_owned())),
             put(KeyKind::Weight, "fold", Value::Weight(2_000)),
         ])
         .collect()
@@ -239,19 +190,11 @@ fn membership() -> Membership {
 }
 
 fn entries() -> Vec<Entry> {
-    [
-        (EntryKind::Normal, vec![1]),
-        (EntryKind::Membership, vec![2, 3]),
-    ]
-    .into_iter()
-    .zip(300..)
-    .map(|((kind, data), index)| Entry {
-        index,
-        term: 2,
-        kind,
-        data,
-    })
-    .collect()
+    [(EntryKind::Normal, vec![1]), (EntryKind::Membership, vec![2, 3])]
+        .into_iter()
+        .zip(300..)
+        .map(|((kind, data), index)| Entry { index, term: 2, kind, data })
+        .collect()
 }
 
 fn log_update() -> CatalogRecord {
@@ -263,29 +206,19 @@ fn log_update() -> CatalogRecord {
             bytes: vec![9; 3],
         }),
         entries: entries(),
-        hard_state: HardState {
-            term: 3,
-            vote: NodeId(2),
-            commit: 301,
-        },
+        hard_state: HardState { term: 3, vote: NodeId(2), commit: 301 },
     })
 }
 
 /// Returns a sample of the variant that follows `body`, among the variants in wire version 1.
 fn next_body(body: &MessageBody) -> Option<MessageBody> {
     let (index, commit, context) = (300, 299, vec![1, 2]);
-    let rejection = VoteResult::Rejected {
-        commit,
-        commit_term: 2,
-    };
+    let rejection = VoteResult::Rejected { commit, commit_term: 2 };
     Some(match body {
         MessageBody::Append { .. } => MessageBody::AppendAccepted { index, commit },
-        MessageBody::AppendAccepted { .. } => MessageBody::AppendRejected {
-            index,
-            hint: 5,
-            hint_term: 1,
-            commit,
-        },
+        MessageBody::AppendAccepted { .. } => {
+            MessageBody::AppendRejected { index, hint: 5, hint_term: 1, commit }
+        }
         MessageBody::AppendRejected { .. } => MessageBody::Heartbeat { commit, context },
         MessageBody::Heartbeat { .. } => MessageBody::HeartbeatResponse { commit, context },
         MessageBody::HeartbeatResponse { .. } => MessageBody::RequestVote {
@@ -295,10 +228,9 @@ fn next_body(body: &MessageBody) -> Option<MessageBody> {
             commit,
             commit_term: 2,
         },
-        MessageBody::RequestVote { .. } => MessageBody::VoteResponse {
-            kind: VoteKind::Vote,
-            result: rejection,
-        },
+        MessageBody::RequestVote { .. } => {
+            MessageBody::VoteResponse { kind: VoteKind::Vote, result: rejection }
+        }
         MessageBody::VoteResponse { .. } => MessageBody::SnapshotChunk(SnapshotChunk {
             index,
             log_term: 2,
@@ -316,18 +248,8 @@ fn next_body(body: &MessageBody) -> Option<MessageBody> {
 }
 
 fn messages() -> Vec<u8> {
-    let append = MessageBody::Append {
-        index: 299,
-        log_term: 2,
-        commit: 299,
-        entries: entries(),
-    };
-    let message = |body| Message {
-        from: NodeId(1),
-        to: NodeId(2),
-        term: 3,
-        body,
-    };
+    let append = MessageBody::Append { index: 299, log_term: 2, commit: 299, entries: entries() };
+    let message = |body| Message { from: NodeId(1), to: NodeId(2), term: 3, body };
     let messages = std::iter::successors(Some(append), next_body).map(message);
     messages
         .flat_map(|message| postcard::to_allocvec(&message).expect("the sample serializes"))
@@ -358,10 +280,7 @@ fn sample_records() -> Vec<(&'static str, CatalogRecord)> {
     };
     let created = CatalogRecord::Created(NodeId(0x1122), Some(member()));
     // The golden files of `Created` and `LogUpdated`, named `<kind byte>-<label>.<schema>`.
-    ["1-born.1", "2-kept.1"]
-        .into_iter()
-        .zip(std::iter::successors(Some(created), next))
-        .collect()
+    ["1-born.1", "2-kept.1"].into_iter().zip(std::iter::successors(Some(created), next)).collect()
 }
 
 #[test]

@@ -41,10 +41,7 @@ impl Victim {
         let others = others.collect();
         let entries = world.entries(host);
         let lsn = world.hosts[host].last_record();
-        let node = world.hosts[host]
-            .replica
-            .take()
-            .expect("the replica is running");
+        let node = world.hosts[host].replica.take().expect("the replica is running");
         let now = world.now;
         Self {
             node,
@@ -159,16 +156,8 @@ impl MessageGenerator<'_> {
     fn message(&mut self) -> (NodeId, Message) {
         let authenticated_sender = self.node();
         let is_honest = self.rng.permille(950);
-        let from = if is_honest {
-            authenticated_sender
-        } else {
-            self.node()
-        };
-        let to = if self.rng.permille(970) {
-            self.victim
-        } else {
-            self.node()
-        };
+        let from = if is_honest { authenticated_sender } else { self.node() };
+        let to = if self.rng.permille(970) { self.victim } else { self.node() };
         let term = match self.rng.below(30) {
             0 => 0,
             1 => self.term.saturating_sub(1),
@@ -178,20 +167,9 @@ impl MessageGenerator<'_> {
         };
         let body = self.body(term);
         // A valid `ReadIndex` message has term 0.
-        let term = if matches!(body, MessageBody::ReadIndex { .. }) && is_honest {
-            0
-        } else {
-            term
-        };
-        (
-            authenticated_sender,
-            Message {
-                from,
-                to,
-                term,
-                body,
-            },
-        )
+        let term =
+            if matches!(body, MessageBody::ReadIndex { .. }) && is_honest { 0 } else { term };
+        (authenticated_sender, Message { from, to, term, body })
     }
 
     fn node(&mut self) -> NodeId {
@@ -223,11 +201,7 @@ impl MessageGenerator<'_> {
     }
 
     fn body(&mut self, term: u64) -> MessageBody {
-        let kind = if self.rng.permille(500) {
-            VoteKind::PreVote
-        } else {
-            VoteKind::Vote
-        };
+        let kind = if self.rng.permille(500) { VoteKind::PreVote } else { VoteKind::Vote };
         let (index, commit) = (self.index_or_term(), self.index_or_term());
         match self.rng.below(11) {
             0..=2 => self.append(term),
@@ -238,14 +212,8 @@ impl MessageGenerator<'_> {
                 hint_term: self.past_term(),
                 commit,
             },
-            5 => MessageBody::Heartbeat {
-                commit,
-                context: self.context(),
-            },
-            6 => MessageBody::HeartbeatResponse {
-                commit,
-                context: self.context(),
-            },
+            5 => MessageBody::Heartbeat { commit, context: self.context() },
+            6 => MessageBody::HeartbeatResponse { commit, context: self.context() },
             7 => MessageBody::RequestVote {
                 kind,
                 index,
@@ -258,21 +226,13 @@ impl MessageGenerator<'_> {
                     VoteResult::Granted
                 } else {
                     let commit_term = self.past_term();
-                    VoteResult::Rejected {
-                        commit,
-                        commit_term,
-                    }
+                    VoteResult::Rejected { commit, commit_term }
                 };
                 MessageBody::VoteResponse { kind, result }
             }
             9 => self.snapshot_chunk(),
-            _ if self.rng.permille(500) => MessageBody::ReadIndex {
-                context: self.context(),
-            },
-            _ => MessageBody::ReadIndexResponse {
-                index,
-                context: self.context(),
-            },
+            _ if self.rng.permille(500) => MessageBody::ReadIndex { context: self.context() },
+            _ => MessageBody::ReadIndexResponse { index, context: self.context() },
         }
     }
 
@@ -285,11 +245,7 @@ impl MessageGenerator<'_> {
         for _ in 0..self.rng.below(5) {
             let mut entry = Entry {
                 index: next,
-                term: if self.rng.permille(900) {
-                    term
-                } else {
-                    self.past_term()
-                },
+                term: if self.rng.permille(900) { term } else { self.past_term() },
                 kind: EntryKind::Normal,
                 data: Vec::new(),
             };
@@ -302,12 +258,7 @@ impl MessageGenerator<'_> {
             entries.push(entry);
             next = next.saturating_add(u64::from(self.rng.permille(990)));
         }
-        MessageBody::Append {
-            index,
-            log_term,
-            commit,
-            entries,
-        }
+        MessageBody::Append { index, log_term, commit, entries }
     }
 
     /// Draws a message's `context`, which identifies a read request. It is empty, too long, or
@@ -317,33 +268,19 @@ impl MessageGenerator<'_> {
         match self.rng.below(4) {
             0 => Vec::new(),
             1 => vec![7; 30],
-            _ => [owner, 1, self.rng.below(4)]
-                .iter()
-                .flat_map(|part| part.to_le_bytes())
-                .collect(),
+            _ => [owner, 1, self.rng.below(4)].iter().flat_map(|part| part.to_le_bytes()).collect(),
         }
     }
 
     fn snapshot_chunk(&mut self) -> MessageBody {
-        let bytes = if self.rng.permille(900) {
-            self.directory.to_snapshot()
-        } else {
-            vec![9; 50]
-        };
-        let total = if self.rng.permille(950) {
-            bytes.len() as u64
-        } else {
-            self.index_or_term()
-        };
+        let bytes = if self.rng.permille(900) { self.directory.to_snapshot() } else { vec![9; 50] };
+        let total = if self.rng.permille(950) { bytes.len() as u64 } else { self.index_or_term() };
         let mut nodes: Vec<NodeId> = self.peers.to_vec();
         nodes.push(self.victim);
         nodes.sort_unstable();
         let subset = |rng: &mut Rng, permille| {
-            let mut subset: Vec<NodeId> = nodes
-                .iter()
-                .copied()
-                .filter(|_| rng.permille(permille))
-                .collect();
+            let mut subset: Vec<NodeId> =
+                nodes.iter().copied().filter(|_| rng.permille(permille)).collect();
             if rng.permille(30) {
                 subset.reverse();
             }
@@ -351,32 +288,16 @@ impl MessageGenerator<'_> {
         };
         let membership = Membership {
             voters: subset(self.rng, 700),
-            outgoing: if self.rng.permille(300) {
-                subset(self.rng, 500)
-            } else {
-                Vec::new()
-            },
-            learners: if self.rng.permille(300) {
-                subset(self.rng, 300)
-            } else {
-                Vec::new()
-            },
-            learners_next: if self.rng.permille(200) {
-                subset(self.rng, 300)
-            } else {
-                Vec::new()
-            },
+            outgoing: if self.rng.permille(300) { subset(self.rng, 500) } else { Vec::new() },
+            learners: if self.rng.permille(300) { subset(self.rng, 300) } else { Vec::new() },
+            learners_next: if self.rng.permille(200) { subset(self.rng, 300) } else { Vec::new() },
         };
         MessageBody::SnapshotChunk(SnapshotChunk {
             index: self.index_or_term(),
             log_term: self.past_term(),
             membership,
             total,
-            offset: if self.rng.permille(950) {
-                0
-            } else {
-                self.index_or_term()
-            },
+            offset: if self.rng.permille(950) { 0 } else { self.index_or_term() },
             bytes,
         })
     }
@@ -402,11 +323,7 @@ fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
     for seed in 0..150 {
         let mut world = running_catalog(seed % 7, 3, CatalogMutant::None);
         let leader = world.current_leader().expect("the catalog has a leader");
-        let host = if seed % 2 == 0 {
-            leader
-        } else {
-            (leader + 1) % 3
-        };
+        let host = if seed % 2 == 0 { leader } else { (leader + 1) % 3 };
         let mut victim = Victim::take_from(&mut world, host);
         forged_count += fuzz(&mut victim, seed);
         sent += victim.sent_count;

@@ -28,15 +28,10 @@ pub fn running_catalog(seed: u64, hosts: usize, mutant: CatalogMutant) -> Catalo
     let until = 20 * SECOND;
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);
-        due.iter()
-            .filter(|client| **client == OPERATOR_ID)
-            .for_each(|_| operator.wake(&mut world));
+        due.iter().filter(|client| **client == OPERATOR_ID).for_each(|_| operator.wake(&mut world));
         world.responses.clear();
     }
-    assert!(
-        operator.is_membership_durable(&world),
-        "the replicas form a catalog within 20 s"
-    );
+    assert!(operator.is_membership_durable(&world), "the replicas form a catalog within 20 s");
     world
 }
 
@@ -79,11 +74,9 @@ fn get(key: u64, freshness: Freshness) -> CatalogOperation {
 
 fn values(response: Option<Response>) -> Vec<Value> {
     match response {
-        Some(Response::Found(found)) => found
-            .items
-            .into_iter()
-            .map(|named| named.item.value)
-            .collect(),
+        Some(Response::Found(found)) => {
+            found.items.into_iter().map(|named| named.item.value).collect()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -92,11 +85,7 @@ fn values(response: Option<Response>) -> Vec<Value> {
 fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<Response> {
     let leader = world.current_leader().expect("the catalog has a leader");
     let command_id = Some(CommandId { session, seq });
-    world.request_and_wait(
-        leader,
-        &user(),
-        CatalogOperation::Command(command_id, put(1, value)),
-    )
+    world.request_and_wait(leader, &user(), CatalogOperation::Command(command_id, put(1, value)))
 }
 
 #[test]
@@ -104,10 +93,7 @@ fn single_replica_serves_without_an_election_timeout() {
     let mut world = CatalogWorld::new(1, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let session = open_session(&mut world, 0, &user());
-    assert!(
-        world.now < 200_000,
-        "a single replica needs no election timeout"
-    );
+    assert!(world.now < 200_000, "a single replica needs no election timeout");
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { version: 1, .. }))
@@ -159,16 +145,11 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     write(&mut world, session, 1, 7);
     advance_time(&mut world, SECOND);
     let others: Vec<usize> = (0..3).filter(|host| *host != leader).collect();
-    others
-        .iter()
-        .for_each(|host| world.kill_process(*host, 60 * SECOND));
+    others.iter().for_each(|host| world.kill_process(*host, 60 * SECOND));
     let started_at = world.now;
     let read = world.request_and_wait(leader, &user(), get(1, Freshness::Linearizable));
     assert_eq!(read, Some(Response::Error(RequestError::NoQuorum)));
-    assert!(
-        world.now - started_at < 5 * SECOND,
-        "the error arrives before the client's timeout"
-    );
+    assert!(world.now - started_at < 5 * SECOND, "the error arrives before the client's timeout");
     let command = world.request_and_wait(
         leader,
         &user(),
@@ -184,11 +165,7 @@ fn c3_minority_reports_no_quorum_and_serves_stale_reads() {
     else {
         panic!("a stale read needs no other replica");
     };
-    assert!(
-        found.age > Span::secs(3) && found.items.len() == 1,
-        "{:?}",
-        found.age
-    );
+    assert!(found.age > Span::secs(3) && found.items.len() == 1, "{:?}", found.age);
 }
 
 #[test]
@@ -229,10 +206,8 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
             advance_time(&mut world, 20_000);
         }
         let response = write(&mut world, session, 2, 8);
-        let is_done = matches!(
-            response,
-            Some(Response::Applied(CommandReply::Done { version: 2, .. }))
-        );
+        let is_done =
+            matches!(response, Some(Response::Applied(CommandReply::Done { version: 2, .. })));
         assert!(is_done, "{response:?}");
         let elapsed = world.now - killed_at;
         assert!(elapsed < 5 * SECOND, "seed {seed}: {} ms", elapsed / 1_000);
@@ -243,10 +218,7 @@ fn c2_writes_resume_within_five_seconds_of_losing_a_minority() {
 fn a_lease_expires_unless_it_is_renewed() {
     let mut world = running_catalog(5, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
-    let key = |name: &str| Key {
-        kind: KeyKind::Project,
-        name: name.to_owned(),
-    };
+    let key = |name: &str| Key { kind: KeyKind::Project, name: name.to_owned() };
     // Both masters register for 10 s, but only "kept" renews its lease.
     let masters = ["kept", "left"].map(|name| identity(Role::Master, name));
     let mut sessions = Vec::new();
@@ -270,31 +242,18 @@ fn a_lease_expires_unless_it_is_renewed() {
     }
     for seq in 2..6 {
         advance_time(&mut world, 5 * SECOND);
-        let renew = CatalogCommand::Renew {
-            key: key("kept"),
-            value: None,
-        };
-        let command_id = Some(CommandId {
-            session: sessions[0],
-            seq,
-        });
+        let renew = CatalogCommand::Renew { key: key("kept"), value: None };
+        let command_id = Some(CommandId { session: sessions[0], seq });
         let leader = world.current_leader().expect("the catalog has a leader");
         assert!(
             world
-                .request_and_wait(
-                    leader,
-                    &masters[0],
-                    CatalogOperation::Command(command_id, renew)
-                )
+                .request_and_wait(leader, &masters[0], CatalogOperation::Command(command_id, renew))
                 .is_some()
         );
     }
     for host in 0..3 {
         let query = Query::List {
-            filter: Filter {
-                kind: KeyKind::Project,
-                names: Pattern::All,
-            },
+            filter: Filter { kind: KeyKind::Project, names: Pattern::All },
             after: None,
             limit: 10,
         };
@@ -316,10 +275,7 @@ fn paused_catalog_keeps_registrations() {
     world.start_all();
     let requester = identity(Role::Master, "fold");
     let session = open_session(&mut world, 0, &requester);
-    let key = Key {
-        kind: KeyKind::Project,
-        name: "fold".to_owned(),
-    };
+    let key = Key { kind: KeyKind::Project, name: "fold".to_owned() };
     let command = CatalogCommand::Register {
         key: key.clone(),
         value: Value::Project(Project::default()),
@@ -337,20 +293,11 @@ fn paused_catalog_keeps_registrations() {
     world.hosts[0].paused_until = world.now + 3_600 * SECOND;
     advance_time(&mut world, 3_605 * SECOND);
     let is_registered = |world: &CatalogWorld| {
-        world.hosts[0]
-            .replica
-            .as_ref()
-            .is_some_and(|node| node.directory().get(&key).is_some())
+        world.hosts[0].replica.as_ref().is_some_and(|node| node.directory().get(&key).is_some())
     };
-    assert!(
-        is_registered(&world),
-        "the lease timer restarts after the pause"
-    );
+    assert!(is_registered(&world), "the lease timer restarts after the pause");
     advance_time(&mut world, 10 * SECOND);
-    assert!(
-        !is_registered(&world),
-        "the lease expires without a renewal"
-    );
+    assert!(!is_registered(&world), "the lease expires without a renewal");
 }
 
 #[test]
@@ -359,10 +306,7 @@ fn watch_waits_for_a_change_and_delivers_it() {
     let leader = world.current_leader().expect("the catalog has a leader");
     let follower = (leader + 1) % 3;
     let session = open_session(&mut world, leader, &user());
-    let filter = Filter {
-        kind: KeyKind::Setting,
-        names: Pattern::All,
-    };
+    let filter = Filter { kind: KeyKind::Setting, names: Pattern::All };
     let since = world.hosts[follower]
         .replica
         .as_ref()
@@ -370,25 +314,12 @@ fn watch_waits_for_a_change_and_delivers_it() {
         .directory()
         .revision();
     // Without a write, a watch ends with no changes.
-    let idle_response = world.request_and_wait(
-        follower,
-        &user(),
-        CatalogOperation::Watch(since, filter.clone()),
-    );
-    assert_eq!(
-        idle_response,
-        Some(Response::Changes {
-            changes: Vec::new(),
-            revision: since
-        })
-    );
+    let idle_response =
+        world.request_and_wait(follower, &user(), CatalogOperation::Watch(since, filter.clone()));
+    assert_eq!(idle_response, Some(Response::Changes { changes: Vec::new(), revision: since }));
     // Start another watch, and send a write while that watch is waiting.
-    let watch = world.request(
-        follower,
-        &user(),
-        Span::secs(5),
-        CatalogOperation::Watch(since, filter),
-    );
+    let watch =
+        world.request(follower, &user(), Span::secs(5), CatalogOperation::Watch(since, filter));
     assert!(
         world
             .request(
@@ -404,9 +335,8 @@ fn watch_waits_for_a_change_and_delivers_it() {
     let until = world.now + 5 * SECOND;
     while notification.is_none() && world.run_until_due(until) {
         world.due_clients.clear();
-        notification = std::mem::take(&mut world.responses)
-            .into_iter()
-            .find(|(request, _)| *request == watch);
+        notification =
+            std::mem::take(&mut world.responses).into_iter().find(|(request, _)| *request == watch);
     }
     let Some((_, Response::Changes { changes, revision })) = notification else {
         panic!("{notification:?}");
@@ -418,18 +348,12 @@ fn watch_waits_for_a_change_and_delivers_it() {
 fn invalid_membership_change_is_refused() {
     let mut world = running_catalog(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
-    let (leader_id, other) = (
-        world.hosts[leader].node_id,
-        world.member_of((leader + 1) % 3),
-    );
+    let (leader_id, other) = (world.hosts[leader].node_id, world.member_of((leader + 1) % 3));
     // These changes are invalid because all three replicas are voters already.
     for invalid_change in [
         MembershipChange::AddLearner(other),
         MembershipChange::Promote(leader_id),
-        MembershipChange::Replace {
-            old: leader_id,
-            new: leader_id,
-        },
+        MembershipChange::Replace { old: leader_id, new: leader_id },
     ] {
         let response = world.request_and_wait(
             leader,
@@ -448,10 +372,7 @@ fn invalid_membership_change_is_refused() {
         CatalogOperation::ChangeMembership(MembershipChange::Remove(leader_id)),
     );
     assert!(
-        matches!(
-            response,
-            Some(Response::Error(RequestError::NotLeader { .. }))
-        ),
+        matches!(response, Some(Response::Error(RequestError::NotLeader { .. }))),
         "{response:?}"
     );
 }
@@ -488,13 +409,10 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
         value: Value::Setting(vec![0; 1 << 20]),
         expect: Precondition::Any,
     };
-    let unsupported_version = CatalogCommand::SetCommandVersion {
-        version: COMMAND_VERSION + 1,
-    };
-    for (seq, command, refusal) in [
-        (1, oversized, Refusal::Malformed),
-        (2, unsupported_version, Refusal::Outdated),
-    ] {
+    let unsupported_version = CatalogCommand::SetCommandVersion { version: COMMAND_VERSION + 1 };
+    for (seq, command, refusal) in
+        [(1, oversized, Refusal::Malformed), (2, unsupported_version, Refusal::Outdated)]
+    {
         let command = CatalogOperation::Command(Some(CommandId { session, seq }), command);
         assert_eq!(
             world.request_and_wait(0, &user(), command),
@@ -540,23 +458,15 @@ fn c7_diverged_replica_halts() {
         advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
     // Pose as another replica whose state had a different hash after entry 1,000.
-    let wrong_hash = CatalogCommand::CheckHash {
-        index: 1_000,
-        hash: 1,
-    };
+    let wrong_hash = CatalogCommand::CheckHash { index: 1_000, hash: 1 };
     let response = world.request_and_wait(
         0,
         &identity(Role::Catalog, "c9"),
         CatalogOperation::Command(None, wrong_hash),
     );
     assert_eq!(response, None);
-    let violation = world
-        .violation
-        .expect("the simulator reports that the replica halted");
-    assert!(
-        violation.contains("after entry 1000 the state hashes to"),
-        "{violation}"
-    );
+    let violation = world.violation.expect("the simulator reports that the replica halted");
+    assert!(violation.contains("after entry 1000 the state hashes to"), "{violation}");
 }
 
 #[test]
@@ -572,10 +482,7 @@ fn c1_paused_leader_serves_no_stale_read() {
         advance_time(&mut world, 5 * SECOND);
         let next = world.current_leader().expect("a new leader is elected");
         assert_ne!(next, old);
-        assert!(matches!(
-            write(&mut world, session, 2, 8),
-            Some(Response::Applied(_))
-        ));
+        assert!(matches!(write(&mut world, session, 2, 8), Some(Response::Applied(_))));
         let mut response = None;
         let until = world.now + 15 * SECOND;
         while response.is_none() && world.run_until_due(until) {
@@ -620,9 +527,7 @@ fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
     let until = world.now + 120 * SECOND;
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);
-        due.iter()
-            .filter(|client| **client == OPERATOR_ID)
-            .for_each(|_| operator.wake(&mut world));
+        due.iter().filter(|client| **client == OPERATOR_ID).for_each(|_| operator.wake(&mut world));
         world.responses.clear();
         assert_eq!(world.violation, None);
     }
@@ -630,11 +535,7 @@ fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
         operator.is_membership_durable(&world),
         "the new replica catches up and becomes a voter"
     );
-    let hashes = [0, 1].map(|host: usize| {
-        world.hosts[host]
-            .replica
-            .as_ref()
-            .map(|node| node.directory().hash())
-    });
+    let hashes = [0, 1]
+        .map(|host: usize| world.hosts[host].replica.as_ref().map(|node| node.directory().hash()));
     assert_eq!(hashes[0], hashes[1]);
 }

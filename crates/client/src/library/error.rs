@@ -48,10 +48,7 @@ impl From<CallError> for Error {
     fn from(error: CallError) -> Error {
         match error {
             CallError::Invalid(message) => Error::Invalid(message),
-            CallError::File(error) => Error::File {
-                path: error.path,
-                cause: error.source,
-            },
+            CallError::File(error) => Error::File { path: error.path, cause: error.source },
             CallError::System(error) => Error::System(error),
             CallError::Master(error) => Error::System(io::Error::other(error)),
             CallError::Keys(_) | CallError::NotFound(_) | CallError::Unreachable(_) => {

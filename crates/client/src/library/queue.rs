@@ -57,10 +57,8 @@ impl Queue {
     pub async fn local_with(options: LocalOptions) -> Result<Queue, Error> {
         let cores = options.cores.unwrap_or_else(host::cores);
         let handle = unblock(move || start_local(options, cores)).await??;
-        let worker_resources = Resources {
-            memory_bytes: host::memory_bytes(),
-            ..Resources::cores(cores)
-        };
+        let worker_resources =
+            Resources { memory_bytes: host::memory_bytes(), ..Resources::cores(cores) };
         Ok(Queue::new(handle, Some(worker_resources)))
     }
 
@@ -125,9 +123,8 @@ impl Queue {
         option: &str,
         value: Option<&str>,
     ) -> Result<(), Error> {
-        let value = value.map_or(OptionValue::Flag(true), |text| {
-            OptionValue::Text(text.to_owned())
-        });
+        let value =
+            value.map_or(OptionValue::Flag(true), |text| OptionValue::Text(text.to_owned()));
         let (queue, settings) = (self.clone(), [(option.to_owned(), value)]);
         unblock(move || queue.0.handle.update(vec![task.0], &settings)).await??;
         Ok(())
@@ -179,11 +176,7 @@ impl Queue {
     }
 
     fn new(handle: QueueHandle, worker_resources: Option<Resources>) -> Queue {
-        Queue(Arc::new(SharedQueue {
-            handle,
-            open: Mutex::default(),
-            worker_resources,
-        }))
+        Queue(Arc::new(SharedQueue { handle, open: Mutex::default(), worker_resources }))
     }
 
     pub(crate) fn submit_blocking(&self, task: Task) -> Result<TaskNumber, Error> {
@@ -216,9 +209,7 @@ impl Queue {
             }
             Err(failure) => {
                 let count = std::mem::take(&mut *open).len();
-                Err(Error::Disconnected(format!(
-                    "{failure}; tasks without an outcome: {count}"
-                )))
+                Err(Error::Disconnected(format!("{failure}; tasks without an outcome: {count}")))
             }
         }))
     }
@@ -262,9 +253,7 @@ fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
 /// Starts a master in this process, and one worker.
 fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallError> {
     if !(1..=CORES_MAX).contains(&cores) {
-        return Err(CallError::invalid(format!(
-            "a local queue must have 1 to {CORES_MAX} cores"
-        )));
+        return Err(CallError::invalid(format!("a local queue must have 1 to {CORES_MAX} cores")));
     }
     let binary = match &options.program {
         Some(program) => check_program(program, "LocalOptions::program")?,

@@ -153,12 +153,7 @@ impl Task {
         bytes: RangeInclusive<u64>,
         name: impl AsRef<Path>,
     ) -> Task {
-        let piece = format!(
-            "{}:{}-{}",
-            encode(path.as_ref()),
-            bytes.start(),
-            bytes.end()
-        );
+        let piece = format!("{}:{}-{}", encode(path.as_ref()), bytes.start(), bytes.end());
         self.with_option("piece", OptionValue::Named(encode(name.as_ref()), piece))
     }
 
@@ -417,10 +412,7 @@ impl Task {
         name: impl AsRef<Path>,
     ) -> Task {
         let output = format!("{task}:{}", encode(output.as_ref()));
-        self.with_option(
-            "input_from",
-            OptionValue::Named(encode(name.as_ref()), output),
-        )
+        self.with_option("input_from", OptionValue::Named(encode(name.as_ref()), output))
     }
 }
 
@@ -448,11 +440,7 @@ impl Task {
 
     pub fn add_input(&mut self, source: InputSource, name: String) -> Result<(), CallError> {
         parse_name(&name)?;
-        self.body.inputs.push(NewInput {
-            source,
-            name,
-            kind: None,
-        });
+        self.body.inputs.push(NewInput { source, name, kind: None });
         Ok(())
     }
 
@@ -495,25 +483,17 @@ impl Task {
                 } else {
                     split_input_from(output)
                 };
-                (
-                    task,
-                    DependencyKind::of_output(parse_name(output)?, parse_name(input)?),
-                )
+                (task, DependencyKind::of_output(parse_name(output)?, parse_name(input)?))
             }
             _ => return Ok(self.options.set(name, value)?),
         };
-        let ranges = tasks
-            .split(',')
-            .map(parse_range)
-            .collect::<Option<Vec<_>>>();
+        let ranges = tasks.split(',').map(parse_range).collect::<Option<Vec<_>>>();
         let ranges = ranges.ok_or_else(|| {
             CallError::invalid(format!("{name} takes task numbers, such as 3 or 1-10,12"))
         })?;
         for (first, last) in ranges {
             let kind = kind.clone();
-            self.body
-                .dependencies
-                .push(Dependency { first, last, kind });
+            self.body.dependencies.push(Dependency { first, last, kind });
         }
         Ok(())
     }
@@ -523,10 +503,7 @@ impl Task {
         if let Some(error) = self.error {
             return Err(CallError::Invalid(error));
         }
-        if let Some(line) = self
-            .shell_command
-            .as_ref()
-            .filter(|_| !self.options.shell.is_default())
+        if let Some(line) = self.shell_command.as_ref().filter(|_| !self.options.shell.is_default())
         {
             self.body.command = [self.options.shell.words(), vec![line.clone()]].concat();
         }
@@ -662,11 +639,7 @@ mod tests {
         for (task, option) in tasks {
             let mut parts = option.split(' ');
             let by_name = new().option(parts.next().unwrap(), parts.next());
-            assert_eq!(
-                (&task.error, &task.options),
-                (&None, &by_name.options),
-                "{option}"
-            );
+            assert_eq!((&task.error, &task.options), (&None, &by_name.options), "{option}");
             assert_ne!(task.options, TaskOptions::default(), "{option}");
         }
     }

@@ -12,26 +12,15 @@ use crate::defaults::standby_name;
 /// Returns one identity (role, site and name) for each role with which this account has joined. The
 /// list is empty for the account that owns the federation's key, which may run any daemon.
 pub fn identities() -> Vec<Peer> {
-    let roles = joined::host(None)
-        .map(|host| host.roles())
-        .unwrap_or_default();
-    roles
-        .iter()
-        .map(|role| role.credentials.peer().clone())
-        .collect()
+    let roles = joined::host(None).map(|host| host.roles()).unwrap_or_default();
+    roles.iter().map(|role| role.credentials.peer().clone()).collect()
 }
 
 /// Checks that this account may run a daemon with `role` at `site`. If not, returns the account's
 /// first role as the error.
 pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
-    let (own_identities, daemon) = (
-        identities(),
-        Peer {
-            role,
-            site: site.to_owned(),
-            name: String::new(),
-        },
-    );
+    let (own_identities, daemon) =
+        (identities(), Peer { role, site: site.to_owned(), name: String::new() });
     // The daemon needs a certificate that is derived from one of the account's identities.
     // `derived_lifetime_ms` returns `None` if an identity is not entitled to that certificate.
     match own_identities.first() {

@@ -99,10 +99,7 @@ fn has_variable(hints: &DetectionHints) -> bool {
 fn is_configured(hints: &DetectionHints, error_text: &str) -> bool {
     has_variable(hints)
         || hints.file.is_some_and(|file| Path::new(file).exists())
-        || hints
-            .outage_texts
-            .iter()
-            .any(|text| error_text.contains(text))
+        || hints.outage_texts.iter().any(|text| error_text.contains(text))
 }
 
 /// Returns the name of a batch system that responds on this host but that Muster does not support.
@@ -120,10 +117,7 @@ fn find_unsupported() -> Option<&'static str> {
                 .err()
                 .is_none_or(|error| error.contains("job found"))
     };
-    UNSUPPORTED
-        .into_iter()
-        .find(|(_, list_command)| responds(list_command))
-        .map(|(name, _)| name)
+    UNSUPPORTED.into_iter().find(|(_, list_command)| responds(list_command)).map(|(name, _)| name)
 }
 
 /// Unsupported batch systems, as pairs of a name and the command that lists jobs.

@@ -14,10 +14,7 @@ use muster_proto::diagnostic::CommandError;
 /// Returns the catalog replicas given on the command line, or else the replicas saved for this
 /// account.
 pub fn replicas_of(location: &MasterLocation) -> Option<Vec<String>> {
-    location
-        .catalog
-        .clone()
-        .or_else(|| joined::catalog(location.keys.as_deref()))
+    location.catalog.clone().or_else(|| joined::catalog(location.keys.as_deref()))
 }
 
 /// Returns the addresses for a join token, as `(catalog replicas, masters on this host)`.

@@ -51,21 +51,13 @@ impl Daemon {
     pub fn master(project: &str) -> Result<Daemon, CommandError> {
         let state_dir =
             state_dir_here(project).unwrap_or(dirs::state()?.join("masters").join(project));
-        Daemon::find(
-            "master",
-            project,
-            services::master_name(project),
-            state_dir,
-            MASTER_PORT,
-        )?
-        .separate_if_taken(&format!("masters/{project}"))
+        Daemon::find("master", project, services::master_name(project), state_dir, MASTER_PORT)?
+            .separate_if_taken(&format!("masters/{project}"))
     }
 
     /// Finds the masters that were installed with `--standby`.
     pub fn standbys() -> Result<Vec<Daemon>, CommandError> {
-        let masters = services::projects()?
-            .into_iter()
-            .map(|project| Daemon::master(&project));
+        let masters = services::projects()?.into_iter().map(|project| Daemon::master(&project));
         let mut masters: Vec<Daemon> = masters.collect::<Result<_, _>>()?;
         masters.retain(|master| master.has_argument("--standby"));
         Ok(masters)
@@ -102,9 +94,8 @@ impl Daemon {
         state_dir: PathBuf,
         default_port: u16,
     ) -> Result<Daemon, CommandError> {
-        let installed = definition::all(None)?
-            .into_iter()
-            .find(|candidate| candidate.name() == service);
+        let installed =
+            definition::all(None)?.into_iter().find(|candidate| candidate.name() == service);
         Ok(Daemon {
             role,
             name: name.to_owned(),
@@ -151,14 +142,7 @@ impl Daemon {
         let is_separate = is_taken
             || separate.installed.is_some()
             || self.installed.is_none() && separate.state_dir.join("identity.pem").exists();
-        Ok(if is_separate {
-            Daemon {
-                separate_state: Some(root),
-                ..separate
-            }
-        } else {
-            self
-        })
+        Ok(if is_separate { Daemon { separate_state: Some(root), ..separate } } else { self })
     }
 
     /// Returns whether this master has registered as its project's primary.
@@ -208,22 +192,17 @@ impl Daemon {
         // In `/proc/PID/cmdline`, each argument ends with a NUL byte.
         let expected_suffix = format!("/.local/bin/muster\0{}\0", arguments.join("\0"));
         if self.installed.is_none()
-            && let Some(LockError::Held {
-                by: Some(LockHolder {
-                    pid, host: None, ..
-                }),
-            }) = self.lock_holder()
+            && let Some(LockError::Held { by: Some(LockHolder { pid, host: None, .. }) }) =
+                self.lock_holder()
             && fs::read(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
             && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
         {
             // Ignore a failure, because the process may have exited already.
             kill_process(pid, Signal::TERM).ok();
-            wait_for(
-                &format!("the earlier {} to stop", self.role),
-                Span::secs(15),
-                || self.lock_holder().is_none().then_some(()),
-            );
+            wait_for(&format!("the earlier {} to stop", self.role), Span::secs(15), || {
+                self.lock_holder().is_none().then_some(())
+            });
             self.start(manager, arguments)?;
         }
         Ok(())
@@ -237,16 +216,12 @@ impl Daemon {
 
     /// Returns where the daemon's service runs.
     pub fn location(&self) -> Result<ServiceLocation, CommandError> {
-        self.installed
-            .as_ref()
-            .map_or(Ok(ServiceLocation::Stopped), ServiceDefinition::location)
+        self.installed.as_ref().map_or(Ok(ServiceLocation::Stopped), ServiceDefinition::location)
     }
 
     /// Returns the service's arguments, or nothing if it is not installed.
     pub fn arguments(&self) -> &[String] {
-        self.installed
-            .as_ref()
-            .map_or(&[], ServiceDefinition::words)
+        self.installed.as_ref().map_or(&[], ServiceDefinition::words)
     }
 
     pub fn has_argument(&self, argument: &str) -> bool {
@@ -293,29 +268,16 @@ impl Daemon {
         let role = self.role.to_owned();
         let change = match self.location()? {
             ServiceLocation::Elsewhere(host) if self.arguments() == desired.words() => {
-                let (address, change) = (
-                    desired.last_address().unwrap_or_default(),
-                    ServiceChange::LeftOn(host),
-                );
-                return Ok(Started {
-                    role,
-                    address,
-                    change,
-                });
+                let (address, change) =
+                    (desired.last_address().unwrap_or_default(), ServiceChange::LeftOn(host));
+                return Ok(Started { role, address, change });
             }
             ServiceLocation::Elsewhere(host) => {
-                return Err(OtherHost {
-                    name: self.service.clone(),
-                    host,
-                }
-                .into());
+                return Err(OtherHost { name: self.service.clone(), host }.into());
             }
             ServiceLocation::Stopped => ServiceChange::Started,
             ServiceLocation::Process(_)
-                if self
-                    .installed
-                    .as_ref()
-                    .is_some_and(|installed| installed.runs_as(desired)) =>
+                if self.installed.as_ref().is_some_and(|installed| installed.runs_as(desired)) =>
             {
                 ServiceChange::WasRunning
             }
@@ -324,18 +286,12 @@ impl Daemon {
         if self.installed.is_none() {
             self.prefer_port(self.port())?;
         }
-        Ok(Started {
-            role,
-            address: services::ensure_running(manager, desired)?,
-            change,
-        })
+        Ok(Started { role, address: services::ensure_running(manager, desired)?, change })
     }
 
     /// Stops the service and removes it, if it is installed.
     pub fn uninstall(&self) -> Result<(), CommandError> {
-        services::find_here(&self.service)?
-            .iter()
-            .try_for_each(services::remove)
+        services::find_here(&self.service)?.iter().try_for_each(services::remove)
     }
 
     /// Returns the port that the daemon tries first: its last port, or else the default.
@@ -362,9 +318,7 @@ fn is_certified_by_site(state_dir: &Path) -> bool {
         .flatten()
         .and_then(|daemon| daemon.keys().last().copied());
     joined::host(None).is_some_and(|host| {
-        host.roles()
-            .iter()
-            .any(|role| role.credentials.keys().first().copied() == requester_key)
+        host.roles().iter().any(|role| role.credentials.keys().first().copied() == requester_key)
     })
 }
 
@@ -372,16 +326,12 @@ fn is_certified_by_site(state_dir: &Path) -> bool {
 /// one.
 pub fn with_listen_option(command: &[&str]) -> Vec<String> {
     let command = command.iter().map(|word| (*word).to_owned());
-    command
-        .chain(["--listen".to_owned(), wildcard_address(0).to_string()])
-        .collect()
+    command.chain(["--listen".to_owned(), wildcard_address(0).to_string()]).collect()
 }
 
 /// Starts the first replica of a catalog for this account.
 pub fn start_catalog(manager: Manager) -> Result<Vec<Step>, CommandError> {
-    let started = Daemon::catalog()?
-        .on_this_host()?
-        .start(manager, &["catalog", "start"])?;
+    let started = Daemon::catalog()?.on_this_host()?.start(manager, &["catalog", "start"])?;
     let adopted = own_catalog::adopt(manager, &started.address)?;
     Ok([vec![Step::Daemon(started)], adopted].concat())
 }

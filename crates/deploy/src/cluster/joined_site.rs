@@ -32,9 +32,7 @@ pub fn plan(
     // passes options for a batch system.
     if choice == PoolChoice::Auto
         && (previous_system != PoolChoice::Local
-            || !given
-                .parse()
-                .is_ok_and(|options| options.pool.has_batch_options()))
+            || !given.parse().is_ok_and(|options| options.pool.has_batch_options()))
     {
         choice = previous_system;
     } else if ![PoolChoice::Auto, previous_system].contains(&choice) {
@@ -46,12 +44,7 @@ pub fn plan(
     let options = given.clone().or(previous).parse().map_err(|error| {
         let message = error.to_string();
         SiteError::Usage(
-            message
-                .lines()
-                .next()
-                .unwrap_or_default()
-                .trim_start_matches("error: ")
-                .to_owned(),
+            message.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
         )
     })?;
     let plan = SitePlan::new(&site.name, kind, choice, &options)?;
@@ -81,15 +74,12 @@ fn current_options(
     site: &Site,
     choice: PoolChoice,
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {
-    let (kind, mut arguments) = (
-        SiteKind::Joined,
-        OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.arguments()),
-    );
+    let (kind, mut arguments) =
+        (SiteKind::Joined, OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.arguments()));
     let pool = kind.main_pool(site, choice)?;
     arguments.extend(
         // Turn the pool's definition back into command-line options.
-        pool.iter()
-            .flat_map(|pool| pool_arguments(pool, kind.default_overlay())),
+        pool.iter().flat_map(|pool| pool_arguments(pool, kind.default_overlay())),
     );
     let system = pool.and_then(|pool| PoolChoice::from_str(pool.system.name(), true).ok());
     Ok((system.unwrap_or(PoolChoice::Auto), arguments))

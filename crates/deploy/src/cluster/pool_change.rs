@@ -29,21 +29,14 @@ impl PoolChange {
             pool.system == target.system
                 && matches!(pool.desired, Desired::Running | Desired::Paused)
         };
-        let kind = existing
-            .as_ref()
-            .filter(is_reusable)
-            .map_or(PoolChangeKind::New, |existing| {
-                target.id.clone_from(&existing.id);
-                // A foreman stops submitting jobs if the batch system rejects them. Incrementing
-                // `resumed` tells it to try again, because the user may have fixed the cause.
-                target.resumed = existing.resumed + 1;
-                classify_change(existing, &target)
-            });
-        PoolChange {
-            kind,
-            existing,
-            target,
-        }
+        let kind = existing.as_ref().filter(is_reusable).map_or(PoolChangeKind::New, |existing| {
+            target.id.clone_from(&existing.id);
+            // A foreman stops submitting jobs if the batch system rejects them. Incrementing
+            // `resumed` tells it to try again, because the user may have fixed the cause.
+            target.resumed = existing.resumed + 1;
+            classify_change(existing, &target)
+        });
+        PoolChange { kind, existing, target }
     }
 
     /// Returns the target pool.
@@ -59,12 +52,9 @@ impl PoolChange {
     /// Saves the target pool, which the foreman then maintains.
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
         let set_state_of_existing = |desired| {
-            self.existing.clone().map_or(Ok(()), |existing| {
-                dir.save_definition(&Definition {
-                    desired,
-                    ..existing
-                })
-            })
+            self.existing
+                .clone()
+                .map_or(Ok(()), |existing| dir.save_definition(&Definition { desired, ..existing }))
         };
         match self.kind {
             PoolChangeKind::New => {
@@ -85,11 +75,7 @@ impl PoolChange {
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);
         let before = before.filter(|before| *before != description);
-        Ok(vec![Step::Pool {
-            change: self.kind,
-            description,
-            before,
-        }])
+        Ok(vec![Step::Pool { change: self.kind, description, before }])
     }
 }
 
@@ -136,11 +122,8 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
 
 fn describe(pool: &Definition) -> String {
     let workers = counted(pool.max_workers, "worker");
-    let system = if pool.system == BatchSystem::Local {
-        "local, on this host"
-    } else {
-        pool.system.name()
-    };
+    let system =
+        if pool.system == BatchSystem::Local { "local, on this host" } else { pool.system.name() };
     let options = if pool.options.is_empty() {
         String::new()
     } else {

@@ -73,9 +73,7 @@ pub fn wait_for_site(location: &MasterLocation, site: &str) -> Result<(), Cluste
             }
             let mut notes = status.notes.iter().filter_map(|note| note.typed());
             let note = notes.find(|note| matches!(&note.kind, NoteKind::ExcludedBySites { sites, .. } if sites.iter().any(|name| name == site)))?;
-            notify(&Notice::ProjectExcluded {
-                note: note.to_string(),
-            });
+            notify(&Notice::ProjectExcluded { note: note.to_string() });
             Some(())
         },
     );
@@ -90,9 +88,7 @@ pub fn wait_for_standby(location: &MasterLocation) -> bool {
         if let Some(note) =
             notes.find(|note| matches!(note.kind, NoteKind::StandbyUnreachable { .. }))
         {
-            notify(&Notice::StandbyUnreachable {
-                note: note.to_string(),
-            });
+            notify(&Notice::StandbyUnreachable { note: note.to_string() });
             return Some(false);
         }
         (status.standby?.state == StandbyState::InSync).then_some(true)
@@ -106,12 +102,8 @@ pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), Command
     runtime()?.block_on(async {
         let client = location.connect(HAND_OVER_TIMEOUT).await?;
         let epoch = client.status().await?.epoch;
-        match send_request(
-            client.current_address(),
-            client.credentials(),
-            &CopyRequest::HandOver,
-        )
-        .await
+        match send_request(client.current_address(), client.credentials(), &CopyRequest::HandOver)
+            .await
         {
             // An interrupted request is expected, because the old primary closes all connections
             // once the standby has taken over.

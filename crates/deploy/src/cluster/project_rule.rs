@@ -36,10 +36,7 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
     // mark), because a line appended to the file could end up inside a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
     let write_result = existing_rules.and_then(|existing_rules| {
-        private_file::write_text(
-            &path,
-            &(line + existing_rules.trim_start_matches('\u{feff}')),
-        )
+        private_file::write_text(&path, &(line + existing_rules.trim_start_matches('\u{feff}')))
     });
     Ok(write_result.map_err(|source| FileError::new(&path, source))?)
 }
@@ -49,13 +46,9 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
 pub fn describe(site: &Site) -> Result<Vec<Step>, CommandError> {
     let rule = read_projects_rule(site)?.filter(|rule| rule != ".*");
     let rules = rules_path(&site.state_dir).display().to_string();
-    Ok(Vec::from_iter(rule.map(|pattern| {
-        Step::ProjectsRestricted { pattern, rules }
-    })))
+    Ok(Vec::from_iter(rule.map(|pattern| Step::ProjectsRestricted { pattern, rules })))
 }
 
 fn read_projects_rule(site: &Site) -> Result<Option<String>, NoSite> {
-    Ok(RulesFile::read(&site.state_dir)
-        .map_err(NoSite::Rules)?
-        .projects)
+    Ok(RulesFile::read(&site.state_dir).map_err(NoSite::Rules)?.projects)
 }

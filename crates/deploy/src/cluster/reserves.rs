@@ -33,17 +33,11 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
     }
     // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let rules = format!("reserve_hours = {DEFAULT_HOURS}\n{rules}");
-    let create_dir = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&site.state_dir);
+    let create_dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(&site.state_dir);
     create_dir
         .and_then(|()| fs::write(&path, rules))
         .map_err(|source| FileError::new(&path, source))?;
-    Ok(vec![Step::ReserveSet {
-        hours: DEFAULT_HOURS,
-        rules: path.display().to_string(),
-    }])
+    Ok(vec![Step::ReserveSet { hours: DEFAULT_HOURS, rules: path.display().to_string() }])
 }
 
 /// Warns about each site that may have missed the master's request to withdraw its reserve.
@@ -72,10 +66,7 @@ pub fn unreachable_reserves(
 
 /// Warns that a site may still start `tasks`, and explains how to stop it.
 fn warn_of_site(site: &str, tasks: &str) {
-    notify(&Notice::ReserveNotWithdrawn {
-        site: site.to_owned(),
-        tasks: tasks.to_owned(),
-    });
+    notify(&Notice::ReserveNotWithdrawn { site: site.to_owned(), tasks: tasks.to_owned() });
 }
 
 /// Asks a master on this host to withdraw the reserves from all sites. Call this before stopping
@@ -85,9 +76,7 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
         if master.installed.is_none() {
             return Ok(None);
         }
-        let client = primary::of_project(&master.name)
-            .connect(std::time::Duration::ZERO)
-            .await?;
+        let client = primary::of_project(&master.name).connect(std::time::Duration::ZERO).await?;
         client.withdraw_reserves().await?;
         let status = client.status().await?;
         client.close().await;
@@ -100,10 +89,7 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
         warn_of_unreachable_sites(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
         // The master did not answer, so warn about the sites that it recorded when it stopped.
-        stopped
-            .sites_with_reserve
-            .iter()
-            .for_each(|site| warn_of_site(site, &tasks));
+        stopped.sites_with_reserve.iter().for_each(|site| warn_of_site(site, &tasks));
     }
     Ok(())
 }
@@ -125,14 +111,10 @@ pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
         reason: "it is being stopped by `muster down`".to_owned(),
     };
     write(Some(&order))?;
-    if wait_for("the foreman to drop its reserve", Span::secs(5), || {
-        is_empty().then_some(())
-    })
-    .is_none()
+    if wait_for("the foreman to drop its reserve", Span::secs(5), || is_empty().then_some(()))
+        .is_none()
     {
-        notify(&Notice::ReserveKept {
-            site: site.name.clone(),
-        });
+        notify(&Notice::ReserveKept { site: site.name.clone() });
     }
     write(None)
 }

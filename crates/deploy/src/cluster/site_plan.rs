@@ -68,10 +68,7 @@ impl SiteKind {
                     && choice.system().is_none_or(|system| system == pool.system)
             }
         };
-        Ok(pools
-            .into_iter()
-            .filter(is_main)
-            .min_by_key(|pool| pool.system == BatchSystem::Local))
+        Ok(pools.into_iter().filter(is_main).min_by_key(|pool| pool.system == BatchSystem::Local))
     }
 }
 
@@ -106,14 +103,7 @@ impl SitePlan {
         } else if kind == SiteKind::OfProject && has_custom_options(&foreman, kind) {
             return Err(ClusterError::OwnService(services::foreman_name(name)).into());
         }
-        let mut plan = SitePlan {
-            site,
-            kind,
-            choice,
-            foreman,
-            data_arguments: data,
-            pool: None,
-        };
+        let mut plan = SitePlan { site, kind, choice, foreman, data_arguments: data, pool: None };
         plan.pool = plan.plan_pool(options)?;
         Ok(plan)
     }
@@ -145,11 +135,7 @@ impl SitePlan {
                 .filter(|system| *system != BatchSystem::Local || self.kind == SiteKind::OfProject),
             (choice, _) => choice.system(),
         };
-        if needs_batch
-            && system
-                .as_ref()
-                .is_none_or(|system| *system == BatchSystem::Local)
-        {
+        if needs_batch && system.as_ref().is_none_or(|system| *system == BatchSystem::Local) {
             return Err(ClusterError::NoBatchSystem.into());
         }
         let Some(system) = system else {
@@ -215,10 +201,8 @@ impl SitePlan {
 
     /// Reports the data that is no longer offered, and the other pools that keep running.
     fn report_old_data_and_pools(&self) -> Result<Vec<Step>, CommandError> {
-        let (mut steps, mut withdrawn) = (
-            Vec::new(),
-            OfferedDataArgs::data_arguments_in(self.foreman.arguments()),
-        );
+        let (mut steps, mut withdrawn) =
+            (Vec::new(), OfferedDataArgs::data_arguments_in(self.foreman.arguments()));
         withdrawn.retain(|argument| !self.data_arguments.contains(argument));
         if !withdrawn.is_empty() {
             steps.push(Step::DataWithdrawn(withdrawn));
@@ -246,10 +230,8 @@ impl SitePlan {
             && foreman.installed.is_some()
             && !has_custom_options(foreman, self.kind)
             && !foreman.has_argument("--projects");
-        let existing = self
-            .kind
-            .main_pool(&self.site, self.choice)?
-            .filter(project_rule::has_batch_options);
+        let existing =
+            self.kind.main_pool(&self.site, self.choice)?.filter(project_rule::has_batch_options);
         let has_new_options = self.pool().is_some_and(|pool| {
             project_rule::has_batch_options(pool)
                 && (foreman.installed.is_none()
@@ -257,10 +239,7 @@ impl SitePlan {
         });
         Ok(was_single_project
             || has_new_options
-            || self
-                .data_arguments
-                .iter()
-                .any(|argument| !foreman.has_argument(argument)))
+            || self.data_arguments.iter().any(|argument| !foreman.has_argument(argument)))
     }
 
     fn start_foreman(
@@ -295,18 +274,14 @@ impl SitePlan {
             services::stop_process(installed)?;
         }
         warn_about_secrets();
-        Ok(vec![Step::Daemon(
-            foreman.ensure_running(manager, &desired)?,
-        )])
+        Ok(vec![Step::Daemon(foreman.ensure_running(manager, &desired)?)])
     }
 
     fn apply_pool(&self) -> Result<Vec<Step>, CommandError> {
         let (site, marker) = (&self.site, self.site.state_dir.join(NO_POOL_FILE));
         if let Some(change) = &self.pool {
-            let steps = change.apply(
-                site,
-                &PoolDir::new(&site.pools_dir(), &change.definition().name),
-            )?;
+            let steps =
+                change.apply(site, &PoolDir::new(&site.pools_dir(), &change.definition().name))?;
             private_file::remove(&marker)?;
             warn_if_loopback(site, change.definition())?;
             return Ok(steps);
@@ -318,9 +293,7 @@ impl SitePlan {
         if self.kind == SiteKind::OfProject && main_pool_dir.exists() {
             remove_pools(site, &[main_pool_dir])?;
         }
-        Ok(vec![Step::NoPool {
-            is_requested: marker.exists(),
-        }])
+        Ok(vec![Step::NoPool { is_requested: marker.exists() }])
     }
 }
 
@@ -361,9 +334,7 @@ pub fn has_custom_options(foreman: &Daemon, kind: SiteKind) -> bool {
 fn warn_about_secrets() {
     let names = Vec::from_iter(environment::secrets().into_keys());
     if !names.is_empty() {
-        notify(&Notice::SecretsNotStored {
-            names: names.join(", "),
-        });
+        notify(&Notice::SecretsNotStored { names: names.join(", ") });
     }
 }
 

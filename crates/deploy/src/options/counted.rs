@@ -23,7 +23,5 @@ impl Diagnostic for TooManyResources {
 /// Collects the `--resource` options into a map, and checks it against the limits.
 pub fn counted_resources(options: &[(String, u32)]) -> Result<Counted, TooManyResources> {
     let resources = options.iter().cloned().collect();
-    check_counted(&resources)
-        .map(|()| resources)
-        .map_err(TooManyResources)
+    check_counted(&resources).map(|()| resources).map_err(TooManyResources)
 }

@@ -52,28 +52,19 @@ impl Diagnostic for InvalidOffer {
 impl OfferedDataArgs {
     /// Returns the options as one argument each, with absolute paths.
     pub fn to_arguments(&self) -> Vec<String> {
-        let data = self
-            .data
-            .iter()
-            .map(|(name, dir)| format!("--data={name}={}", dir.display()));
+        let data = self.data.iter().map(|(name, dir)| format!("--data={name}={}", dir.display()));
         let writable = self.writable_data.iter().map(|(name, dir)| match dir {
             Some(dir) => format!("--writable-data={name}={}", dir.display()),
             None => format!("--writable-data={name}"),
         });
-        let remote = self
-            .remote_data
-            .iter()
-            .map(|(name, remote)| format!("--remote-data={name}={remote}"));
+        let remote =
+            self.remote_data.iter().map(|(name, remote)| format!("--remote-data={name}={remote}"));
         data.chain(writable).chain(remote).collect()
     }
 
     /// Returns the arguments in `command` that [`OfferedDataArgs::to_arguments`] generated.
     pub fn data_arguments_in(command: &[String]) -> Vec<String> {
-        command
-            .iter()
-            .filter(|argument| Self::is_data_argument(argument))
-            .cloned()
-            .collect()
+        command.iter().filter(|argument| Self::is_data_argument(argument)).cloned().collect()
     }
 
     /// Returns whether `argument` is a data option in the form that [`OfferedDataArgs::to_arguments`]
@@ -89,10 +80,7 @@ impl OfferedDataArgs {
     /// Fails if `--writable-data` or `--remote-data` reuses a name for another location, if
     /// `--writable-data` names no offer, or if rclone cannot read a remote's settings.
     pub fn offers(&self) -> Result<BTreeMap<String, DataOffer>, InvalidOffer> {
-        let offer = |location| DataOffer {
-            location,
-            is_writable: false,
-        };
+        let offer = |location| DataOffer { location, is_writable: false };
         let read_only = self
             .data
             .iter()
@@ -130,9 +118,7 @@ impl OfferedDataArgs {
         {
             // rclone replaces the file when it renews a token, so hide the whole directory if it is
             // dedicated to rclone.
-            let rclone_dir = file
-                .parent()
-                .filter(|_| file.ends_with("rclone/rclone.conf"));
+            let rclone_dir = file.parent().filter(|_| file.ends_with("rclone/rclone.conf"));
             register_hidden(rclone_dir.unwrap_or(&file));
         }
         for (name, remote) in &self.remote_data {
@@ -168,8 +154,6 @@ fn parse_writable(text: &str) -> Result<(String, Option<PathBuf>), String> {
 }
 
 fn parse_remote(text: &str) -> Result<(String, Remote), String> {
-    let (name, remote) = text
-        .split_once('=')
-        .ok_or("write it as NAME=REMOTE:BUCKET/PATH")?;
+    let (name, remote) = text.split_once('=').ok_or("write it as NAME=REMOTE:BUCKET/PATH")?;
     Ok((parse_name(name)?, remote.parse()?))
 }

@@ -27,9 +27,7 @@ impl OverlayName {
     /// Returns the `--overlay` argument for a pool's workers, or `None` for `auto`, which is their
     /// default.
     pub fn worker_option(self) -> Option<String> {
-        let value = self
-            .to_possible_value()
-            .filter(|_| self != OverlayName::Auto)?;
+        let value = self.to_possible_value().filter(|_| self != OverlayName::Auto)?;
         Some(format!("--overlay={}", value.get_name()))
     }
 }

@@ -123,10 +123,7 @@ impl PoolOptions {
         // The pool's id is the low 24 bits of the current time, in hexadecimal.
         let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;
-        let defaults = Definition {
-            options: self.options.clone(),
-            ..defaults
-        };
+        let defaults = Definition { options: self.options.clone(), ..defaults };
         let nodes = self.nodes.or_else(|| defaults.nodes_in_options());
         let mut definition = Definition {
             nodes,
@@ -182,13 +179,9 @@ impl PoolOptions {
     pub fn check(&self, definition: &Definition) -> Result<(), String> {
         let (system, max_workers) = (&definition.system, definition.max_workers);
         if definition.name.len() > NAME_BYTES_MAX {
-            Err(format!(
-                "the name of a pool may have at most {NAME_BYTES_MAX} letters"
-            ))
+            Err(format!("the name of a pool may have at most {NAME_BYTES_MAX} letters"))
         } else if self.min_workers > max_workers {
-            Err(format!(
-                "--min-workers is more than --max-workers, which is {max_workers}"
-            ))
+            Err(format!("--min-workers is more than --max-workers, which is {max_workers}"))
         } else if self.nodes.is_some() && system.node_variable().is_none() {
             Err("only slurm and pbs take --nodes".to_owned())
         } else if definition.nodes > Some(max_workers) {

@@ -75,12 +75,7 @@ impl GivenOptions {
     /// Parses the options on this host.
     pub fn parse(&self) -> Result<SiteOptions, clap::Error> {
         let separator = "--".to_owned();
-        let arguments = self
-            .named
-            .values()
-            .flatten()
-            .chain([&separator])
-            .chain(&self.batch);
+        let arguments = self.named.values().flatten().chain([&separator]).chain(&self.batch);
         SiteOptions::from_arg_matches(&parser().try_get_matches_from(arguments)?)
     }
 }
@@ -123,10 +118,9 @@ impl FromArgMatches for GivenOptions {
             if option.is_positional() {
                 given.batch.extend(values);
             } else if option.get_action().takes_values() {
-                given.named.insert(
-                    name.clone(),
-                    values.map(|value| format!("{name}={value}")).collect(),
-                );
+                given
+                    .named
+                    .insert(name.clone(), values.map(|value| format!("{name}={value}")).collect());
             } else {
                 given.named.insert(name.clone(), vec![name]);
             }
@@ -189,15 +183,8 @@ mod tests {
 
     fn define_pool(options: &GivenOptions) -> Definition {
         let pool =
-            options
-                .parse()
-                .unwrap()
-                .pool
-                .definition("p", BatchSystem::Slurm, Path::new("/"));
-        Definition {
-            id: String::new(),
-            ..pool.unwrap()
-        }
+            options.parse().unwrap().pool.definition("p", BatchSystem::Slurm, Path::new("/"));
+        Definition { id: String::new(), ..pool.unwrap() }
     }
 
     #[test]
@@ -213,17 +200,11 @@ mod tests {
         for line in lines {
             let pool = define_pool(&options_from(line));
             assert_eq!(
-                define_pool(&GivenOptions::from_words(pool_arguments(
-                    &pool,
-                    OverlayName::Auto
-                ))),
+                define_pool(&GivenOptions::from_words(pool_arguments(&pool, OverlayName::Auto))),
                 pool
             );
         }
-        for option in PoolOptions::augment_args(Command::new(""))
-            .get_arguments()
-            .map(long_flag)
-        {
+        for option in PoolOptions::augment_args(Command::new("")).get_arguments().map(long_flag) {
             assert!(
                 option == "--for-me" || lines.concat().contains(&option),
                 "no test line covers {option}"

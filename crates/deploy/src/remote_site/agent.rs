@@ -70,11 +70,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
         {
             return Ok(ExitCode::Success);
         }
-        notify(&Notice::OtherLoginNode {
-            site: site.name.clone(),
-            here: this_host(),
-            host,
-        });
+        notify(&Notice::OtherLoginNode { site: site.name.clone(), here: this_host(), host });
         if args.tunnel || args.tunnel_port.is_some() {
             return Ok(ExitCode::Failed);
         }
@@ -83,9 +79,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
     keys::select(&site)?;
     let repair = || {
         if let Err(error) = repair::start_services(&site) {
-            notify(&Notice::RepairFailed {
-                error: error.to_string(),
-            });
+            notify(&Notice::RepairFailed { error: error.to_string() });
         }
     };
     match args.tunnel_port {
@@ -105,19 +99,11 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
         Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
     arguments.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
     arguments.extend(args.tunnel.then(|| "--tunnel".to_owned()));
-    let forward = args.tunnel_port.map(|port| {
-        Forward {
-            remote_port: port,
-            local_port: port,
-        }
-        .to_string()
-    });
-    let _waiting = Waiting::for_event(&format!(
-        "the login node {host}, which has the site's services"
-    ));
-    Ssh::plain(host)
-        .unattended(forward.as_deref(), &arguments)?
-        .status()
+    let forward =
+        args.tunnel_port.map(|port| Forward { remote_port: port, local_port: port }.to_string());
+    let _waiting =
+        Waiting::for_event(&format!("the login node {host}, which has the site's services"));
+    Ssh::plain(host).unattended(forward.as_deref(), &arguments)?.status()
 }
 
 fn serve(site: &Site) -> Result<(), FileError> {
@@ -170,11 +156,7 @@ fn check(
     let mut ports = Vec::new();
     for (option, is_requested, daemon) in [
         ("--replica", wanted.has_replica, Daemon::catalog()?),
-        (
-            "--standby",
-            wanted.has_standby,
-            Daemon::master(&wanted.project)?,
-        ),
+        ("--standby", wanted.has_standby, Daemon::master(&wanted.project)?),
     ] {
         if is_requested && daemon.installed.is_none() {
             daemon.refuse_manual_start()?;
@@ -200,11 +182,7 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     let manager = Manager::find_persistent();
     Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
     Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
-    for entry in std::fs::read_dir(dirs::state()?.join("masters"))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for entry in std::fs::read_dir(dirs::state()?.join("masters")).into_iter().flatten().flatten() {
         let project = entry.file_name().to_string_lossy().into_owned();
         Daemon::master(&project)?
             .adopt_process(manager, &["master", "--project", &project, "--standby"])?;
@@ -222,9 +200,7 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
     let previous_addresses = saved_addresses();
     keys::save_site_settings(wanted)?;
     for (role, token) in tokens {
-        let token = token
-            .parse::<Token>()
-            .map_err(|error| Failure::Other(error.to_string()))?;
+        let token = token.parse::<Token>().map_err(|error| Failure::Other(error.to_string()))?;
         if confirm_role(&dir, &token, role).is_none() {
             match join_with_free_name(&dir, &token, false) {
                 Ok(host) => steps.push(Step::Joined(host.credentials.peer().clone())),
@@ -244,20 +220,14 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
     if !steps.is_empty() {
         outdated.extend([Daemon::catalog()?].into_iter().chain(Daemon::standbys()?));
     }
-    outdated
-        .iter()
-        .flat_map(|daemon| &daemon.installed)
-        .try_for_each(services::stop_process)?;
+    outdated.iter().flat_map(|daemon| &daemon.installed).try_for_each(services::stop_process)?;
     Ok(steps)
 }
 
 fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     crate::services::environment::warn_of_fatal_limits();
-    let (manager, project, catalog) = (
-        Manager::find_persistent(),
-        &wanted.project,
-        Daemon::catalog()?,
-    );
+    let (manager, project, catalog) =
+        (Manager::find_persistent(), &wanted.project, Daemon::catalog()?);
     let mut steps = Vec::new();
     if wanted.has_replica || catalog.installed.is_some() {
         steps.push(Step::Daemon(
@@ -275,12 +245,10 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     }
     removal::cancel_drain(site)?;
     steps.extend(crate::cluster::reserves::set_default_rule(site)?);
-    steps.extend(
-        joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
-            manager,
-            Some(project),
-            None,
-        )?,
-    );
+    steps.extend(joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+        manager,
+        Some(project),
+        None,
+    )?);
     Ok(steps)
 }

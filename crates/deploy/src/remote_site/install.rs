@@ -34,9 +34,7 @@ pub fn agent(ssh: &Ssh, site: &str) -> Result<(Child, BufReader<ChildStdout>), S
     let script = format!(
         r#"{SCRIPT_HELPERS}; old=$HOME/.local/bin/muster; {INSTALL_SCRIPT}; exec "$old" __site agent "$0""#
     );
-    notify(&Notice::LoggingIn {
-        host: ssh.host.clone(),
-    });
+    notify(&Notice::LoggingIn { host: ssh.host.clone() });
     run_script(ssh, &script, site, Stdio::inherit())
 }
 
@@ -49,18 +47,11 @@ pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
     // Capture standard error in a file, because the shared ssh connection would keep a pipe open.
     // Password prompts still work, because they use the terminal.
     let mut file = tempfile::tempfile().map_err(ssh_error)?;
-    let result = run_script(
-        ssh,
-        &script,
-        "relay",
-        file.try_clone().map_err(ssh_error)?.into(),
-    )
-    .and_then(|(mut child, _)| child.wait().map_err(ssh_error));
+    let result = run_script(ssh, &script, "relay", file.try_clone().map_err(ssh_error)?.into())
+        .and_then(|(mut child, _)| child.wait().map_err(ssh_error));
     let Err(error) = result else { return Ok(()) };
     let mut messages = String::new();
-    file.rewind()
-        .and_then(|()| file.read_to_string(&mut messages))
-        .ok();
+    file.rewind().and_then(|()| file.read_to_string(&mut messages)).ok();
     Err(if matches!(error, SiteError::SessionEnded(_)) {
         SiteError::from_ssh_stderr(&ssh.host, &messages)
     } else {
@@ -70,23 +61,16 @@ pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
 
 /// Returns the command that starts an installed agent.
 pub fn agent_command(arguments: &[&str]) -> Vec<String> {
-    [
-        "sh",
-        "-c",
-        r#"exec "$HOME/.local/bin/muster" __site agent "$@""#,
-        "sh",
-    ]
-    .iter()
-    .chain(arguments)
-    .map(|argument| (*argument).to_owned())
-    .collect()
+    ["sh", "-c", r#"exec "$HOME/.local/bin/muster" __site agent "$@""#, "sh"]
+        .iter()
+        .chain(arguments)
+        .map(|argument| (*argument).to_owned())
+        .collect()
 }
 
 /// Returns the command that starts an installed relay.
 pub fn relay_command() -> Vec<String> {
-    ["sh", "-c", &format!(r#"exec "{RELAY_PATH}" __site relay"#)]
-        .map(str::to_owned)
-        .to_vec()
+    ["sh", "-c", &format!(r#"exec "{RELAY_PATH}" __site relay"#)].map(str::to_owned).to_vec()
 }
 
 fn run_script(
@@ -113,11 +97,7 @@ fn run_script(
     if state == Some(ScriptState::NeedsProgram) {
         notify(&Notice::Uploading { host: host.clone() });
         // Ignore a broken pipe: the host may refuse the upload early, and its reply says why.
-        io::copy(
-            &mut program,
-            child.stdin.as_mut().expect("the streams of ssh are piped"),
-        )
-        .ok();
+        io::copy(&mut program, child.stdin.as_mut().expect("the streams of ssh are piped")).ok();
         state = protocol::receive(&mut replies);
     }
     if state == Some(ScriptState::Installed) {

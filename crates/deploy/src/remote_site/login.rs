@@ -20,11 +20,8 @@ use crate::waiting::Waiting;
 
 /// Prints this process's variables, umask and resource limits as a protocol message.
 pub fn print_environment() -> Result<ExitCode, CommandError> {
-    protocol::send(
-        &mut io::stdout(),
-        &(all_variables(), ProcessSettings::current()),
-    )
-    .map_err(super::stdout_error)?;
+    protocol::send(&mut io::stdout(), &(all_variables(), ProcessSettings::current()))
+        .map_err(super::stdout_error)?;
     Ok(ExitCode::Success)
 }
 
@@ -45,18 +42,10 @@ pub fn apply_to(command: &mut Command) {
     // An existing site may have been set up by a release that used no login shell. Ignore the
     // profile's values for these variables, so that the site's keys and state are still found.
     if dirs::state().is_ok_and(|state| state.join("foremen").exists()) {
-        for name in [
-            "MUSTER_STATE",
-            "MUSTER_KEYS",
-            "XDG_STATE_HOME",
-            "XDG_CONFIG_HOME",
-        ] {
+        for name in ["MUSTER_STATE", "MUSTER_KEYS", "XDG_STATE_HOME", "XDG_CONFIG_HOME"] {
             variables.remove(name);
-            variables.extend(
-                original_variables
-                    .get(name)
-                    .map(|value| (name.to_owned(), value.clone())),
-            );
+            variables
+                .extend(original_variables.get(name).map(|value| (name.to_owned(), value.clone())));
         }
     }
     settings.apply();
@@ -65,10 +54,7 @@ pub fn apply_to(command: &mut Command) {
 
 fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)> {
     let shell = env::var("SHELL").unwrap_or_else(|_| "/bin/sh".to_owned());
-    let line = format!(
-        "exec {} __site environment",
-        quote_line(&[program.display().to_string()])
-    );
+    let line = format!("exec {} __site environment", quote_line(&[program.display().to_string()]));
     let mut command = Command::new(&shell);
     command.arg("-l");
     // csh does not accept `-c` together with `-l`, so it reads the command from standard input.
@@ -76,12 +62,8 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
     if !shell.ends_with("csh") {
         command.args(["-c", &line]);
     }
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .ok()?;
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
     // Ignore a write error, because a shell started with `-c` may have exited already.
     writeln!(child.stdin.take()?, "{line}").ok();
     let environment = protocol::receive(&mut BufReader::new(child.stdout.take()?));
@@ -93,20 +75,11 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
 /// Directories that the profile prepended stay first. For example, the login path `new:a` and the
 /// original path `old:a` give `new:old:a`.
 fn merge_paths(login_path: &str, original_path: &str) -> String {
-    let (mut merged, original_path) = (
-        Vec::from_iter(login_path.split(':')),
-        Vec::from_iter(original_path.split(':')),
-    );
-    let dropped = Vec::from_iter(
-        original_path
-            .iter()
-            .copied()
-            .filter(|dir| !merged.contains(dir)),
-    );
-    let first_common = merged
-        .iter()
-        .position(|dir| original_path.contains(dir))
-        .unwrap_or(merged.len());
+    let (mut merged, original_path) =
+        (Vec::from_iter(login_path.split(':')), Vec::from_iter(original_path.split(':')));
+    let dropped = Vec::from_iter(original_path.iter().copied().filter(|dir| !merged.contains(dir)));
+    let first_common =
+        merged.iter().position(|dir| original_path.contains(dir)).unwrap_or(merged.len());
     merged.splice(first_common..first_common, dropped);
     merged.join(":")
 }

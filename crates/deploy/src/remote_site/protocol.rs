@@ -108,11 +108,7 @@ pub struct Hello {
 
 impl Hello {
     pub fn new(probe_port: u16) -> Hello {
-        Hello {
-            host: this_host(),
-            release: super::install::RELEASE.to_owned(),
-            probe_port,
-        }
+        Hello { host: this_host(), release: super::install::RELEASE.to_owned(), probe_port }
     }
 }
 

@@ -49,12 +49,8 @@ impl Responder {
         let thread = spawn_thread(move || {
             while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Errors are ignored, because usually no request is pending.
-                tcp.accept()
-                    .and_then(|(mut stream, _)| stream.write_all(&number))
-                    .ok();
-                udp.recv_from(&mut [0; 8])
-                    .and_then(|(_, peer)| udp.send_to(&number, peer))
-                    .ok();
+                tcp.accept().and_then(|(mut stream, _)| stream.write_all(&number)).ok();
+                udp.recv_from(&mut [0; 8]).and_then(|(_, peer)| udp.send_to(&number, peer)).ok();
             }
         });
         let listening = Listening {
@@ -95,14 +91,8 @@ fn probe_tcp(address: SocketAddr) -> io::Result<[u8; 8]> {
 }
 
 fn probe_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
-    let (socket, mut answer) = (
-        UdpSocket::bind(if address.is_ipv4() {
-            "0.0.0.0:0"
-        } else {
-            "[::]:0"
-        })?,
-        [0; 8],
-    );
+    let (socket, mut answer) =
+        (UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?, [0; 8]);
     socket.set_read_timeout(Some(TIMEOUT))?;
     // Send the probe three times, because UDP packets may be lost.
     for _ in 0..3 {

@@ -54,9 +54,7 @@ pub fn add_deputy(
     for key in standby_keys(authority, site)? {
         primary::request(master, &CopyRequest::AddDeputy(key))?;
     }
-    Ok(Step::DeputyAdded {
-        site: site.to_owned(),
-    })
+    Ok(Step::DeputyAdded { site: site.to_owned() })
 }
 
 /// Warns if the project already accepts a standby at a different site.
@@ -73,10 +71,7 @@ pub fn warn_of_other_standbys(
     for host in authority.members()? {
         let name = &host.peer.name;
         if allowed.contains(&host.key) && host.revoked.is_none() && *name != standby_name(site) {
-            notify(&Notice::OtherStandby {
-                name: name.clone(),
-                site: site.to_owned(),
-            });
+            notify(&Notice::OtherStandby { name: name.clone(), site: site.to_owned() });
         }
     }
     Ok(())
@@ -113,11 +108,7 @@ impl Replicas {
                     .await
                     .is_ok_and(|status| status.node == member.node);
                 client.close().await;
-                Replica {
-                    is_voter: voters.contains(&member.node),
-                    is_responding,
-                    member,
-                }
+                Replica { is_voter: voters.contains(&member.node), is_responding, member }
             });
             Ok(Replicas(join_all(replicas).await))
         })
@@ -133,9 +124,7 @@ impl Replicas {
 
     /// Returns whether `site` has a voting replica.
     pub fn has_voter_at(&self, site: &str) -> bool {
-        self.0
-            .iter()
-            .any(|replica| replica.is_voter && replica.member.peer.site == site)
+        self.0.iter().any(|replica| replica.is_voter && replica.member.peer.site == site)
     }
 
     /// Checks that the catalog has a quorum of responding voters both before and after `site` is
@@ -143,10 +132,7 @@ impl Replicas {
     pub fn check_removal(&self, site: &str) -> Result<usize, SiteError> {
         let voters = Vec::from_iter(self.0.iter().filter(|replica| replica.is_voter));
         let others = Vec::from_iter(
-            voters
-                .iter()
-                .copied()
-                .filter(|replica| replica.member.peer.site != site),
+            voters.iter().copied().filter(|replica| replica.member.peer.site != site),
         );
         let has_majority = |group: &[&Replica]| {
             2 * group.iter().filter(|replica| replica.is_responding).count() > group.len()
@@ -188,10 +174,8 @@ impl Replicas {
             .iter()
             .map(|replica| &replica.member)
             .partition(|member| is_leaving(&member.peer));
-        let (runtime, addresses) = (
-            runtime()?,
-            Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())),
-        );
+        let (runtime, addresses) =
+            (runtime()?, Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())));
         for member in leaving {
             let try_once = || {
                 runtime.block_on(async {
@@ -211,17 +195,14 @@ impl Replicas {
                         .then_some(())
                 })
             };
-            wait_for(
-                "the catalog to remove the replica",
-                Span::secs(60),
-                try_once,
-            )
-            .ok_or_else(|| {
-                SiteError::Failed(format!(
-                    "the catalog has not removed {}; repeat this command",
-                    member.peer
-                ))
-            })?;
+            wait_for("the catalog to remove the replica", Span::secs(60), try_once).ok_or_else(
+                || {
+                    SiteError::Failed(format!(
+                        "the catalog has not removed {}; repeat this command",
+                        member.peer
+                    ))
+                },
+            )?;
         }
         Ok(())
     }

@@ -41,9 +41,7 @@ use crate::step::Step;
 /// that exists nowhere else.
 pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     if !site.state_dir.exists()
-        && !account::identities()
-            .iter()
-            .any(|member| account::belongs_to_site(member, &site.name))
+        && !account::identities().iter().any(|member| account::belongs_to_site(member, &site.name))
     {
         return Err(SiteError::Failed(format!(
             "this account has no site {}; check --ssh",
@@ -52,9 +50,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
         .into());
     }
     let (manager, mut standbys) = (Manager::find_persistent(), Vec::new());
-    Daemon::foreman(site)?
-        .on_this_host()?
-        .start_if_installed(manager)?;
+    Daemon::foreman(site)?.on_this_host()?.start_if_installed(manager)?;
     for master in standby_masters(site)? {
         let project = master.name.clone();
         if !master.has_argument("--standby") {
@@ -67,10 +63,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
         if master.location()? == services::definition::ServiceLocation::Stopped {
             master.start_if_installed(manager)?;
         }
-        standbys.push(Standby {
-            is_primary: master.is_primary(),
-            project,
-        });
+        standbys.push(Standby { is_primary: master.is_primary(), project });
     }
     Ok(standbys)
 }
@@ -81,10 +74,7 @@ fn standby_masters(site: &Site) -> Result<Vec<Daemon>, CommandError> {
     if !has_role(site, Role::Master) {
         return Ok(Vec::new());
     }
-    services::projects()?
-        .iter()
-        .map(|project| Daemon::master(project))
-        .collect()
+    services::projects()?.iter().map(|project| Daemon::master(project)).collect()
 }
 
 fn has_role(site: &Site, role: Role) -> bool {
@@ -104,19 +94,14 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
         if read_spool(&site.state_dir).is_some_and(|spool| spool.projects_with_files().is_empty()) {
             return Ok(());
         }
-        Daemon::foreman(site)?.start(
-            Manager::find_persistent(),
-            &["foreman", "--site", &site.name],
-        )?;
+        Daemon::foreman(site)?
+            .start(Manager::find_persistent(), &["foreman", "--site", &site.name])?;
     }
     let previous_order =
         StopOrder::read(&site.state_dir).filter(|order| order.state != SiteState::Leaving);
     write_stop_order(
         site,
-        Some(&StopOrder {
-            state: SiteState::Leaving,
-            reason: "it is being removed".to_owned(),
-        }),
+        Some(&StopOrder { state: SiteState::Leaving, reason: "it is being removed".to_owned() }),
     )?;
     let result = wait_until_empty(site);
     if result.is_err() {
@@ -182,39 +167,19 @@ fn check_progress(site: &Site) -> Option<Progress> {
     // opposite order could miss it.
     let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
     // A foreman's status has notes about its condition, for example that it has just restarted.
-    let note_kinds = || {
-        status
-            .notes
-            .iter()
-            .filter_map(|note| Some(&note.typed()?.kind))
-    };
-    let parents = Vec::from_iter(
-        status
-            .links
-            .iter()
-            .filter(|link| !link.is_below)
-            .map(|link| &link.peer),
-    );
+    let note_kinds = || status.notes.iter().filter_map(|note| Some(&note.typed()?.kind));
+    let parents =
+        Vec::from_iter(status.links.iter().filter(|link| !link.is_below).map(|link| &link.peer));
     // Results reach a project either through a link to its master, or through a parent foreman,
     // which is assumed to reach every master.
     let is_master_connected = |project: &str| {
-        parents
-            .iter()
-            .any(|peer| peer.role == Role::Foreman || peer.name == project)
+        parents.iter().any(|peer| peer.role == Role::Foreman || peer.name == project)
     };
-    let (projects, tasks): (BTreeSet<&str>, _) = (
-        spool.projects_with_files(),
-        status.tasks.waiting + status.tasks.leased,
-    );
+    let (projects, tasks): (BTreeSet<&str>, _) =
+        (spool.projects_with_files(), status.tasks.waiting + status.tasks.leased);
     Some(if let Some(child_site) = status.sites.first() {
-        Progress::Blocked(format!(
-            "the site {} is connected through it",
-            child_site.peer.site
-        ))
-    } else if let Some(project) = projects
-        .iter()
-        .find(|project| !is_master_connected(project))
-    {
+        Progress::Blocked(format!("the site {} is connected through it", child_site.peer.site))
+    } else if let Some(project) = projects.iter().find(|project| !is_master_connected(project)) {
         Progress::Blocked(format!(
             "it has results of the project {project}, whose master is not connected: start that master"
         ))
@@ -235,20 +200,10 @@ fn check_progress(site: &Site) -> Option<Progress> {
 }
 
 fn foreman_status(site: &Site) -> Option<StatusReply> {
-    let address = Daemon::foreman(site)
-        .ok()?
-        .installed?
-        .ready_address()?
-        .parse()
-        .ok()?;
+    let address = Daemon::foreman(site).ok()?.installed?.ready_address()?.parse().ok()?;
     runtime().ok()?.block_on(async {
-        let client = connect(
-            same_host_address(address),
-            Role::Foreman,
-            &dirs::keys().ok()?,
-        )
-        .await
-        .ok()?;
+        let client =
+            connect(same_host_address(address), Role::Foreman, &dirs::keys().ok()?).await.ok()?;
         let status = client.status().await.ok();
         client.close().await;
         status
@@ -269,9 +224,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
         // Delete the certificate, because the site gets a new key if it is added again.
         private_file::remove(&daemon.state_dir.join("identity.pem"))?;
         steps.extend(
-            daemon
-                .installed
-                .map(|service| Step::ServiceRemoved(service.name().to_owned())),
+            daemon.installed.map(|service| Step::ServiceRemoved(service.name().to_owned())),
         );
     }
     cancel_drain(site)?;
@@ -303,15 +256,11 @@ pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
         }
         private_file::remove(&identity.description_file())?;
     } else if !roles.is_empty()
-        && roles
-            .iter()
-            .all(|identity| account::belongs_to_site(identity, &site.name))
+        && roles.iter().all(|identity| account::belongs_to_site(identity, &site.name))
     {
         set_aside_within(&dirs::keys()?)?;
     }
-    steps.push(Step::StateLeft {
-        dir: dirs::state()?.display().to_string(),
-    });
+    steps.push(Step::StateLeft { dir: dirs::state()?.display().to_string() });
     Ok(steps)
 }
 

@@ -44,11 +44,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
     for (site, record) in records {
         let (replicas, masters) = token_addresses(location, &record.addresses)?;
         let (addresses, sender) = (
-            CurrentAddresses {
-                federation: federation.clone(),
-                replicas,
-                masters,
-            },
+            CurrentAddresses { federation: federation.clone(), replicas, masters },
             sender.clone(),
         );
         // This error remains if the site's thread does not report in time.
@@ -60,9 +56,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
     }
     drop(sender);
     let _waiting = Waiting::for_event("the other sites");
-    results.extend(std::iter::from_fn(|| {
-        receiver.recv_timeout(SESSION_TIMEOUT).ok()
-    }));
+    results.extend(std::iter::from_fn(|| receiver.recv_timeout(SESSION_TIMEOUT).ok()));
     let connected = wait_for_sites(location, &results);
     // `Down` means stopped by `muster down`, and `Stopped` means stopped by `muster site stop`.
     let describe = |(site, result): (String, Result<Repaired, String>)| {
@@ -111,31 +105,25 @@ fn wait_for_sites(
 ) -> BTreeSet<String> {
     let (clock, mut connected) = (Clock::start(), BTreeSet::new());
     let reconnect_deadline = clock.now() + RECONNECT_TIME;
-    wait_for(
-        "the sites to connect to the master",
-        SITES_CONNECT_TIMEOUT,
-        || {
-            let status = primary::status(location)?;
-            connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
-            for note in status.notes.iter().filter_map(|note| note.typed()) {
-                // Count sites whose rules exclude the project as connected, to stop waiting.
-                if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
-                    connected.extend(sites.iter().cloned());
-                }
+    wait_for("the sites to connect to the master", SITES_CONNECT_TIMEOUT, || {
+        let status = primary::status(location)?;
+        connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
+        for note in status.notes.iter().filter_map(|note| note.typed()) {
+            // Count sites whose rules exclude the project as connected, to stop waiting.
+            if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
+                connected.extend(sites.iter().cloned());
             }
-            let should_wait_for = |result: &Result<Repaired, String>| {
-                result
-                    .as_ref()
-                    .map_or(clock.now() < reconnect_deadline, |state| {
-                        matches!(state, Repaired::WasRunning | Repaired::Started)
-                    })
-            };
-            results
-                .iter()
-                .all(|(site, result)| connected.contains(site) || !should_wait_for(result))
-                .then_some(())
-        },
-    );
+        }
+        let should_wait_for = |result: &Result<Repaired, String>| {
+            result.as_ref().map_or(clock.now() < reconnect_deadline, |state| {
+                matches!(state, Repaired::WasRunning | Repaired::Started)
+            })
+        };
+        results
+            .iter()
+            .all(|(site, result)| connected.contains(site) || !should_wait_for(result))
+            .then_some(())
+    });
     connected
 }
 
@@ -163,10 +151,7 @@ pub(super) fn repair_local_site(
         {
             host.add_addresses(&current_addresses, &current.replicas)?;
             // Stop the foreman, so that `start_services` restarts it with the new addresses.
-            Daemon::foreman(site)?
-                .installed
-                .iter()
-                .try_for_each(services::stop_process)?;
+            Daemon::foreman(site)?.installed.iter().try_for_each(services::stop_process)?;
         }
     }
     start_services(site)
@@ -177,10 +162,7 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
     let foreman = Daemon::foreman(site)?.on_this_host()?;
     let is_down = foreman.installed.is_none();
     let mut launches = Vec::new();
-    for daemon in [Daemon::catalog()?, foreman]
-        .into_iter()
-        .chain(Daemon::standbys()?)
-    {
+    for daemon in [Daemon::catalog()?, foreman].into_iter().chain(Daemon::standbys()?) {
         if let Some(service) = &daemon.installed
             && service.location()? == ServiceLocation::Stopped
         {

@@ -23,11 +23,7 @@ impl Session {
     /// Logs in, installs this program in `~/.local/bin`, and starts its agent for a site.
     pub fn open(ssh: &Ssh, site: &str) -> Result<Session, CommandError> {
         let (child, replies) = install::agent(ssh, site)?;
-        let mut session = Session {
-            host: ssh.host.clone(),
-            ssh: child,
-            replies,
-        };
+        let mut session = Session { host: ssh.host.clone(), ssh: child, replies };
         protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended_error())?;
         Ok(session)
     }
@@ -44,16 +40,10 @@ impl Session {
         };
         let mut child = spawn().map_err(install::ssh_error)?;
         let replies = BufReader::new(child.stdout.take().expect("the streams of ssh are piped"));
-        let mut session = Session {
-            host: ssh.host.clone(),
-            ssh: child,
-            replies,
-        };
+        let mut session = Session { host: ssh.host.clone(), ssh: child, replies };
         match protocol::receive::<Hello>(&mut session.replies) {
             Some(hello) if hello.release == install::RELEASE => Ok(session),
-            Some(_) => Err(SiteError::Failed(
-                "it runs another release of Muster".to_owned(),
-            )),
+            Some(_) => Err(SiteError::Failed("it runs another release of Muster".to_owned())),
             None => {
                 drop(session);
                 Err(SiteError::from_ssh_stderr(
@@ -66,14 +56,8 @@ impl Session {
 
     /// Sends a request, and returns the agent's answer.
     pub fn send_request<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
-        protocol::send(
-            self.ssh
-                .stdin
-                .as_mut()
-                .expect("the streams of ssh are piped"),
-            request,
-        )
-        .map_err(|_| self.ended_error())?;
+        protocol::send(self.ssh.stdin.as_mut().expect("the streams of ssh are piped"), request)
+            .map_err(|_| self.ended_error())?;
         let answer: Result<T, Failure> =
             protocol::receive(&mut self.replies).ok_or_else(|| self.ended_error())?;
         let host = &self.host;

@@ -46,20 +46,13 @@ pub struct Forward {
 impl Forward {
     /// Chooses a random remote port below the ephemeral port range.
     pub fn from_any_port(local_port: u16) -> Forward {
-        Forward {
-            remote_port: 20_000 + (super::random() % 12_000) as u16,
-            local_port,
-        }
+        Forward { remote_port: 20_000 + (super::random() % 12_000) as u16, local_port }
     }
 }
 
 impl fmt::Display for Forward {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "127.0.0.1:{}:127.0.0.1:{}",
-            self.remote_port, self.local_port
-        )
+        write!(f, "127.0.0.1:{}:127.0.0.1:{}", self.remote_port, self.local_port)
     }
 }
 
@@ -77,41 +70,25 @@ impl Ssh {
     /// Uses one shared connection, so that a tunnel can reuse the user's interactive login. If the
     /// user has configured a `ControlPath`, that socket is used.
     pub fn shared(host: &str) -> Result<Ssh, CommandError> {
-        let settings = Command::new("ssh")
-            .args(["-G", host])
-            .stdin(Stdio::null())
-            .output();
+        let settings = Command::new("ssh").args(["-G", host]).stdin(Stdio::null()).output();
         let settings =
             String::from_utf8_lossy(&settings.map(|output| output.stdout).unwrap_or_default())
                 .into_owned();
         let dir = private_dir().map_err(DaemonError::System)?;
-        let path = format!(
-            "{}/{:.8}",
-            dir.display(),
-            blake3::hash(host.as_bytes()).to_hex()
-        );
-        let sharing = match settings
-            .lines()
-            .find_map(|line| line.strip_prefix("controlpath "))
-        {
+        let path = format!("{}/{:.8}", dir.display(), blake3::hash(host.as_bytes()).to_hex());
+        let sharing = match settings.lines().find_map(|line| line.strip_prefix("controlpath ")) {
             Some(path) => Sharing::UsersSocket(path.to_owned()),
             None if path.len() <= SOCKET_PATH_MAX => Sharing::OwnSocket(path.replace('%', "%%")),
             None => Sharing::AsConfigured,
         };
-        Ok(Ssh {
-            sharing,
-            ciphers: fastest_ciphers_first(&settings),
-            ..Ssh::plain(host)
-        })
+        Ok(Ssh { sharing, ciphers: fastest_ciphers_first(&settings), ..Ssh::plain(host) })
     }
 
     /// Returns an `ssh` command that runs `arguments` on the host and may prompt for a password.
     pub fn interactive(&self, arguments: &[String]) -> Command {
         let mut line = self.base_options();
         if !matches!(self.sharing, Sharing::AsConfigured) {
-            line = line
-                .options(&["ControlMaster=auto", "ControlPersist=10m"])
-                .options(&KEEP_ALIVE);
+            line = line.options(&["ControlMaster=auto", "ControlPersist=10m"]).options(&KEEP_ALIVE);
         }
         self.command(line, arguments)
     }
@@ -119,12 +96,9 @@ impl Ssh {
     /// Returns an `ssh` command that runs `arguments` on the host without prompts, with an optional
     /// `-R` forward.
     pub fn unattended(&self, forward: Option<&str>, arguments: &[String]) -> io::Result<Command> {
-        let line = forward
-            .into_iter()
-            .fold(self.base_options(), |line, forward| {
-                line.options(&["ExitOnForwardFailure=yes"])
-                    .args(["-R", forward])
-            });
+        let line = forward.into_iter().fold(self.base_options(), |line, forward| {
+            line.options(&["ExitOnForwardFailure=yes"]).args(["-R", forward])
+        });
         self.without_prompts(line, arguments)
     }
 
@@ -145,10 +119,8 @@ impl Ssh {
                     .base_options()
                     .options(&["ExitOnForwardFailure=no"])
                     .args(["-R", &argument]);
-                self.capture_stderr(line)?.contains(&format!(
-                    "forwarding failed for listen port {}",
-                    forward.remote_port
-                ))
+                self.capture_stderr(line)?
+                    .contains(&format!("forwarding failed for listen port {}", forward.remote_port))
             };
             if !is_refused {
                 return Ok(false);
@@ -159,10 +131,8 @@ impl Ssh {
 
     /// Returns whether the host's sshd refuses to forward a connection to an open loopback port.
     pub fn forbids_local_forwarding(&self, port: u16) -> io::Result<bool> {
-        let messages = self.capture_stderr(
-            self.base_options()
-                .args(["-W", &format!("127.0.0.1:{port}")]),
-        )?;
+        let messages =
+            self.capture_stderr(self.base_options().args(["-W", &format!("127.0.0.1:{port}")]))?;
         Ok(messages.contains("administratively prohibited")
             || messages.contains("Stdio forwarding request failed"))
     }
@@ -203,10 +173,8 @@ impl Ssh {
     }
 
     fn capture_stderr(&self, line: SshLine) -> io::Result<String> {
-        let output = self
-            .without_prompts(line, &["true".to_owned()])?
-            .stdin(Stdio::null())
-            .output()?;
+        let output =
+            self.without_prompts(line, &["true".to_owned()])?.stdin(Stdio::null()).output()?;
         Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
@@ -256,12 +224,9 @@ impl Ssh {
 /// AES-GCM has hardware support, whereas the default, ChaCha20, takes more CPU time than the rest
 /// of a tunnel.
 fn fastest_ciphers_first(settings: &str) -> Option<String> {
-    let allowed = settings
-        .lines()
-        .find_map(|line| line.strip_prefix("ciphers "))?;
-    let (fast, others): (Vec<_>, Vec<_>) = allowed
-        .split(',')
-        .partition(|cipher| cipher.starts_with("aes256-gcm"));
+    let allowed = settings.lines().find_map(|line| line.strip_prefix("ciphers "))?;
+    let (fast, others): (Vec<_>, Vec<_>) =
+        allowed.split(',').partition(|cipher| cipher.starts_with("aes256-gcm"));
     Some(format!("Ciphers={}", [fast, others].concat().join(",")))
 }
 
@@ -286,19 +251,16 @@ impl SshFailure {
     /// line.
     pub fn of(messages: &str) -> (SshFailure, &str) {
         let find = |texts: &str| {
-            messages
-                .lines()
-                .rfind(|line| texts.split('|').any(|text| line.contains(text)))
+            messages.lines().rfind(|line| texts.split('|').any(|text| line.contains(text)))
         };
         let session_limit = find("Session open refused by peer")
             .map(|_| "its sshd allows no second session for one login (MaxSessions)");
         let login = find(LOGIN_FAILURE_TEXTS)
             .map(|line| (SshFailure::Login, session_limit.unwrap_or(line)));
         let network = find(NETWORK_FAILURE_TEXTS).map(|line| (SshFailure::Network, line));
-        login.or(network).unwrap_or((
-            SshFailure::Unknown,
-            messages.lines().last().unwrap_or("ssh has exited"),
-        ))
+        login
+            .or(network)
+            .unwrap_or((SshFailure::Unknown, messages.lines().last().unwrap_or("ssh has exited")))
     }
 }
 
@@ -323,14 +285,8 @@ mod tests {
         // A failed login at a jump host also causes a network message. The login failure wins.
         let jump = "me@jump: Permission denied (password).\nkex_exchange_identification: Connection closed by remote host";
         for (messages, failure) in [
-            (
-                "ssh: connect to host b port 22: Connection refused",
-                SshFailure::Network,
-            ),
-            (
-                "me@b: Permission denied (keyboard-interactive).",
-                SshFailure::Login,
-            ),
+            ("ssh: connect to host b port 22: Connection refused", SshFailure::Network),
+            ("me@b: Permission denied (keyboard-interactive).", SshFailure::Login),
             (jump, SshFailure::Login),
             ("Connection closed by 10.0.0.2 port 22", SshFailure::Unknown),
         ] {

@@ -26,11 +26,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     }
     let before = read()?;
     let after = remove_service_lines(&before, definition);
-    if after == before {
-        Ok(())
-    } else {
-        write(&after)
-    }
+    if after == before { Ok(()) } else { write(&after) }
 }
 
 /// Returns the crontab lines that start a service at boot, and every five minutes in case it has
@@ -61,11 +57,7 @@ fn remove_service_lines(table: &str, definition: &ServiceDefinition) -> String {
 /// caller would otherwise overwrite the user's entries.
 fn read() -> Result<String, CommandError> {
     let mut command = Command::new("crontab");
-    let output = command
-        .arg("-l")
-        .stdin(Stdio::null())
-        .output()
-        .map_err(DaemonError::System)?;
+    let output = command.arg("-l").stdin(Stdio::null()).output().map_err(DaemonError::System)?;
     if !String::from_utf8_lossy(&output.stderr).contains("no crontab") {
         super::check_status(Ok(output.status), &command)?;
     }
@@ -76,10 +68,7 @@ fn write(table: &str) -> Result<(), CommandError> {
     let mut command = Command::new("crontab");
     command.arg("-").stdin(Stdio::piped());
     let mut process = command.spawn().map_err(DaemonError::System)?;
-    let write_result = process
-        .stdin
-        .take()
-        .map(|mut input| input.write_all(table.as_bytes()));
+    let write_result = process.stdin.take().map(|mut input| input.write_all(table.as_bytes()));
     write_result.transpose().map_err(DaemonError::System)?;
     super::check_status(process.wait(), &command)
 }

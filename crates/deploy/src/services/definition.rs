@@ -67,11 +67,7 @@ impl ServiceDefinition {
     /// Makes the service independent of the current directory, which the user may delete.
     pub fn without_directory(mut self) -> ServiceDefinition {
         for name in ["MUSTER_STATE", "MUSTER_KEYS", "MUSTER_SCRATCH"] {
-            if let Some(path) = self
-                .environment
-                .get_mut(name)
-                .filter(|path| !path.is_empty())
-            {
+            if let Some(path) = self.environment.get_mut(name).filter(|path| !path.is_empty()) {
                 *path = self.directory.join(&*path).to_string_lossy().into_owned();
             }
         }
@@ -82,11 +78,7 @@ impl ServiceDefinition {
     /// Returns a copy that runs the current executable with `arguments`.
     pub fn with_command(&self, arguments: &[String]) -> Result<ServiceDefinition, CommandError> {
         let program = env::current_exe().map_err(DaemonError::System)?;
-        Ok(ServiceDefinition {
-            program,
-            words: arguments.to_vec(),
-            ..self.clone()
-        })
+        Ok(ServiceDefinition { program, words: arguments.to_vec(), ..self.clone() })
     }
 
     /// Replaces the service's environment with that of this process. Stored `MUSTER_*` and proxy
@@ -104,9 +96,7 @@ impl ServiceDefinition {
     /// Gives the service the ssh agent and the Kerberos tickets of this login, if it has any.
     #[must_use]
     pub fn with_current_login(mut self) -> ServiceDefinition {
-        self.environment.extend(environment::per_login_variables(
-            &environment::all_variables(),
-        ));
+        self.environment.extend(environment::per_login_variables(&environment::all_variables()));
         self
     }
 
@@ -117,8 +107,7 @@ impl ServiceDefinition {
     /// Overrides the service's state directory (`MUSTER_STATE`).
     #[must_use]
     pub fn with_state(mut self, dir: &Path) -> ServiceDefinition {
-        self.environment
-            .insert("MUSTER_STATE".to_owned(), dir.display().to_string());
+        self.environment.insert("MUSTER_STATE".to_owned(), dir.display().to_string());
         self
     }
 
@@ -226,9 +215,7 @@ impl ServiceDefinition {
 
     /// Returns whether the service's arguments or environment name a catalog.
     pub fn names_catalog(&self) -> bool {
-        self.environment
-            .get("MUSTER_CATALOG")
-            .is_some_and(|catalog| !catalog.is_empty())
+        self.environment.get("MUSTER_CATALOG").is_some_and(|catalog| !catalog.is_empty())
             || self.words.iter().any(|word| word.starts_with("--catalog"))
     }
 
@@ -241,17 +228,17 @@ impl ServiceDefinition {
         // differs from this host.
         match DirLock::acquire(&self.place) {
             Ok(_) | Err(LockError::Held { by: None }) => Ok(ServiceLocation::Stopped),
-            Err(LockError::Held {
-                by: Some(LockHolder {
-                    host: Some(host), ..
-                }),
-            }) => Ok(ServiceLocation::Elsewhere(host)),
-            Err(LockError::Held {
-                by: Some(LockHolder { pid, .. }),
-            }) if self.is_service_process(pid) => Ok(ServiceLocation::Process(pid)),
-            Err(LockError::Held { .. }) => Ok(ServiceLocation::Elsewhere(
-                "another host or container of this name".to_owned(),
-            )),
+            Err(LockError::Held { by: Some(LockHolder { host: Some(host), .. }) }) => {
+                Ok(ServiceLocation::Elsewhere(host))
+            }
+            Err(LockError::Held { by: Some(LockHolder { pid, .. }) })
+                if self.is_service_process(pid) =>
+            {
+                Ok(ServiceLocation::Process(pid))
+            }
+            Err(LockError::Held { .. }) => {
+                Ok(ServiceLocation::Elsewhere("another host or container of this name".to_owned()))
+            }
             Err(source) => Err(self.lock_error(source)),
         }
     }
@@ -277,11 +264,7 @@ impl ServiceDefinition {
     /// only on failure.
     pub fn start(&self) -> CommandError {
         if let Some(host) = self.other_host() {
-            return OtherHost {
-                name: self.name.clone(),
-                host: host.to_owned(),
-            }
-            .into();
+            return OtherHost { name: self.name.clone(), host: host.to_owned() }.into();
         }
         let mut attempts = 0;
         let lock = loop {
@@ -308,14 +291,8 @@ impl ServiceDefinition {
         // `setsid` fails if this process already leads a session, which is fine.
         let _ = rustix::process::setsid();
         // If the disk is full, the service still starts and logs to its inherited streams.
-        if let Ok(log) = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.log())
-        {
-            rustix::stdio::dup2_stdout(&log)
-                .and_then(|()| rustix::stdio::dup2_stderr(&log))
-                .ok();
+        if let Ok(log) = fs::File::options().create(true).append(true).open(self.log()) {
+            rustix::stdio::dup2_stdout(&log).and_then(|()| rustix::stdio::dup2_stderr(&log)).ok();
         }
         self.settings.iter().for_each(ProcessSettings::apply);
         DaemonError::System(self.command().stdin(input).exec()).into()
@@ -334,11 +311,7 @@ impl ServiceDefinition {
                 || fs::read(format!("/proc/{}/cmdline", holder.pid))
                     .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
         };
-        if holder.is_some_and(is_service) {
-            LOCK_ATTEMPTS
-        } else {
-            20 * LOCK_ATTEMPTS
-        }
+        if holder.is_some_and(is_service) { LOCK_ATTEMPTS } else { 20 * LOCK_ATTEMPTS }
     }
 
     fn command(&self) -> Command {
@@ -348,17 +321,10 @@ impl ServiceDefinition {
         if self.settings.is_some() {
             command.env_clear().envs(environment::unstored_variables());
         }
-        command
-            .args(&self.words)
-            .envs(&self.environment)
-            .current_dir(&self.directory);
+        command.args(&self.words).envs(&self.environment).current_dir(&self.directory);
         // Unset a `TMPDIR` that no longer exists. Some hosts create one per login and remove it at
         // reboot.
-        if self
-            .environment
-            .get("TMPDIR")
-            .is_some_and(|dir| !self.directory.join(dir).is_dir())
-        {
+        if self.environment.get("TMPDIR").is_some_and(|dir| !self.directory.join(dir).is_dir()) {
             command.env_remove("TMPDIR");
         }
         command
@@ -383,18 +349,13 @@ pub enum ServiceLocation {
 
 /// Returns this host's name, in the form that systemd's `ConditionHost` matches.
 pub fn this_host() -> String {
-    rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned()
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Reads the definition of a service in `dir`, or else in the state directory.
 pub fn open(name: &str, dir: Option<&Path>) -> Result<ServiceDefinition, CommandError> {
     let definitions = all(dir)?;
-    let found = definitions
-        .into_iter()
-        .find(|definition| definition.name == name);
+    let found = definitions.into_iter().find(|definition| definition.name == name);
     Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
 }
 
@@ -415,20 +376,14 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
         let definition =
             text.and_then(|text| Ok(serde_json::from_slice::<ServiceDefinition>(&text)?));
         let definition = definition.map_err(|source| FileError::new(&path, source))?;
-        Ok(ServiceDefinition {
-            place: service_path,
-            ..definition
-        })
+        Ok(ServiceDefinition { place: service_path, ..definition })
     };
     service_paths.into_iter().map(read).collect()
 }
 
 /// Reads the services that use the same keys as this process.
 pub fn of_current_keys() -> Result<Vec<ServiceDefinition>, CommandError> {
-    Ok(all(None)?
-        .into_iter()
-        .filter(ServiceDefinition::has_current_keys)
-        .collect())
+    Ok(all(None)?.into_iter().filter(ServiceDefinition::has_current_keys).collect())
 }
 
 fn services_dir() -> Result<PathBuf, dirs::NoHome> {

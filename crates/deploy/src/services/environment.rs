@@ -36,10 +36,7 @@ impl ProcessSettings {
             let Rlimit { current, maximum } = getrlimit(resource);
             (name.to_owned(), [current, maximum])
         });
-        ProcessSettings {
-            umask: mask.bits(),
-            limits: limits.into(),
-        }
+        ProcessSettings { umask: mask.bits(), limits: limits.into() }
     }
 
     /// Applies the settings to this process. Each limit is capped at the current hard limit.
@@ -64,10 +61,7 @@ impl ProcessSettings {
 pub fn warn_of_fatal_limits() {
     for (resource, option, unit, needed) in FATAL_LIMITS {
         if let Some(value) = getrlimit(resource).current.filter(|value| *value < needed) {
-            notify(&Notice::FatalLimit {
-                option,
-                value: value / unit,
-            });
+            notify(&Notice::FatalLimit { option, value: value / unit });
         }
     }
 }
@@ -114,13 +108,9 @@ pub fn secrets() -> Variables {
 pub fn lacks_secrets(pid: u32) -> bool {
     fs::read(format!("/proc/{pid}/environ")).is_ok_and(|bytes| {
         let has_entry = |entry: String| {
-            bytes
-                .split(|byte| *byte == 0)
-                .any(|candidate| candidate == entry.as_bytes())
+            bytes.split(|byte| *byte == 0).any(|candidate| candidate == entry.as_bytes())
         };
-        secrets()
-            .iter()
-            .any(|(name, value)| !has_entry(format!("{name}={value}")))
+        secrets().iter().any(|(name, value)| !has_entry(format!("{name}={value}")))
     })
 }
 
@@ -135,18 +125,13 @@ pub fn per_login_variables(variables: &Variables) -> Variables {
 pub fn equal_ignoring_login(first: &Variables, second: &Variables) -> bool {
     let is_compared =
         |variable: &(&String, &String)| !PER_LOGIN_VARIABLES.contains(&variable.0.as_str());
-    first
-        .iter()
-        .filter(is_compared)
-        .eq(second.iter().filter(is_compared))
+    first.iter().filter(is_compared).eq(second.iter().filter(is_compared))
 }
 
 /// Returns whether a variable describes a terminal or a login session, which a service outlives.
 fn is_session_variable(name: &str) -> bool {
     SESSION_NAMES.split(' ').any(|candidate| name == candidate)
-        || SESSION_PREFIXES
-            .split(' ')
-            .any(|prefix| name.starts_with(prefix))
+        || SESSION_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
 const SESSION_NAMES: &str = "_ PWD OLDPWD SHLVL TERM COLORTERM COLUMNS LINES DISPLAY WAYLAND_DISPLAY XAUTHORITY \

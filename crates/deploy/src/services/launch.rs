@@ -45,19 +45,12 @@ impl Launch {
     pub(super) fn by_systemd(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         let log_bytes = fs::metadata(definition.log()).map_or(0, |log| log.len());
         super::systemd::restart(definition)?;
-        Ok(Launch {
-            log_bytes,
-            ..Launch::already_running(definition)
-        })
+        Ok(Launch { log_bytes, ..Launch::already_running(definition) })
     }
 
     /// Returns a `Launch` for a service that is already running.
     pub fn already_running(definition: &ServiceDefinition) -> Launch {
-        Launch {
-            definition: definition.clone(),
-            process: None,
-            log_bytes: 0,
-        }
+        Launch { definition: definition.clone(), process: None, log_bytes: 0 }
     }
 
     fn uses_different_executable(&self) -> bool {
@@ -82,9 +75,7 @@ impl Launch {
                     .then(String::new);
             };
             thread::sleep(SETTLE_TIME);
-            definition
-                .ready_address()
-                .filter(|current| *current == address)
+            definition.ready_address().filter(|current| *current == address)
         })
     }
 
@@ -105,10 +96,7 @@ impl Launch {
             if self.definition.location()? != ServiceLocation::Stopped {
                 last_seen_running = clock.now();
             }
-            let status = self
-                .process
-                .as_mut()
-                .and_then(|child| child.try_wait().ok()?);
+            let status = self.process.as_mut().and_then(|child| child.try_wait().ok()?);
             let now = clock.now();
             if status.is_some_and(|status| !status.success())
                 || now.since(last_seen_running) > SPAWN_TIMEOUT
@@ -124,10 +112,7 @@ impl Launch {
     fn describe_log(&self) -> String {
         let (path, name) = (self.definition.log(), self.definition.name());
         let log = fs::read(&path).unwrap_or_default();
-        let Some(log) = log
-            .get(self.log_bytes as usize..)
-            .filter(|new| !new.is_empty())
-        else {
+        let Some(log) = log.get(self.log_bytes as usize..).filter(|new| !new.is_empty()) else {
             return format!(
                 "it has logged nothing; under systemd, see `journalctl --user --unit {name}`"
             );

@@ -38,9 +38,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
             {
                 manager.replace(&foreman, &foreman)?.wait_until_ready()?;
             }
-            steps.push(Step::CatalogAdopted {
-                service: master.name().to_owned(),
-            });
+            steps.push(Step::CatalogAdopted { service: master.name().to_owned() });
         }
     }
     Ok(steps)

@@ -53,17 +53,12 @@ pub fn outlives_logout() -> bool {
 /// Tries to enable lingering, which keeps the user's services running after logout. Returns whether
 /// it is now enabled.
 pub fn enable_linger() -> bool {
-    loginctl(&["--no-ask-password", "enable-linger"])
-        .output()
-        .is_ok()
-        && outlives_logout()
+    loginctl(&["--no-ask-password", "enable-linger"]).output().is_ok() && outlives_logout()
 }
 
 fn loginctl(arguments: &[&str]) -> Command {
     let mut command = Command::new("loginctl");
-    command
-        .args(arguments)
-        .arg(rustix::process::geteuid().as_raw().to_string());
+    command.args(arguments).arg(rustix::process::geteuid().as_raw().to_string());
     command.stdin(Stdio::null()).stderr(Stdio::null());
     command
 }
@@ -88,11 +83,8 @@ fn render_unit(definition: &ServiceDefinition) -> String {
     let arguments = [definition.program().to_string_lossy().into_owned()]
         .into_iter()
         .chain(definition.start_arguments());
-    let (name, host, command) = (
-        definition.name(),
-        this_host(),
-        Vec::from_iter(arguments.map(quote)).join(" "),
-    );
+    let (name, host, command) =
+        (definition.name(), this_host(), Vec::from_iter(arguments.map(quote)).join(" "));
     format!(
         "[Unit]\nDescription={name}\nConditionHost={host}\n\n\
          [Service]\nExecStart={command}\nRestart=always\nRestartSec=5\nKillMode=process\nOOMPolicy=continue\n\n\

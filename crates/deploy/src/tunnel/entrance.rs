@@ -26,11 +26,7 @@ pub struct Entrance {
 impl Entrance {
     pub async fn bind() -> io::Result<Entrance> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        Ok(Entrance {
-            port: listener.local_addr()?.port(),
-            listener,
-            file: None,
-        })
+        Ok(Entrance { port: listener.local_addr()?.port(), listener, file: None })
     }
 
     /// Binds a port and writes it to a file in the key directory `keys`, where local processes look

@@ -68,15 +68,13 @@ pub fn run_relay() -> io::Result<()> {
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
     let (pipes, _) = handshake(probe_port)?;
-    runtime()
-        .map_err(io::Error::other)?
-        .block_on(pipes.accept_streams(|mut stream| async move {
-            let address: SocketAddr = route::read_line(&mut stream).await?;
-            let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-            // An empty message confirms that the connection is open.
-            route::write_line(&mut stream, &()).await?;
-            splice(stream, socket).await
-        }))
+    runtime().map_err(io::Error::other)?.block_on(pipes.accept_streams(|mut stream| async move {
+        let address: SocketAddr = route::read_line(&mut stream).await?;
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+        // An empty message confirms that the connection is open.
+        route::write_line(&mut stream, &()).await?;
+        splice(stream, socket).await
+    }))
 }
 
 /// Writes the forwarded port to a file for local processes, and removes the file when the session
@@ -107,13 +105,7 @@ fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
     rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
     protocol::send(&mut output, &Hello::new(probe_port))?;
     let start = protocol::receive_unbuffered(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((
-        Pipes {
-            input: input.into(),
-            output: output.into(),
-        },
-        start,
-    ))
+    Ok((Pipes { input: input.into(), output: output.into() }, start))
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -99,18 +99,8 @@ impl TunnelState {
     /// Returns the state for a restarted keeper. Failed logins and a ban on forwarding are
     /// remembered, because they limit further attempts.
     pub fn for_restart(self) -> TunnelState {
-        let reason = if self.needs_login() || self.is_forbidden {
-            self.reason
-        } else {
-            None
-        };
-        TunnelState {
-            reason,
-            is_open: false,
-            is_being_set_up: false,
-            forward: None,
-            ..self
-        }
+        let reason = if self.needs_login() || self.is_forbidden { self.reason } else { None };
+        TunnelState { reason, is_open: false, is_being_set_up: false, forward: None, ..self }
     }
 
     pub fn cancel_forward(&mut self, ssh: &Ssh) {
@@ -123,22 +113,10 @@ impl TunnelState {
 /// Runs the keeper. When the keeper exits, the remote process's standard input closes, so `ssh`
 /// exits too.
 pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
-    let prefix = if args.kind == TunnelKind::Person {
-        PERSON_PREFIX
-    } else {
-        SITE_PREFIX
-    };
+    let prefix = if args.kind == TunnelKind::Person { PERSON_PREFIX } else { SITE_PREFIX };
     let service = definition::open(&format!("{prefix}{}", args.name), None)?;
-    let state = TunnelState {
-        is_open: false,
-        ..TunnelState::of(&service)
-    };
-    let mut keeper = Keeper {
-        args,
-        ssh: Ssh::shared(&args.host)?,
-        service,
-        state,
-    };
+    let state = TunnelState { is_open: false, ..TunnelState::of(&service) };
+    let mut keeper = Keeper { args, ssh: Ssh::shared(&args.host)?, service, state };
     keeper.state.cancel_forward(&keeper.ssh);
     // Report that the service is ready.
     service_dir::announce(&args.host);
@@ -206,9 +184,7 @@ impl Keeper<'_> {
                 install::agent_command(&[name, &format!("--tunnel-port={}", forward.remote_port)])
             }
         };
-        let mut command = self
-            .ssh
-            .unattended(self.state.forward.as_deref(), &remote_command)?;
+        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &remote_command)?;
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -226,11 +202,8 @@ impl Keeper<'_> {
         child: &mut Child,
         legacy_entrance: Option<Entrance>,
     ) -> io::Result<()> {
-        let (mut to_remote, mut from_remote) = child
-            .stdin
-            .take()
-            .zip(child.stdout.take())
-            .expect("stdin and stdout of ssh are piped");
+        let (mut to_remote, mut from_remote) =
+            child.stdin.take().zip(child.stdout.take()).expect("stdin and stdout of ssh are piped");
         let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut from_remote) else {
             return Ok(());
         };
@@ -257,16 +230,8 @@ impl Keeper<'_> {
                 "its sshd forbids port forwarding. Muster takes that as the centre's policy against tunnels; ask its administrators",
             ));
         }
-        protocol::send(
-            &mut to_remote,
-            &Start {
-                repairs_site: !self.state.is_being_set_up,
-            },
-        )?;
-        let pipes = Pipes {
-            input: from_remote.into(),
-            output: to_remote.into(),
-        };
+        protocol::send(&mut to_remote, &Start { repairs_site: !self.state.is_being_set_up })?;
+        let pipes = Pipes { input: from_remote.into(), output: to_remote.into() };
         if let (true, Some(keys)) = (is_for_person, &self.args.keys) {
             let entrance = Entrance::for_keys(keys).await?;
             self.mark_open()?;
@@ -274,19 +239,13 @@ impl Keeper<'_> {
         }
         let resolver = self.site_resolver();
         self.mark_open()?;
-        pipes
-            .accept_streams(|stream| Arc::clone(&resolver).serve(stream))
-            .await
+        pipes.accept_streams(|stream| Arc::clone(&resolver).serve(stream)).await
     }
 
     fn site_resolver(&self) -> Arc<Resolver> {
         let args = self.args;
-        let catalog = Vec::from_iter(
-            args.catalog
-                .iter()
-                .filter(|address| !address.is_empty())
-                .cloned(),
-        );
+        let catalog =
+            Vec::from_iter(args.catalog.iter().filter(|address| !address.is_empty()).cloned());
         let location = MasterLocation {
             project: args.project.clone(),
             address: args.master.clone(),

@@ -21,10 +21,7 @@ use crate::cluster::daemon::Daemon;
 pub enum Source {
     /// On the host that ran `muster site add`, for the tunnel to the added site. `addresses` are
     /// the values of `--address`.
-    FirstHost {
-        location: MasterLocation,
-        addresses: Vec<String>,
-    },
+    FirstHost { location: MasterLocation, addresses: Vec<String> },
     /// On a user's computer, with this key directory. Addresses are as seen from the remote end of
     /// the ssh session.
     Person(PathBuf),
@@ -49,15 +46,9 @@ impl KnownDaemons {
     /// Reads the files. This call blocks.
     pub fn read(source: &Source) -> KnownDaemons {
         match source {
-            Source::FirstHost {
-                location,
-                addresses,
-            } => {
-                let with_address = |name: String| {
-                    find_on_this_host(&name)
-                        .ok()?
-                        .map(|address| (name, address))
-                };
+            Source::FirstHost { location, addresses } => {
+                let with_address =
+                    |name: String| find_on_this_host(&name).ok()?.map(|address| (name, address));
                 KnownDaemons {
                     credentials: user_credentials(location.keys.clone()).ok(),
                     replicas: replicas_of(location).unwrap_or_default(),
@@ -122,9 +113,7 @@ impl KnownDaemons {
 /// then reachable even if the server's own address has changed.
 pub fn with_loopback(addresses: Vec<String>) -> Vec<String> {
     let mut loopback = BTreeSet::from_iter(
-        addresses
-            .iter()
-            .filter_map(|text| Some(format!("127.0.0.1:{}", text.rsplit_once(':')?.1))),
+        addresses.iter().filter_map(|text| Some(format!("127.0.0.1:{}", text.rsplit_once(':')?.1))),
     );
     loopback.retain(|text| !addresses.contains(text));
     addresses.into_iter().chain(loopback).collect()

@@ -44,9 +44,7 @@ pub async fn serve(resolver: Arc<Resolver>, mut client: TcpStream) -> io::Result
         client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
         return super::mux::splice(client, daemon).await;
     }
-    client
-        .write_all(b"HTTP/1.1 403 No master or replica has this address\r\n\r\n")
-        .await
+    client.write_all(b"HTTP/1.1 403 No master or replica has this address\r\n\r\n").await
 }
 
 const REQUEST_BYTES_MAX: usize = 1_024;

@@ -102,9 +102,7 @@ impl Pipes {
         muster_transport::memory::return_large_buffers();
         muster_transport::memory::reuse_transfer_buffers();
         let mut config = yamux::Config::default();
-        config
-            .set_max_num_streams(STREAMS_MAX)
-            .set_split_send_size(BUFFER_BYTES);
+        config.set_max_num_streams(STREAMS_MAX).set_split_send_size(BUFFER_BYTES);
         Ok(yamux::Connection::new(
             tokio::io::join(input, BufWriter::new(output)).compat(),
             config,

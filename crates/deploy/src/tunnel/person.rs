@@ -43,11 +43,7 @@ pub fn join_through(
     join: impl FnOnce() -> Result<JoinedHost, CommandError>,
 ) -> Result<JoinedHost, CommandError> {
     let previous_route = route::read_settings(keys);
-    if host.is_none()
-        && previous_route
-            .as_ref()
-            .is_none_or(|settings| settings.login.is_none())
-    {
+    if host.is_none() && previous_route.as_ref().is_none_or(|settings| settings.login.is_none()) {
         return join();
     }
     let program = env::current_exe().map_err(DaemonError::System)?;
@@ -70,8 +66,7 @@ pub fn join_through(
         let joined = join()?;
         // Write the tunnel's port and settings again. They are stored in the key directory, whose
         // old contents `join` may have moved to a backup.
-        port.map(|port| private_file::write(&route::port_file(keys), &port))
-            .transpose()?;
+        port.map(|port| private_file::write(&route::port_file(keys), &port)).transpose()?;
         // `joined::projects` needs the saved route to reach the tunnel. So save the route first,
         // and then save it again with the list of projects.
         save_route(keys, settings(&[], Vec::new()))?;
@@ -103,10 +98,7 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     let lock =
         File::create(keys.join("route-lock")).map_err(|source| FileError::new(keys, source))?;
     lock.lock().ok();
-    if runtime()?
-        .block_on(route.query_tunnel(&RouteRequest::Ping))
-        .is_ok()
-    {
+    if runtime()?.block_on(route.query_tunnel(&RouteRequest::Ping)).is_ok() {
         return Ok(());
     }
     let (service, can_prompt) = (
@@ -159,10 +151,8 @@ fn save_route(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileEr
 }
 
 fn define_service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
-    let (name, keys) = (
-        service_name(keys),
-        std::path::absolute(keys).map_err(DaemonError::System)?,
-    );
+    let (name, keys) =
+        (service_name(keys), std::path::absolute(keys).map_err(DaemonError::System)?);
     let arguments = [
         "__site",
         "tunnel",
@@ -213,14 +203,10 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
     let caller_end = TcpStream::connect(listener.local_addr()?).await?;
     let (bridge_end, peer) = listener.accept().await?;
     if peer != caller_end.local_addr()? {
-        return Err(io::Error::other(
-            "another process has connected to the socket pair",
-        ));
+        return Err(io::Error::other("another process has connected to the socket pair"));
     }
     if let Some((_, tasks)) = &mut *lock_session() {
-        tasks.spawn("relayed connection", async {
-            drop(splice(stream, bridge_end).await)
-        });
+        tasks.spawn("relayed connection", async { drop(splice(stream, bridge_end).await) });
     }
     Ok(caller_end)
 }

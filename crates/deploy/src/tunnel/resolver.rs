@@ -139,11 +139,8 @@ impl Resolver {
         self.reload_known().await;
         self.watch_catalog().await;
         let (any_daemon, mut address) = (&Destination::Authority, None);
-        for text in [
-            self.addresses_from_catalog(any_daemon),
-            self.known().given(any_daemon),
-        ]
-        .concat()
+        for text in
+            [self.addresses_from_catalog(any_daemon), self.known().given(any_daemon)].concat()
         {
             if resolve(&[text]).await.contains(&requested) {
                 address = Some(requested);
@@ -163,14 +160,7 @@ impl Resolver {
         self.watch_catalog().await;
         let mut names = BTreeSet::new();
         if let Some(catalog) = &self.state().catalog {
-            names.extend(
-                catalog
-                    .projects
-                    .borrow()
-                    .iter()
-                    .flatten()
-                    .map(|(name, _)| name.clone()),
-            );
+            names.extend(catalog.projects.borrow().iter().flatten().map(|(name, _)| name.clone()));
         }
         // Also probe daemons directly. `Destination::Authority` matches every daemon.
         let mut addresses = self.known().local(&Destination::Authority);
@@ -195,10 +185,7 @@ impl Resolver {
     /// Returns the addresses that the catalog had for a destination when it last answered.
     fn addresses_from_catalog(&self, destination: &Destination) -> Vec<String> {
         let (state, mut addresses) = (self.state(), Vec::new());
-        for items in state
-            .catalog
-            .iter()
-            .flat_map(|catalog| [&catalog.members, &catalog.projects])
+        for items in state.catalog.iter().flat_map(|catalog| [&catalog.members, &catalog.projects])
         {
             for (_, item) in items.borrow().iter().flatten() {
                 if let Value::Project(project) = &item.value
@@ -228,11 +215,7 @@ impl Resolver {
                 state.catalog = if replicas.is_empty() {
                     None
                 } else {
-                    Some(CatalogWatch::start(
-                        now,
-                        replicas,
-                        self.known().credentials.clone()?,
-                    ))
+                    Some(CatalogWatch::start(now, replicas, self.known().credentials.clone()?))
                 };
             }
             let watch = state.catalog.as_ref()?;
@@ -240,10 +223,7 @@ impl Resolver {
         };
         let remaining =
             FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
-        timeout(remaining, projects.wait_for(Option::is_some))
-            .await
-            .ok()
-            .map(drop)
+        timeout(remaining, projects.wait_for(Option::is_some)).await.ok().map(drop)
     }
 
     /// Resolves host names, and moves the addresses whose last connection failed to the end.
@@ -265,26 +245,19 @@ impl Resolver {
         // Try a TCP connection first. It reports a closed port at once, whereas the probe would
         // wait for its timeout.
         drop(self.open_socket(address).await?);
-        let Ok(Ok(peer)) = timeout(
-            PROBE_TIMEOUT,
-            peer_at(&self.known().credentials.clone()?, address),
-        )
-        .await
+        let Ok(Ok(peer)) =
+            timeout(PROBE_TIMEOUT, peer_at(&self.known().credentials.clone()?, address)).await
         else {
             self.state().failed_addresses.insert(address);
             return None;
         };
-        self.state()
-            .probed_peers
-            .insert(address, (peer.clone(), now));
+        self.state().probed_peers.insert(address, (peer.clone(), now));
         Some(peer)
     }
 
     async fn open_socket(&self, address: SocketAddr) -> Option<TcpStream> {
-        let socket = timeout(CONNECT_TIMEOUT, route::connect(address))
-            .await
-            .ok()
-            .and_then(Result::ok);
+        let socket =
+            timeout(CONNECT_TIMEOUT, route::connect(address)).await.ok().and_then(Result::ok);
         let mut state = self.state();
         if socket.is_some() {
             state.failed_addresses.remove(&address);
@@ -307,11 +280,8 @@ impl Resolver {
             .await
         };
         // The previous value is useless without credentials, so in that case wait for the read.
-        let time_limit = if self.known().credentials.is_some() {
-            RELOAD_TIMEOUT
-        } else {
-            Duration::MAX
-        };
+        let time_limit =
+            if self.known().credentials.is_some() { RELOAD_TIMEOUT } else { Duration::MAX };
         timeout(time_limit, read).await.ok();
     }
 
@@ -326,22 +296,14 @@ impl Resolver {
 
 impl CatalogWatch {
     fn start(now: Time, replicas: Vec<String>, credentials: Credentials) -> CatalogWatch {
-        let (client, mut tasks) = (
-            CatalogClient::new(replicas.clone(), Arc::new(credentials)),
-            Tasks::new(),
-        );
+        let (client, mut tasks) =
+            (CatalogClient::new(replicas.clone(), Arc::new(credentials)), Tasks::new());
         let [projects, members] = [KeyKind::Project, KeyKind::Member].map(|kind| {
             let (sender, items) = watch::channel(None);
             tasks.spawn("catalog watch", watch_items(client.clone(), kind, sender));
             items
         });
-        CatalogWatch {
-            replicas,
-            started_at: now,
-            projects,
-            members,
-            _tasks: tasks,
-        }
+        CatalogWatch { replicas, started_at: now, projects, members, _tasks: tasks }
     }
 }
 

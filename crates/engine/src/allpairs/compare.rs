@@ -89,11 +89,7 @@ impl CompareFunction {
 fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String> {
     let read = |path: &Path| fs::read(path).map_err(|error| error.to_string());
     let (first, second) = (read(first)?, read(second)?);
-    let different = first
-        .iter()
-        .zip(&second)
-        .filter(|(left, right)| left != right)
-        .count();
+    let different = first.iter().zip(&second).filter(|(left, right)| left != right).count();
     Ok(format!("{different}\n").into_bytes())
 }
 

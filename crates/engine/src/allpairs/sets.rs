@@ -50,11 +50,7 @@ impl Sets {
             let use_full_paths = use_full_paths || names.len() < list.len();
             let member = |path: &String| SetMember {
                 path: local_path(path),
-                name: if use_full_paths {
-                    path.clone()
-                } else {
-                    base_name(path).to_owned()
-                },
+                name: if use_full_paths { path.clone() } else { base_name(path).to_owned() },
                 sandbox_name: sandbox_names.get(&**path).cloned().unwrap_or_default(),
             };
             list.iter().map(member).collect::<Vec<SetMember>>()
@@ -62,17 +58,11 @@ impl Sets {
         let indices_by_name = members.each_ref().map(|members| {
             let mut indices_by_name: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
             for (index, member) in members.iter().enumerate() {
-                indices_by_name
-                    .entry(member.name.as_bytes().to_vec())
-                    .or_default()
-                    .push(index);
+                indices_by_name.entry(member.name.as_bytes().to_vec()).or_default().push(index);
             }
             indices_by_name
         });
-        Ok(Sets {
-            members,
-            indices_by_name,
-        })
+        Ok(Sets { members, indices_by_name })
     }
 
     /// Parses lines of the form `NAME<tab>NAME<tab>RESULT`. Skips lines with unknown names.
@@ -112,13 +102,9 @@ impl Sets {
     pub fn indices_in_other_set(&self) -> [Vec<Option<usize>>; 2] {
         [0, 1].map(|set| {
             let others = self.members[1 - set].iter().enumerate().rev();
-            let indices: BTreeMap<&Path, usize> = others
-                .map(|(index, member)| (&*member.path, index))
-                .collect();
-            self.members[set]
-                .iter()
-                .map(|member| indices.get(&*member.path).copied())
-                .collect()
+            let indices: BTreeMap<&Path, usize> =
+                others.map(|(index, member)| (&*member.path, index)).collect();
+            self.members[set].iter().map(|member| indices.get(&*member.path).copied()).collect()
         })
     }
 }
@@ -140,10 +126,7 @@ fn read_list(file: &Path) -> Result<Vec<String>, FileError> {
 }
 
 fn base_name(path: &str) -> &str {
-    path.trim_end_matches('/')
-        .rsplit('/')
-        .next()
-        .unwrap_or(path)
+    path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
 /// Sandbox names that the job uses for its own files.

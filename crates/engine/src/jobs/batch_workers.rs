@@ -76,10 +76,8 @@ impl BatchWorkers {
     /// the job must request.
     pub fn add_job(&mut self, options: Option<&str>) -> io::Result<Counted> {
         let key = options.map(str::to_owned);
-        let mut factory = self
-            .factories
-            .remove(&key)
-            .map_or_else(|| self.start_factory(options), Ok)?;
+        let mut factory =
+            self.factories.remove(&key).map_or_else(|| self.start_factory(options), Ok)?;
         factory.unfinished_jobs += 1;
         let resource = factory.job_resource.clone();
         self.factories.insert(key, factory);
@@ -95,8 +93,7 @@ impl BatchWorkers {
 
     /// Fails if a factory has exited unexpectedly. The factory has already printed the reason.
     pub fn check(&mut self) -> io::Result<()> {
-        self.stopping_processes
-            .retain_mut(|process| matches!(process.try_wait(), Ok(None)));
+        self.stopping_processes.retain_mut(|process| matches!(process.try_wait(), Ok(None)));
         for factory in self.factories.values_mut() {
             if factory.process.try_wait()?.is_some() {
                 return Err(io::Error::other(format!(
@@ -113,9 +110,8 @@ impl BatchWorkers {
         let idle = self.factories.iter().find(|(_, factory)| {
             factory.unfinished_jobs == 0 && self.factories.len() >= FACTORIES_MAX
         });
-        if let Some(mut idle) = idle
-            .map(|(key, _)| key.clone())
-            .and_then(|key| self.factories.remove(&key))
+        if let Some(mut idle) =
+            idle.map(|(key, _)| key.clone()).and_then(|key| self.factories.remove(&key))
         {
             drop(idle.process.stdin.take());
             self.stopping_processes.push(idle.process);
@@ -127,12 +123,8 @@ impl BatchWorkers {
         let job_options = options.map(|options| {
             // HTCondor options are submit file lines, so pass each line with `-append`.
             if self.batch_system == "condor" && !options.starts_with('-') {
-                Vec::from_iter(
-                    options
-                        .lines()
-                        .map(|line| format!("-append {}", quote(line))),
-                )
-                .join(" ")
+                Vec::from_iter(options.lines().map(|line| format!("-append {}", quote(line))))
+                    .join(" ")
             } else {
                 options.to_owned()
             }
@@ -154,28 +146,18 @@ impl BatchWorkers {
         ]);
         command.args((!resource.is_empty()).then(|| format!("--resource={resource}")));
         command.arg("localhost").arg(self.master_port.to_string());
-        let process = command
-            .env("MUSTER_KEYS", &self.master_keys)
-            .stdin(Stdio::piped())
-            .spawn()?;
-        Ok(Factory {
-            process,
-            job_resource: resource,
-            unfinished_jobs: 0,
-        })
+        let process =
+            command.env("MUSTER_KEYS", &self.master_keys).stdin(Stdio::piped()).spawn()?;
+        Ok(Factory { process, job_resource: resource, unfinished_jobs: 0 })
     }
 }
 
 impl Drop for BatchWorkers {
     fn drop(&mut self) {
         self.stopping_processes.extend(
-            std::mem::take(&mut self.factories)
-                .into_values()
-                .map(|factory| factory.process),
+            std::mem::take(&mut self.factories).into_values().map(|factory| factory.process),
         );
-        self.stopping_processes
-            .iter_mut()
-            .for_each(|process| drop(process.stdin.take()));
+        self.stopping_processes.iter_mut().for_each(|process| drop(process.stdin.take()));
         for process in &mut self.stopping_processes {
             process.wait().ok();
         }

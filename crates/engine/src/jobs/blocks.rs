@@ -42,9 +42,7 @@ pub enum BlockEvent {
 impl fmt::Debug for Blocks {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = formatter.debug_struct("Blocks");
-        debug
-            .field("running", &self.running)
-            .finish_non_exhaustive()
+        debug.field("running", &self.running).finish_non_exhaustive()
     }
 }
 
@@ -61,11 +59,7 @@ impl Blocks {
         let block_receiver = Arc::new(Mutex::new(block_receiver));
         let processes = Arc::new(ChildProcesses::default());
         let clock = Clock::start();
-        let threads = if master_queue.is_none() {
-            place.max_local
-        } else {
-            0
-        };
+        let threads = if master_queue.is_none() { place.max_local } else { 0 };
         for _ in 0..threads {
             let (block_receiver, events) = (Arc::clone(&block_receiver), events.clone());
             let processes = Arc::clone(&processes);
@@ -144,11 +138,8 @@ impl Blocks {
                 }
                 Ok(WorkflowJobEvent::Interrupted) => {
                     // A second interrupt escalates to SIGKILL.
-                    let signal = if self.processes.is_stopped() {
-                        Signal::KILL
-                    } else {
-                        Signal::TERM
-                    };
+                    let signal =
+                        if self.processes.is_stopped() { Signal::KILL } else { Signal::TERM };
                     self.processes.stop_all(signal);
                 }
                 Ok(WorkflowJobEvent::MasterFailed(error)) => {
@@ -169,10 +160,7 @@ fn compute_blocks(
     events: &Sender<WorkflowJobEvent>,
 ) {
     loop {
-        let next = block_receiver
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .recv();
+        let next = block_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok((number, compute)) = next else {
             return;
         };

@@ -31,10 +31,7 @@ impl ChildProcesses {
         directory: Option<&Path>,
     ) -> Result<Vec<u8>, String> {
         let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped());
         // A separate process group keeps terminal signals from killing the program midway.
         command.process_group(0);
         if let Some(directory) = directory {
@@ -48,19 +45,12 @@ impl ChildProcesses {
             kill_process_group(pid, Signal::TERM).ok();
         }
         let mut output = Vec::new();
-        let read_result = child
-            .stdout
-            .take()
-            .map(|mut pipe| pipe.read_to_end(&mut output));
+        let read_result = child.stdout.take().map(|mut pipe| pipe.read_to_end(&mut output));
         let status = child.wait();
         self.lock().retain(|running| *running != pid);
         read_result.transpose().map_err(format_error)?;
         let status = status.map_err(format_error)?;
-        if status.success() {
-            Ok(output)
-        } else {
-            Err(describe_exit(status))
-        }
+        if status.success() { Ok(output) } else { Err(describe_exit(status)) }
     }
 
     /// Sends `signal` to all running programs. Programs started later get SIGTERM at once.

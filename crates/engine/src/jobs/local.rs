@@ -68,18 +68,10 @@ impl LocalJobs {
             };
             let thread = thread::Builder::new().name("job".to_owned());
             thread.spawn(wait_for_jobs)?;
-            Ok(Slot {
-                job_sender: sender,
-                stdout,
-                stderr,
-                running: None,
-            })
+            Ok(Slot { job_sender: sender, stdout, stderr, running: None })
         };
         let slots: io::Result<Vec<Slot>> = (0..slots).map(create_slot).collect();
-        Ok(LocalJobs {
-            slots: slots.map_err(SystemError)?,
-            clock,
-        })
+        Ok(LocalJobs { slots: slots.map_err(SystemError)?, clock })
     }
 
     /// Returns the number of running jobs.
@@ -100,10 +92,7 @@ impl LocalJobs {
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
-        let sandbox = job
-            .needs_local_sandbox
-            .then(|| create_sandbox(&job))
-            .transpose()?;
+        let sandbox = job.needs_local_sandbox.then(|| create_sandbox(&job)).transpose()?;
         let mut command = Command::new("/bin/sh");
         let text = os_text::decode(&job.command);
         command.arg("-c").arg(as_os(&text));
@@ -122,12 +111,7 @@ impl LocalJobs {
         let process = child.id();
         slot.running = Pid::from_raw(process as i32).map(|pid| (job.number, pid));
         let started_at = self.clock.now();
-        let started = RunningJob {
-            child,
-            job,
-            sandbox,
-            started_at,
-        };
+        let started = RunningJob { child, job, sandbox, started_at };
         // Sending cannot fail, because the receiving thread outlives the slot.
         slot.job_sender.send(started).ok();
         Ok(process)
@@ -158,9 +142,7 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
 /// Creates a sandbox that contains the job's inputs.
 fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
     let current_dir = std::env::current_dir()?;
-    let sandbox = tempfile::Builder::new()
-        .prefix(".makeflow-")
-        .tempdir_in(&current_dir)?;
+    let sandbox = tempfile::Builder::new().prefix(".makeflow-").tempdir_in(&current_dir)?;
     for input in &job.inputs {
         let sandbox_path = sandbox.path().join(&input.sandbox_name);
         create_parent_dir(&sandbox_path)?;
@@ -204,9 +186,8 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
         }
         Err(error) => Some(error.to_string()),
     };
-    let [stdout, stderr] = streams
-        .each_mut()
-        .map(|file| read_and_truncate(file).unwrap_or_default());
+    let [stdout, stderr] =
+        streams.each_mut().map(|file| read_and_truncate(file).unwrap_or_default());
     JobEnd {
         has_too_much_output: false,
         lacks_input: false,
@@ -227,9 +208,7 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
 /// successful then, because its outputs may be truncated.
 fn describe_full_disk() -> Option<String> {
     let dir = File::open(".").ok()?;
-    muster_store::FileSystem::of(&dir)
-        .ok()?
-        .find_lack_of_space(&dir)?;
+    muster_store::FileSystem::of(&dir).ok()?.find_lack_of_space(&dir)?;
     Some(describe_failure(&Failure::DirectoryFull))
 }
 

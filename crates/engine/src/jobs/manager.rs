@@ -86,12 +86,7 @@ impl MasterQueue {
         thread
             .spawn(move || forward_completions(thread_queue.state(), &events))
             .map_err(SystemError)?;
-        Ok(MasterQueue {
-            batch_workers: None,
-            queue,
-            keys,
-            settings,
-        })
+        Ok(MasterQueue { batch_workers: None, queue, keys, settings })
     }
 
     /// Returns the address to which workers connect.
@@ -128,16 +123,12 @@ impl MasterQueue {
 
     /// Returns whether a job with these batch options can be submitted now.
     pub fn has_room_for(&self, batch_options: Option<&str>) -> bool {
-        self.batch_workers
-            .as_ref()
-            .is_none_or(|batch| batch.has_room_for(batch_options))
+        self.batch_workers.as_ref().is_none_or(|batch| batch.has_room_for(batch_options))
     }
 
     /// Records that a job with these batch options has ended.
     pub fn record_job_end(&mut self, batch_options: Option<&str>) {
-        self.batch_workers
-            .iter_mut()
-            .for_each(|batch| batch.remove_job(batch_options));
+        self.batch_workers.iter_mut().for_each(|batch| batch.remove_job(batch_options));
     }
 
     /// Checks that workers can be submitted to the batch system.
@@ -145,24 +136,15 @@ impl MasterQueue {
     /// # Errors
     /// Fails if workers cannot be submitted.
     pub fn check_batch_workers(&mut self) -> Result<(), CommandError> {
-        Ok(self
-            .batch_workers
-            .as_mut()
-            .map_or(Ok(()), BatchWorkers::check)
-            .map_err(SystemError)?)
+        Ok(self.batch_workers.as_mut().map_or(Ok(()), BatchWorkers::check).map_err(SystemError)?)
     }
 
     /// Returns whether a worker could not find the directory of an in-place job (a job that runs in
     /// the user's directory instead of a sandbox).
     pub fn has_worker_without_directory(&self) -> bool {
-        let losses = self
-            .queue
-            .request(QueueRequest::Status)
-            .map(|status| status.losses);
+        let losses = self.queue.request(QueueRequest::Status).map(|status| status.losses);
         losses.is_ok_and(|losses| {
-            losses
-                .iter()
-                .any(|(cause, count)| cause == "no_directory" && *count > 0)
+            losses.iter().any(|(cause, count)| cause == "no_directory" && *count > 0)
         })
     }
 
@@ -175,9 +157,7 @@ impl MasterQueue {
             .request(|reply| QueueRequest::FindRunning(Vec::from_iter(numbers.clone()), reply))
         {
             numbers = &numbers - &BTreeSet::from_iter(running);
-            self.queue
-                .request(|reply| QueueRequest::Cancel(Vec::from_iter(numbers), reply))
-                .ok();
+            self.queue.request(|reply| QueueRequest::Cancel(Vec::from_iter(numbers), reply)).ok();
         }
     }
 
@@ -187,17 +167,10 @@ impl MasterQueue {
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         // A custom resource ties the job to the workers that were started with its batch options.
-        let custom_resources = self
-            .batch_workers
-            .as_mut()
-            .map(|batch| batch.add_job(job.batch_options.as_deref()));
-        let task = self.prepare(
-            job,
-            custom_resources
-                .transpose()
-                .map_err(SystemError)?
-                .unwrap_or_default(),
-        )?;
+        let custom_resources =
+            self.batch_workers.as_mut().map(|batch| batch.add_job(job.batch_options.as_deref()));
+        let task = self
+            .prepare(job, custom_resources.transpose().map_err(SystemError)?.unwrap_or_default())?;
         let inputs = task.body.inputs.to_vec();
         self.queue.send_task(task).map_err(command_error)?;
         Ok(inputs)
@@ -208,11 +181,7 @@ impl MasterQueue {
     /// # Errors
     /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn hash_inputs(&self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
-        Ok(self
-            .queue
-            .discard(self.prepare(job, Counted::NONE)?)
-            .inputs
-            .to_vec())
+        Ok(self.queue.discard(self.prepare(job, Counted::NONE)?).inputs.to_vec())
     }
 
     /// Waits until the master has all submitted jobs. Meanwhile calls `on_ids` with (job number,
@@ -224,21 +193,14 @@ impl MasterQueue {
         &self,
         mut on_ids: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let flush_reply = self
-            .queue
-            .send(QueueRequest::Flush)
-            .map_err(command_error)?;
+        let flush_reply = self.queue.send(QueueRequest::Flush).map_err(command_error)?;
         loop {
             let flush_result = flush_reply.recv_timeout(IDS_INTERVAL);
             if matches!(flush_result, Err(RecvTimeoutError::Disconnected)) {
                 return Err(self.queue.state().failure().into());
             }
             let new_ids = self.queue.state().take_new_ids().into_iter();
-            on_ids(
-                new_ids
-                    .map(|(number, task)| (to_job_number(number), task))
-                    .collect(),
-            )?;
+            on_ids(new_ids.map(|(number, task)| (to_job_number(number), task)).collect())?;
             if flush_result.is_ok() {
                 return Ok(());
             }
@@ -287,9 +249,7 @@ impl MasterQueue {
             .as_ref()
             .map_or_else(Vec::new, |_| select_variables(&[], InheritedVariables::All));
         environment.retain(|(name, _)| {
-            job.environment
-                .iter()
-                .all(|(job_variable, _)| job_variable != name)
+            job.environment.iter().all(|(job_variable, _)| job_variable != name)
         });
         environment.extend(job.environment.iter().cloned());
         let template = Template {
@@ -315,9 +275,7 @@ impl MasterQueue {
             dependencies: dependencies(job)?,
             ..NewTask::default()
         };
-        let prepared = self
-            .queue
-            .prepare(to_queue_number(job.number), &template, task);
+        let prepared = self.queue.prepare(to_queue_number(job.number), &template, task);
         let mut prepared = prepared.map_err(command_error)?;
         let outputs = prepared.body.outputs.iter_mut();
         for output in outputs.filter(|output| output.when != ReturnWhen::Failure) {
@@ -348,11 +306,7 @@ fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<QueueHandle, Call
             };
             QueueHandle::connect(name, remote, CLIENT_TYPE)
         }
-        WorkflowMaster::Embedded {
-            listen,
-            project,
-            catalog,
-        } => {
+        WorkflowMaster::Embedded { listen, project, catalog } => {
             let settings = MasterSettings {
                 host: listen.ip().to_string(),
                 ports: (listen.port(), listen.port()),
@@ -375,11 +329,7 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
             JobSource::OutputOf(_) => continue,
         };
         let name = parse_sandbox_name(&input.sandbox_name)?.as_str().to_owned();
-        inputs.push(NewInput {
-            source,
-            name,
-            kind: None,
-        });
+        inputs.push(NewInput { source, name, kind: None });
     }
     Ok(inputs)
 }
@@ -391,10 +341,8 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
         if let JobSource::OutputOf(producer) = input.source {
             // A dependency names a range of tasks, here just the producer. The queue later replaces
             // the queue number with the master's task ID.
-            let (first, last) = (
-                TaskId(to_queue_number(producer)),
-                TaskId(to_queue_number(producer)),
-            );
+            let (first, last) =
+                (TaskId(to_queue_number(producer)), TaskId(to_queue_number(producer)));
             let kind = DependencyKind::Output(parse_sandbox_name(&input.sandbox_name)?);
             dependencies.push(Dependency { first, last, kind });
         }
@@ -422,9 +370,7 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
         let JobSource::Path(local_path) = &output.source else {
             continue;
         };
-        let name = parse_sandbox_name(&output.sandbox_name)?
-            .as_str()
-            .to_owned();
+        let name = parse_sandbox_name(&output.sandbox_name)?.as_str().to_owned();
         // Download destinations must be absolute.
         let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
@@ -503,10 +449,7 @@ fn forward_completions(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
             }
         }
         for ended in state.take_ended(usize::MAX) {
-            if events
-                .send(WorkflowJobEvent::Ended(to_job_end(ended)))
-                .is_err()
-            {
+            if events.send(WorkflowJobEvent::Ended(to_job_end(ended))).is_err() {
                 return;
             }
         }

@@ -57,19 +57,14 @@ impl Engine<'_> {
             self.is_submitted_to_project[*number as usize] = true;
         }
         self.site_files.adopted = adopted.keys().copied().collect();
-        self.site_files.unfinished_tasks = adopted
-            .iter()
-            .map(|(rule, entry)| (*rule, entry.task))
-            .collect();
+        self.site_files.unfinished_tasks =
+            adopted.iter().map(|(rule, entry)| (*rule, entry.task)).collect();
         self.skip_unneeded_rules();
         // Plan the submissions first. Whether an output stays at the worker's site depends on where
         // the rules that read it will run.
         let planned = self.plan_submissions();
         let jobs = adopted.iter().map(|(number, adopted)| {
-            let mut job = WorkflowJob {
-                number: u64::from(*number),
-                ..WorkflowJob::default()
-            };
+            let mut job = WorkflowJob { number: u64::from(*number), ..WorkflowJob::default() };
             if !self.place_of(*number).is_in_place {
                 job.outputs = self.job_files(&self.makeflow.rules[*number as usize].outputs, false);
                 job.outputs_kept_at_site = self.site_output_names(*number);
@@ -100,12 +95,9 @@ impl Engine<'_> {
             };
             if self.statuses[number as usize] == RuleStatus::Collected
                 && !self.is_submitted_to_project[number as usize]
-                && self.graph.successors[number as usize]
-                    .iter()
-                    .all(is_done_or_adopted)
+                && self.graph.successors[number as usize].iter().all(is_done_or_adopted)
             {
-                self.schedule
-                    .skip_as_complete(self.makeflow, self.graph, number);
+                self.schedule.skip_as_complete(self.makeflow, self.graph, number);
                 self.statuses[number as usize] = RuleStatus::UpToDate;
             }
         }
@@ -117,9 +109,8 @@ impl Engine<'_> {
         let (sources, generated): (Vec<&RuleFile>, _) =
             rule.inputs.iter().partition(|input| self.is_source(input));
         let generated = generated.iter().map(|input| self.sandbox_name_of(input));
-        let generated: BTreeSet<RelPath> = generated
-            .filter_map(|name| parse_sandbox_path(name).ok())
-            .collect();
+        let generated: BTreeSet<RelPath> =
+            generated.filter_map(|name| parse_sandbox_path(name).ok()).collect();
         let generated: BTreeSet<&str> = generated.iter().map(RelPath::as_str).collect();
         let mut hasher = blake3::Hasher::new();
         let mut add = |text: &str| {
@@ -142,10 +133,7 @@ impl Engine<'_> {
         let shared = sources.iter().map(|input| self.sandbox_name_of(input));
         for name in shared.filter(|name| name.starts_with('/') || job.in_place.is_some()) {
             let bytes = fs::metadata(local_path(name)).map_or(0, |metadata| metadata.len());
-            add(&format!(
-                "{name} {bytes} {}",
-                file_modified_us(name).unwrap_or(0)
-            ));
+            add(&format!("{name} {bytes} {}", file_modified_us(name).unwrap_or(0)));
         }
         hasher.finalize().to_hex()[..KEY_DIGITS].to_owned()
     }
@@ -161,34 +149,23 @@ impl Engine<'_> {
         logged: &BTreeMap<u64, RuleTask>,
     ) -> Result<BTreeMap<u32, AdoptedTask>, CommandError> {
         let numbering = client.numbering().await?;
-        let logged_ids = logged
-            .values()
-            .filter_map(|task| identify(task, &numbering));
-        let logged_ids: TaskSet = logged_ids
-            .map(|identity| (identity.task, identity.task))
-            .collect();
+        let logged_ids = logged.values().filter_map(|task| identify(task, &numbering));
+        let logged_ids: TaskSet =
+            logged_ids.map(|identity| (identity.task, identity.task)).collect();
         // From now on, calls fail if the master loses any of these tasks.
         client.rely_on(&logged_ids);
         // Ask which of the logged tasks still have an outcome to deliver.
         let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
         let adopted = self.choose_tasks_to_adopt(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
-        let adopted_ids: TaskSet = adopted
-            .values()
-            .map(|entry| (entry.task.task, entry.task.task))
-            .collect();
-        let outdated = pending
-            .ranges()
-            .flat_map(|range| adopted_ids.absent_in(range));
+        let adopted_ids: TaskSet =
+            adopted.values().map(|entry| (entry.task.task, entry.task.task)).collect();
+        let outdated = pending.ranges().flat_map(|range| adopted_ids.absent_in(range));
         client.discard(&outdated.collect()).await?;
-        let remote = (0..)
-            .zip(&self.makeflow.rules)
-            .filter(|(_, rule)| !rule.is_local);
+        let remote = (0..).zip(&self.makeflow.rules).filter(|(_, rule)| !rule.is_local);
         let waiting = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
         let new_count = waiting.count().saturating_sub(adopted.len());
-        client
-            .check_room(QueueSize::of(new_count as u64, 0))
-            .await?;
+        client.check_room(QueueSize::of(new_count as u64, 0)).await?;
         // Intermediate files can stay at sites only if the master reports which outputs it has
         // recomputed. Older masters do not, and `stores_submits` serves as the version check.
         self.site_files.is_supported = client.stores_submits();
@@ -224,9 +201,7 @@ impl Engine<'_> {
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
-                && self.graph.predecessors[number as usize]
-                    .iter()
-                    .all(is_producer_unchanged)
+                && self.graph.predecessors[number as usize].iter().all(is_producer_unchanged)
                 && let Some(key) = self.unchanged_key(number, entry)?
             {
                 adopted.insert(number, AdoptedTask { task, key });
@@ -250,9 +225,7 @@ impl Engine<'_> {
             // yet.
             let rule_inputs = self.job_files(&rule.inputs, false);
             job.inputs.retain(|input| {
-                rule_inputs
-                    .iter()
-                    .all(|file| file.sandbox_name != input.sandbox_name)
+                rule_inputs.iter().all(|file| file.sandbox_name != input.sandbox_name)
             });
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }

@@ -91,10 +91,7 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
 fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandError> {
     let uses = count_nested(makeflow);
     for (number, rule) in (0..).zip(&makeflow.rules) {
-        let Action::Workflow {
-            file, directory, ..
-        } = &rule.action
-        else {
+        let Action::Workflow { file, directory, .. } = &rule.action else {
             continue;
         };
         let directory = local_path(directory.as_deref().unwrap_or("."));
@@ -125,23 +122,12 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
 /// reuses a task if the entry's key equals the current hash of the task's command and inputs. Each
 /// key is therefore replaced by "cleaned", which matches no hash.
 fn remove_log(path: &Path) -> Result<(), FileError> {
-    let logged = log::read(&String::from_utf8_lossy(
-        &fs::read(path).unwrap_or_default(),
-    ));
-    let unfinished = logged
-        .tasks
-        .into_iter()
-        .filter(|(rule, _)| !logged.finished_tasks.contains(rule));
+    let logged = log::read(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()));
+    let unfinished =
+        logged.tasks.into_iter().filter(|(rule, _)| !logged.finished_tasks.contains(rule));
     let key = Some("cleaned".to_owned());
-    let lines: String = unfinished
-        .map(|(rule, task)| {
-            RuleTask {
-                key: key.clone(),
-                ..task
-            }
-            .line(rule)
-        })
-        .collect();
+    let lines: String =
+        unfinished.map(|(rule, task)| RuleTask { key: key.clone(), ..task }.line(rule)).collect();
     if lines.is_empty() {
         return remove(path).map(drop);
     }
@@ -174,9 +160,7 @@ pub fn remove(path: &Path) -> Result<bool, FileError> {
 /// Gives the owner full access to a directory, so that its entries can be removed. Errors are
 /// ignored, because the removal will report them.
 pub fn make_writable(directory: &Path) {
-    let metadata = fs::symlink_metadata(directory)
-        .ok()
-        .filter(fs::Metadata::is_dir);
+    let metadata = fs::symlink_metadata(directory).ok().filter(fs::Metadata::is_dir);
     let mode = metadata.map(|metadata| metadata.permissions().mode());
     if let Some(mode) = mode.filter(|mode| mode & 0o700 != 0o700) {
         fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700)).ok();

@@ -105,8 +105,7 @@ impl Engine<'_> {
         };
         if is_reported {
             let rule = self.describe(number);
-            self.reporter
-                .message(&format!("{rule} {cause}; {next_step}"));
+            self.reporter.message(&format!("{rule} {cause}; {next_step}"));
         }
         self.log_change(number, state)
     }
@@ -207,8 +206,7 @@ impl Engine<'_> {
                 lines += &FileLog::removal_line(name);
             }
         }
-        self.log
-            .add(number, RuleState::Complete, 0, self.counts(), &lines)?;
+        self.log.add(number, RuleState::Complete, 0, self.counts(), &lines)?;
         Ok(self.invalidate_rules()?)
     }
 

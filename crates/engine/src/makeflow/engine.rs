@@ -84,17 +84,13 @@ impl Engine<'_> {
             if self.invalidate_changed_rules()? {
                 return Ok(None);
             }
-            self.reporter.message(&format!(
-                "nothing left to do: {}",
-                completion_message(total)
-            ));
+            self.reporter.message(&format!("nothing left to do: {}", completion_message(total)));
             self.log.end("COMPLETED")?;
             return Ok(Some(ExitCode::Success));
         }
         if complete > 0 {
-            self.reporter.message(&format!(
-                "resuming: {complete} of {total} rules are already complete"
-            ));
+            self.reporter
+                .message(&format!("resuming: {complete} of {total} rules are already complete"));
         }
         // Reuse the tasks that an interrupted run left at the master.
         self.adopt_rules()?;
@@ -162,9 +158,7 @@ impl Engine<'_> {
 
     fn first_output(&self, number: u32) -> &str {
         let outputs = &self.makeflow.rules[number as usize].outputs;
-        outputs
-            .first()
-            .map_or("", |output| self.makeflow.name(output))
+        outputs.first().map_or("", |output| self.makeflow.name(output))
     }
 
     fn finish(mut self) -> Result<ExitCode, CommandError> {
@@ -238,23 +232,14 @@ impl Engine<'_> {
             // workers.
             self.master_queue = None;
         }
-        let local = self
-            .running
-            .keys()
-            .copied()
-            .filter(|number| self.is_local(*number));
+        let local = self.running.keys().copied().filter(|number| self.is_local(*number));
         for number in Vec::from_iter(local) {
             self.close_outputs(number, false)?;
         }
         self.log.end("ABORTED")?;
         let [_, _, complete, _] = self.schedule.counts();
         let total = self.makeflow.rules.len();
-        match self
-            .options
-            .place
-            .project()
-            .filter(|_| self.remote_job_count > 0)
-        {
+        match self.options.place.project().filter(|_| self.remote_job_count > 0) {
             Some(project) => self.reporter.message(&format!(
                 "{complete} of {total} rules are complete. The rules submitted to {project} keep \
                  running; run the same command again to fetch their outputs"

@@ -60,11 +60,7 @@ impl Failures {
             return false;
         }
         self.indices.insert(pattern, self.groups.len());
-        self.groups.push(FailureGroup {
-            cause: cause.to_owned(),
-            first: rule,
-            others: Vec::new(),
-        });
+        self.groups.push(FailureGroup { cause: cause.to_owned(), first: rule, others: Vec::new() });
         true
     }
 
@@ -110,9 +106,7 @@ mod tests {
         assert_eq!(retries, [true, false, true]);
         assert_eq!(ends, [true, true, false]);
         let groups = failures.groups().iter();
-        let groups: Vec<_> = groups
-            .map(|group| (group.first, group.others.clone()))
-            .collect();
+        let groups: Vec<_> = groups.map(|group| (group.first, group.others.clone())).collect();
         assert_eq!(groups, [(4, vec![5]), (6, vec![])]);
     }
 

@@ -41,23 +41,14 @@ impl GeneratedFiles<'_> {
 
 impl<'a> HostFiles<'a> {
     pub fn new(makeflow: &'a Makeflow, log: &Path) -> HostFiles<'a> {
-        HostFiles {
-            makeflow,
-            log: log.to_owned(),
-            generated: None,
-            directories: BTreeMap::new(),
-        }
+        HostFiles { makeflow, log: log.to_owned(), generated: None, directories: BTreeMap::new() }
     }
 }
 
 impl Files for HostFiles<'_> {
     fn state(&mut self, name: &str) -> Option<FileState> {
         let path = local_path(name);
-        Some(state_of(
-            &fs::metadata(&path)
-                .or_else(|_| fs::symlink_metadata(&path))
-                .ok()?,
-        ))
+        Some(state_of(&fs::metadata(&path).or_else(|_| fs::symlink_metadata(&path)).ok()?))
     }
 
     fn directory_state(&mut self, directory: &str) -> DirectoryState {
@@ -66,14 +57,9 @@ impl Files for HostFiles<'_> {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
             let names =
                 BTreeSet::from_iter(outputs.map(|output| plain_name(makeflow.name(output))));
-            let paths = names
-                .iter()
-                .map(|name| local_path(name))
-                .chain([self.log.clone()]);
+            let paths = names.iter().map(|name| local_path(name)).chain([self.log.clone()]);
             let stat = paths.filter_map(|path| fs::metadata(path).ok());
-            let inodes = stat
-                .map(|metadata| (metadata.dev(), metadata.ino()))
-                .collect();
+            let inodes = stat.map(|metadata| (metadata.dev(), metadata.ino())).collect();
             GeneratedFiles { names, inodes }
         });
         *self
@@ -84,9 +70,7 @@ impl Files for HostFiles<'_> {
 
     fn entries(&mut self, directory: &str) -> Vec<(String, FileState)> {
         let entries = entries_below(directory, |_| true).into_iter();
-        entries
-            .map(|(path, stat)| (path, state_of(&stat)))
-            .collect()
+        entries.map(|(path, stat)| (path, state_of(&stat))).collect()
     }
 }
 
@@ -124,19 +108,14 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         let Ok(link_stat) = fs::symlink_metadata(&path) else {
             continue;
         };
-        let target = link_stat
-            .is_symlink()
-            .then(|| fs::metadata(&path).ok())
-            .flatten();
+        let target = link_stat.is_symlink().then(|| fs::metadata(&path).ok()).flatten();
         let stat = target.as_ref().unwrap_or(&link_stat);
         let inode = (stat.dev(), stat.ino());
         if generated.inodes.contains(&inode) || generated.names.contains(plain_name(&name)) {
             has_generated_files = true;
             continue;
         }
-        latest_ctime_us = latest_ctime_us
-            .max(ctime_us(&link_stat))
-            .max(ctime_us(stat));
+        latest_ctime_us = latest_ctime_us.max(ctime_us(&link_stat)).max(ctime_us(stat));
         let mut children = Vec::new();
         if stat.is_dir() && visited_inodes.insert(inode) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
@@ -149,11 +128,7 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
         }
         // Include a directory's modification time, because it reveals deleted files. Skip it if the
         // workflow itself writes to the directory.
-        if name == "."
-            || children
-                .iter()
-                .any(|child| generated.names.contains(plain_name(child)))
-        {
+        if name == "." || children.iter().any(|child| generated.names.contains(plain_name(child))) {
             has_generated_files = true;
         } else {
             state.modified_us = state.modified_us.max(modified_us(stat).unwrap_or(0));

@@ -31,9 +31,8 @@ impl Engine<'_> {
     ) -> Result<WorkflowJob, CommandError> {
         let (requested, is_local) = (self.makeflow.resources(rule), self.is_local(number));
         // When invoked as `makeflow`, follow the original tool: local rules have no time limit.
-        let wall_time = requested
-            .wall_time
-            .filter(|_| !(is_local && self.options.has_original_name));
+        let wall_time =
+            requested.wall_time.filter(|_| !(is_local && self.options.has_original_name));
         let mut job = WorkflowJob {
             number: u64::from(number),
             command: self.command(number, rule, is_local || placement.is_in_place)?,
@@ -51,11 +50,7 @@ impl Engine<'_> {
             wall_max: wall_time.map(Span::secs),
             // If the user named a project, its master does the retries, so that dependent tasks see
             // only the final failure. Otherwise this process does them.
-            retries: if self.has_project() {
-                self.options.retries
-            } else {
-                0
-            },
+            retries: if self.has_project() { self.options.retries } else { 0 },
             category: rule.category.to_string(),
             has_side_effects: self.has_side_effects(number),
             ..WorkflowJob::default()
@@ -75,25 +70,19 @@ impl Engine<'_> {
     ) -> Result<(), CommandError> {
         let is_local = self.is_local(number);
         let wrapper_files = |names: &[String]| {
-            let names = names
-                .iter()
-                .map(|name| name.replace("%%", &number.to_string()));
+            let names = names.iter().map(|name| name.replace("%%", &number.to_string()));
             Vec::from_iter(
                 names
                     .filter(|name| !name.starts_with('/'))
                     .map(|name| JobFile::path(&local_path(&name), &name)),
             )
         };
-        job.inputs = [
-            self.job_files(&rule.inputs, is_local),
-            wrapper_files(&self.options.wrapper_inputs),
-        ]
-        .concat();
-        job.outputs = [
-            self.job_files(&rule.outputs, is_local),
-            wrapper_files(&self.options.wrapper_outputs),
-        ]
-        .concat();
+        job.inputs =
+            [self.job_files(&rule.inputs, is_local), wrapper_files(&self.options.wrapper_inputs)]
+                .concat();
+        job.outputs =
+            [self.job_files(&rule.outputs, is_local), wrapper_files(&self.options.wrapper_outputs)]
+                .concat();
         if self.has_project() && !is_local {
             job.outputs_kept_at_site = self.site_output_names(number);
             // If another submitted job will produce an input, let the master pass the file on.
@@ -115,10 +104,7 @@ impl Engine<'_> {
         {
             let program = std::env::current_exe().map_err(SystemError)?;
             for (source_path, sandbox_name) in [(program, "makeflow"), (local_path(file), file)] {
-                let is_known = job
-                    .inputs
-                    .iter()
-                    .any(|input| input.sandbox_name == sandbox_name);
+                let is_known = job.inputs.iter().any(|input| input.sandbox_name == sandbox_name);
                 if !is_known {
                     job.inputs.push(JobFile {
                         source: JobSource::Path(source_path),
@@ -140,9 +126,7 @@ impl Engine<'_> {
     /// downloaded.
     pub fn site_output_names(&self, number: u32) -> Vec<String> {
         let site_outputs = self.outputs_to_keep_at_site(number).into_iter();
-        site_outputs
-            .map(|output| self.sandbox_name_of(output).to_owned())
-            .collect()
+        site_outputs.map(|output| self.sandbox_name_of(output).to_owned()).collect()
     }
 
     fn resources(&self, requested: RuleResources) -> Resources {
@@ -156,14 +140,8 @@ impl Engine<'_> {
         Resources {
             cores_milli: to_u32(requested.cores.unwrap_or(1).saturating_mul(1_000)),
             gpus: to_u32(requested.gpus.unwrap_or(0)),
-            memory_bytes: requested
-                .memory
-                .unwrap_or(0)
-                .saturating_mul(bytes_per_megabyte),
-            disk_bytes: requested
-                .disk
-                .unwrap_or(0)
-                .saturating_mul(bytes_per_megabyte),
+            memory_bytes: requested.memory.unwrap_or(0).saturating_mul(bytes_per_megabyte),
+            disk_bytes: requested.disk.unwrap_or(0).saturating_mul(bytes_per_megabyte),
         }
     }
 
@@ -181,13 +159,10 @@ impl Engine<'_> {
         if inherits_environment {
             // If the rule requests no cores, set `OMP_NUM_THREADS` and `CORES` to 1, unless they
             // are already set.
-            let threads = requested
-                .cores
-                .or(process_variable(THREADS_VARIABLE).is_none().then_some(1));
+            let threads =
+                requested.cores.or(process_variable(THREADS_VARIABLE).is_none().then_some(1));
             variables.extend(threads.map(|count| (THREADS_VARIABLE.to_owned(), count.to_string())));
-            requested.cores = requested
-                .cores
-                .or(process_variable("CORES").is_none().then_some(1));
+            requested.cores = requested.cores.or(process_variable("CORES").is_none().then_some(1));
             for name in RuleResources::NAMES {
                 let amount = requested.get_mut(name).and_then(|amount| *amount);
                 variables.extend(amount.map(|amount| (name.to_owned(), amount.to_string())));
@@ -233,10 +208,7 @@ impl Engine<'_> {
     ) -> String {
         let (mut setup, mut checks) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
-            let name = output
-                .sandbox_name
-                .as_deref()
-                .unwrap_or_else(|| self.makeflow.name(output));
+            let name = output.sandbox_name.as_deref().unwrap_or_else(|| self.makeflow.name(output));
             let quoted = quote(name);
             if !self.is_local(number) && (placement.is_in_place || name.starts_with('/')) {
                 let is_new = self.outputs.owns_everything_at(number, name)
@@ -260,9 +232,8 @@ impl Engine<'_> {
             }
             let rule_dirs = directories_above(name)
                 .skip_while(|directory| !placement.dirs_left_to_rule.contains(directory));
-            for directory in Vec::from_iter(rule_dirs.filter(|_| placement.has_sandbox))
-                .into_iter()
-                .rev()
+            for directory in
+                Vec::from_iter(rule_dirs.filter(|_| placement.has_sandbox)).into_iter().rev()
             {
                 setup += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
             }

@@ -15,11 +15,7 @@ pub struct LocalLoad {
 
 impl LocalLoad {
     pub fn new(cores_max: u64, memory_max: u64) -> LocalLoad {
-        LocalLoad {
-            cores_max,
-            memory_max,
-            ..LocalLoad::default()
-        }
+        LocalLoad { cores_max, memory_max, ..LocalLoad::default() }
     }
 
     /// Returns whether a rule may start now. A rule that needs more than the host has runs alone.
@@ -46,10 +42,7 @@ impl LocalLoad {
 }
 
 fn cores_and_memory(request: &RuleResources) -> (u128, u128) {
-    (
-        request.cores.unwrap_or(1).max(1).into(),
-        request.memory.unwrap_or(0).into(),
-    )
+    (request.cores.unwrap_or(1).max(1).into(), request.memory.unwrap_or(0).into())
 }
 
 #[cfg(test)]
@@ -58,11 +51,7 @@ mod tests {
 
     #[test]
     fn requests_limit_concurrency_and_oversized_rule_runs_alone() {
-        let rule = |cores, memory| RuleResources {
-            cores,
-            memory,
-            ..RuleResources::default()
-        };
+        let rule = |cores, memory| RuleResources { cores, memory, ..RuleResources::default() };
         // On a host with 4 cores and 1,000 MB, starts one rule with `request` and then up to nine
         // with `later_request`. Returns how many rules started.
         let count_concurrent = |request: RuleResources, later_request: RuleResources| {
@@ -71,24 +60,16 @@ mod tests {
             load.add(&request);
             1 + (0..9)
                 .take_while(|_| {
-                    load.has_room(&later_request)
-                        .then(|| load.add(&later_request))
-                        .is_some()
+                    load.has_room(&later_request).then(|| load.add(&later_request)).is_some()
                 })
                 .count()
         };
         let no_request = rule(None, None);
         assert_eq!(count_concurrent(no_request, no_request), 10);
-        assert_eq!(
-            count_concurrent(rule(Some(2), None), rule(Some(2), None)),
-            2
-        );
+        assert_eq!(count_concurrent(rule(Some(2), None), rule(Some(2), None)), 2);
         // Once a rule requests cores, each other rule counts as one core: 2 + 1 + 1 fill the host.
         assert_eq!(count_concurrent(rule(Some(2), None), no_request), 3);
-        assert_eq!(
-            count_concurrent(rule(None, Some(300)), rule(None, Some(300))),
-            3
-        );
+        assert_eq!(count_concurrent(rule(None, Some(300)), rule(None, Some(300))), 3);
         assert_eq!(
             (
                 count_concurrent(rule(Some(64), None), no_request),

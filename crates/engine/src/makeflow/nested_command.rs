@@ -14,13 +14,8 @@ pub type NestedUses<'a> = BTreeMap<(&'a str, Option<&'a str>), usize>;
 pub fn count_nested(makeflow: &Makeflow) -> NestedUses<'_> {
     let mut counts = BTreeMap::new();
     for rule in &makeflow.rules {
-        if let Action::Workflow {
-            file, directory, ..
-        } = &rule.action
-        {
-            *counts
-                .entry((file.as_str(), directory.as_deref()))
-                .or_default() += 1;
+        if let Action::Workflow { file, directory, .. } = &rule.action {
+            *counts.entry((file.as_str(), directory.as_deref())).or_default() += 1;
         }
     }
     counts
@@ -48,11 +43,7 @@ pub fn nested_command(
     let rule = &makeflow.rules[rule_index as usize];
     let (file, directory, arguments) = match &rule.action {
         Action::Command(command) => return command.clone(),
-        Action::Workflow {
-            file,
-            directory,
-            arguments,
-        } => (file, directory, arguments),
+        Action::Workflow { file, directory, arguments } => (file, directory, arguments),
     };
     // Rules that run the same workflow file need separate logs.
     if uses[&(file.as_str(), directory.as_deref())] > 1 {

@@ -64,19 +64,14 @@ impl Nesting {
         let mut values = text
             .split('\0')
             .filter_map(|variable| variable.strip_prefix(PARENTS_VARIABLE)?.strip_prefix('='));
-        let parent = values
-            .next()
-            .and_then(|parents| parents.split_whitespace().last());
+        let parent = values.next().and_then(|parents| parents.split_whitespace().last());
         parent.is_some_and(|parent| parent.split('.').next() == self.identity.split('.').next())
     }
 
     /// Returns the environment variable that passes the chain, including this workflow, to nested
     /// workflows.
     pub fn variable(&self) -> (String, String) {
-        (
-            PARENTS_VARIABLE.to_owned(),
-            format!("{} {}", self.parents.join(" "), self.identity),
-        )
+        (PARENTS_VARIABLE.to_owned(), format!("{} {}", self.parents.join(" "), self.identity))
     }
 
     /// Returns the variable that passes a hash from a rule to the nested workflow that the rule

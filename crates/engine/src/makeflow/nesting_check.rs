@@ -21,14 +21,7 @@ use super::source::{process_variable, read_file};
 /// depth limit.
 pub fn is_too_deep(makeflow: &Makeflow, depth: usize) -> bool {
     let dir = std::env::current_dir().unwrap_or_default();
-    Search::default().is_too_deep(
-        makeflow,
-        &Invocation {
-            dir,
-            ..Invocation::default()
-        },
-        depth,
-    )
+    Search::default().is_too_deep(makeflow, &Invocation { dir, ..Invocation::default() }, depth)
 }
 
 /// Everything that determines the rules of a nested workflow.
@@ -57,11 +50,7 @@ impl Search {
         if WORKFLOW_DEPTH.check(depth).is_err() {
             return true;
         }
-        let mut nested = makeflow
-            .rules
-            .iter()
-            .filter_map(|rule| current.nested(rule))
-            .peekable();
+        let mut nested = makeflow.rules.iter().filter_map(|rule| current.nested(rule)).peekable();
         if nested.peek().is_some() {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
             let inputs = makeflow.rules.iter().flat_map(|rule| &rule.inputs);
@@ -72,8 +61,7 @@ impl Search {
                     .filter(|sandbox_name| *sandbox_name != makeflow.name(input))
             });
             let names = outputs.map(|output| makeflow.name(output)).chain(renamed);
-            self.generated
-                .extend(names.map(|name| current.dir.join(local_path(name))));
+            self.generated.extend(names.map(|name| current.dir.join(local_path(name))));
         }
         nested.any(|inner| self.stack.contains(&inner) || self.visit(&inner, depth + 1))
     }
@@ -96,12 +84,7 @@ impl Search {
 impl Invocation {
     /// Returns the nested workflow that `rule` starts, if any.
     fn nested(&self, rule: &Rule) -> Option<Invocation> {
-        let Action::Workflow {
-            file,
-            directory,
-            arguments,
-        } = &rule.action
-        else {
+        let Action::Workflow { file, directory, arguments } = &rule.action else {
             return None;
         };
         let mut environment = self.environment.clone();
@@ -118,32 +101,17 @@ impl Invocation {
     }
 
     fn read(&self, generated: &BTreeSet<PathBuf>) -> Option<Makeflow> {
-        let files = SourceFiles {
-            dir: &self.dir,
-            generated,
-        };
+        let files = SourceFiles { dir: &self.dir, generated };
         let text = files.read(&self.file).ok()? + "\n";
         if self.arguments.is_none() && !text.trim_start().starts_with('{') {
-            let variable = |name: &str| {
-                self.environment
-                    .get(name)
-                    .cloned()
-                    .or_else(|| process_variable(name))
-            };
+            let variable =
+                |name: &str| self.environment.get(name).cloned().or_else(|| process_variable(name));
             return parse(&text, &variable).ok();
         }
-        let variables = self
-            .arguments
-            .as_deref()
-            .and_then(|text| serde_json::from_str(text).ok());
+        let variables = self.arguments.as_deref().and_then(|text| serde_json::from_str(text).ok());
         from_json(
-            &jx::evaluate(
-                &text,
-                &variables.unwrap_or_default(),
-                &files,
-                jx::Decimals::default(),
-            )
-            .ok()?,
+            &jx::evaluate(&text, &variables.unwrap_or_default(), &files, jx::Decimals::default())
+                .ok()?,
         )
         .ok()
     }
@@ -161,9 +129,7 @@ impl External for SourceFiles<'_> {
         if !path.is_file() || path.ancestors().any(|path| self.generated.contains(path)) {
             return Err(MAY_CHANGE_ERROR.to_owned());
         }
-        read_file(&path)
-            .map(|bytes| plain_text(&bytes))
-            .map_err(|error| error.to_string())
+        read_file(&path).map(|bytes| plain_text(&bytes)).map_err(|error| error.to_string())
     }
 
     fn list(&self, _: &str) -> Result<Vec<String>, String> {

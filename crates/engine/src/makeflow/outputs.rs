@@ -47,21 +47,13 @@ impl<'a> Outputs<'a> {
         graph: &'a Graph,
         owned: BTreeMap<u64, Owned>,
     ) -> Outputs<'a> {
-        Outputs {
-            makeflow,
-            graph,
-            owned,
-            producers: OnceCell::new(),
-        }
+        Outputs { makeflow, graph, owned, producers: OnceCell::new() }
     }
 
     /// Returns the names of a rule's outputs.
     pub fn names(&self, rule: u32) -> impl Iterator<Item = &'a str> + use<'a> {
         let makeflow = self.makeflow;
-        makeflow.rules[rule as usize]
-            .outputs
-            .iter()
-            .map(|output| plain_name(makeflow.name(output)))
+        makeflow.rules[rule as usize].outputs.iter().map(|output| plain_name(makeflow.name(output)))
     }
 
     /// Infers which files a rule owns if the log does not say, as in logs from Makeflow or an
@@ -69,10 +61,8 @@ impl<'a> Outputs<'a> {
     /// which is `[start, end]`. Returns lines for the log.
     pub fn infer_ownership(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_written_in_period = |metadata: &Metadata| {
-            let created = metadata
-                .created()
-                .ok()
-                .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let created =
+                metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             let created_us = created.and_then(|time| u64::try_from(time.as_micros()).ok());
             let is_after_end = |time: u64| time > period_us[1].saturating_add(SLACK_US);
             let is_before_start = |time: u64| time + SLACK_US < period_us[0];
@@ -95,10 +85,8 @@ impl<'a> Outputs<'a> {
                 if metadata.is_file() || metadata.is_symlink() && is_written_in_period(&metadata) {
                     Owned::file()
                 } else {
-                    let entries = self
-                        .entries(rule, name)
-                        .into_iter()
-                        .chain([(name.to_owned(), metadata)]);
+                    let entries =
+                        self.entries(rule, name).into_iter().chain([(name.to_owned(), metadata)]);
                     let names = entries.filter(|(_, metadata)| {
                         is_written_in_period(metadata) && !contains_current_dir(name)
                     });
@@ -140,10 +128,7 @@ impl<'a> Outputs<'a> {
     fn remove_former_file_above(&self, name: &str) -> Result<(), FileError> {
         for ancestor in directories_above(name) {
             let path = local_path(ancestor);
-            let is_former = self
-                .owned
-                .get(&name_hash(ancestor))
-                .is_some_and(|owned| owned.is_file)
+            let is_former = self.owned.get(&name_hash(ancestor)).is_some_and(|owned| owned.is_file)
                 && self.makeflow.files.find(ancestor).is_none();
             if is_former && path.is_file() {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
@@ -183,9 +168,7 @@ impl<'a> Outputs<'a> {
             }
         }
         if should_remove {
-            let above = directories_above(name)
-                .rev()
-                .take_while(|directory| is_former(directory));
+            let above = directories_above(name).rev().take_while(|directory| is_former(directory));
             for directory in [name].into_iter().chain(above) {
                 fs::remove_dir(local_path(directory)).ok();
             }
@@ -268,10 +251,8 @@ impl<'a> Outputs<'a> {
                 // The rule owns nothing in an output such as `.` or `..`.
                 Ok(_) if contains_current_dir(name) => owned.owns_only_names = true,
                 Ok(metadata) => {
-                    let paths = self
-                        .entries(rule, name)
-                        .into_iter()
-                        .map(|(path, _)| name_hash(&path));
+                    let paths =
+                        self.entries(rule, name).into_iter().map(|(path, _)| name_hash(&path));
                     let was_owned = self
                         .owned
                         .get(&name_hash(name))
@@ -296,10 +277,8 @@ impl<'a> Outputs<'a> {
     pub fn end(&mut self, rule: u32, has_succeeded: bool) -> String {
         let mut lines = String::new();
         for name in self.names(rule) {
-            let Some(owned) = self
-                .owned
-                .get(&name_hash(name))
-                .filter(|owned| !owned.owns_only_names)
+            let Some(owned) =
+                self.owned.get(&name_hash(name)).filter(|owned| !owned.owns_only_names)
             else {
                 continue;
             };
@@ -316,9 +295,7 @@ impl<'a> Outputs<'a> {
                 }
                 Ok(_) => {
                     let entries = self.entries(rule, root).into_iter().map(|(path, _)| path);
-                    let paths = entries
-                        .chain([root.to_owned()])
-                        .filter(|entry| owned.owns(entry));
+                    let paths = entries.chain([root.to_owned()]).filter(|entry| owned.owns(entry));
                     Owned::only(
                         owned.parent_dir_count,
                         paths.map(|entry| name_hash(&entry)).collect(),
@@ -349,10 +326,8 @@ impl<'a> Outputs<'a> {
     /// to the log first.
     pub fn restore(&self, rule: u32) {
         for name in self.names(rule) {
-            if let Some(owned) = self
-                .owned
-                .get(&name_hash(name))
-                .filter(|owned| owned.owns_only_names)
+            if let Some(owned) =
+                self.owned.get(&name_hash(name)).filter(|owned| owned.owns_only_names)
             {
                 let path = local_path(owned_root(name, owned));
                 move_back(&aside_path(&path), &path);
@@ -363,10 +338,8 @@ impl<'a> Outputs<'a> {
     /// Returns whether everything at or under the output `name` comes from the current execution of
     /// `rule`. This is false if files were there beforehand, or if another rule writes there.
     pub fn owns_everything_at(&self, rule: u32, name: &str) -> bool {
-        let mut below = self
-            .producers()
-            .range(name..)
-            .take_while(|(other, _)| other.starts_with(name));
+        let mut below =
+            self.producers().range(name..).take_while(|(other, _)| other.starts_with(name));
         let is_owned = |owned: &Owned| match fs::symlink_metadata(local_path(name)) {
             Ok(metadata) if metadata.is_file() => !is_untouched(name, &metadata, owned),
             Ok(_) | Err(_) => owned.names.is_empty(),
@@ -418,18 +391,13 @@ impl<'a> Outputs<'a> {
     }
 
     fn other_producer(&self, rule: u32, path: &str) -> Option<u32> {
-        self.producers()
-            .get(path)
-            .copied()
-            .filter(|producer| *producer != rule)
+        self.producers().get(path).copied().filter(|producer| *producer != rule)
     }
 
     fn producers(&self) -> &BTreeMap<&'a str, u32> {
         self.producers.get_or_init(|| {
             let rules = 0..u32::try_from(self.makeflow.rules.len()).unwrap_or(u32::MAX);
-            rules
-                .flat_map(|rule| self.names(rule).map(move |name| (name, rule)))
-                .collect()
+            rules.flat_map(|rule| self.names(rule).map(move |name| (name, rule))).collect()
         })
     }
 }
@@ -458,9 +426,7 @@ fn owned_root<'n>(name: &'n str, owned: &Owned) -> &'n str {
 
 /// Returns whether `name` is the current directory or one of its ancestors.
 fn contains_current_dir(name: &str) -> bool {
-    let both = fs::canonicalize(local_path(name))
-        .ok()
-        .zip(std::env::current_dir().ok());
+    let both = fs::canonicalize(local_path(name)).ok().zip(std::env::current_dir().ok());
     both.is_some_and(|(directory, current_dir)| current_dir.starts_with(directory))
 }
 

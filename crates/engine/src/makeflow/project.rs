@@ -79,19 +79,15 @@ impl Engine<'_> {
     /// Logs each rule's task ID as soon as the master assigns it, because a rule may complete
     /// before the last rule is submitted.
     pub fn log_task_ids(&mut self) -> Result<(), CommandError> {
-        let Some(master_queue) = self
-            .master_queue
-            .as_ref()
-            .filter(|_| !self.task_keys.is_empty())
+        let Some(master_queue) = self.master_queue.as_ref().filter(|_| !self.task_keys.is_empty())
         else {
             return Ok(());
         };
         master_queue.wait_for_task_ids(|new_ids| {
             let mut lines = String::new();
             for (job, task) in new_ids {
-                let Some((number, key)) = u32::try_from(job)
-                    .ok()
-                    .and_then(|rule| self.task_keys.remove_entry(&rule))
+                let Some((number, key)) =
+                    u32::try_from(job).ok().and_then(|rule| self.task_keys.remove_entry(&rule))
                 else {
                     continue;
                 };
@@ -131,9 +127,8 @@ impl Engine<'_> {
 
     /// Returns the job at the master that will produce `input`, if any.
     pub fn producing_job(&self, input: &RuleFile) -> Option<JobSource> {
-        let producer = self
-            .unfinished_producer(input)
-            .filter(|_| self.will_be_produced_at_master(input))?;
+        let producer =
+            self.unfinished_producer(input).filter(|_| self.will_be_produced_at_master(input))?;
         Some(JobSource::OutputOf(u64::from(producer)))
     }
 
@@ -147,11 +142,8 @@ impl Engine<'_> {
         let is_ready =
             skipped == Skipped::Delivered && producers.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
-        let is_missing = |input: &RuleFile| {
-            local_path(self.makeflow.name(input))
-                .symlink_metadata()
-                .is_err()
-        };
+        let is_missing =
+            |input: &RuleFile| local_path(self.makeflow.name(input)).symlink_metadata().is_err();
         // An input that was kept at a site does not exist locally. Request another pass over the
         // workflow to recreate that input.
         let lacks_input = is_ready && self.site_files.is_supported && inputs.any(is_missing);

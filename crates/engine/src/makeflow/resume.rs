@@ -29,14 +29,8 @@ pub fn open_log<'a>(
     let mut files = HostFiles::new(makeflow, path);
     let statuses = up_to_date(makeflow, graph, &logged, &mut files);
     let mut outputs = Outputs::new(makeflow, graph, std::mem::take(&mut logged.owned));
-    let lines = convert_legacy_entries(
-        makeflow,
-        graph,
-        &logged,
-        &statuses,
-        &mut outputs,
-        &mut files,
-    );
+    let lines =
+        convert_legacy_entries(makeflow, graph, &logged, &statuses, &mut outputs, &mut files);
     log.write(&format!(
         "{lines}{}# STARTED {}\n",
         log::run_start_line(decimals_of(path)),
@@ -60,26 +54,20 @@ fn convert_legacy_entries(
     files: &mut HostFiles<'_>,
 ) -> String {
     let (mut lines, legacy) = (String::new(), &logged.inherited);
-    let outdated_count = statuses
-        .iter()
-        .filter(|status| **status == RuleStatus::Outdated)
-        .count();
+    let outdated_count = statuses.iter().filter(|status| **status == RuleStatus::Outdated).count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];
         let unstamped_success =
             last_success(makeflow, logged, number).filter(|success| success.stamp.is_none());
-        let has_recorded_outputs = outputs
-            .names(number)
-            .any(|name| outputs.owned.contains_key(&name_hash(name)));
+        let has_recorded_outputs =
+            outputs.names(number).any(|name| outputs.owned.contains_key(&name_hash(name)));
         // Decide whether the rule ran under the old format. If Makeflow logged output names, look
         // for the rule's outputs among them. Otherwise look for the rule's number, unless a
         // `# MUSTER` line shows that the entries are already in the current format.
         let has_run = if legacy.files.is_empty() {
             legacy.rules.contains(&number) && !legacy.has_muster_line
         } else {
-            outputs
-                .names(number)
-                .any(|name| legacy.files.contains_key(&name_hash(name)))
+            outputs.names(number).any(|name| legacy.files.contains_key(&name_hash(name)))
         };
         if !has_recorded_outputs && (has_run || unstamped_success.is_some()) {
             let has_ended = !logged.running.contains_key(&number) && legacy.rules.contains(&number);

@@ -41,10 +41,8 @@ impl SharedDirectory {
             }
             return None;
         }
-        let lifetime = options
-            .place
-            .project()
-            .map_or(MarkerLifetime::Command, |_| MarkerLifetime::Queue);
+        let lifetime =
+            options.place.project().map_or(MarkerLifetime::Command, |_| MarkerLifetime::Queue);
         let marker_result = DirectoryMarker::create(lifetime).inspect_err(|error| {
             reporter.message(&format!(
                 "warning: workers cannot recognise this directory ({error}), so {SANDBOX_FALLBACK_TEXT}"

@@ -87,17 +87,12 @@ impl Engine<'_> {
             && self.options.collection != Collection::None
             && self.shared_directory.is_none()
             && !self.site_files.rules_with_too_many_files.contains(&number)
-            && self.graph.successors[number as usize]
-                .iter()
-                .all(is_done_or_submitted);
+            && self.graph.successors[number as usize].iter().all(is_done_or_submitted);
         let outputs = self.makeflow.rules[number as usize].outputs.iter();
         // Download an output that already exists locally, because the old file would be mistaken
         // for the new output.
-        let is_absent = |output: &RuleFile| {
-            local_path(self.makeflow.name(output))
-                .symlink_metadata()
-                .is_err()
-        };
+        let is_absent =
+            |output: &RuleFile| local_path(self.makeflow.name(output)).symlink_metadata().is_err();
         let site_outputs = outputs.filter(|output| {
             may_stay && self.schedule.is_collectable(output.file) && is_absent(output)
         });
@@ -118,27 +113,18 @@ impl Engine<'_> {
         // contents is out of date. The rule is then invalidated, which reruns its consumers.
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
             && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
-            && self.graph.successors[number as usize]
-                .iter()
-                .any(used_old_contents);
+            && self.graph.successors[number as usize].iter().any(used_old_contents);
         if is_changed {
             self.site_files.has_varied_again |= !self.site_files.nondeterministic.insert(number);
-            self.site_files
-                .invalid_rules
-                .insert(number, CHANGED_CONTENTS_REASON);
+            self.site_files.invalid_rules.insert(number, CHANGED_CONTENTS_REASON);
         }
         let task = self.site_files.unfinished_tasks.remove(&number);
         let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
             return String::new();
         };
-        let task = RuleAtSite {
-            task: logged_task(task, checksum),
-            is_checked: false,
-        };
+        let task = RuleAtSite { task: logged_task(task, checksum), is_checked: false };
         let mut lines = task.line(rule_hash);
-        self.site_files
-            .tasks_with_site_files
-            .insert(rule_hash, task);
+        self.site_files.tasks_with_site_files.insert(rule_hash, task);
         let names = rule.outputs.iter().map(|output| self.makeflow.name(output));
         for name in names.filter(|name| local_path(name).symlink_metadata().is_err()) {
             lines += &FileLog::removal_line(name);
@@ -168,15 +154,11 @@ impl Engine<'_> {
         }
         let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
         let consumers = self.graph.successors[number as usize].iter();
-        let consumer_count = consumers
-            .filter(|consumer| !self.schedule.is_complete(**consumer))
-            .count();
+        let consumer_count =
+            consumers.filter(|consumer| !self.schedule.is_complete(**consumer)).count();
         let is_held = consumer_count > 0
             && held.len() < HELD_RESULTS_MAX
-            && self
-                .site_files
-                .tasks_with_site_files
-                .contains_key(&rule_hash);
+            && self.site_files.tasks_with_site_files.contains_key(&rule_hash);
         match task.filter(|_| is_held) {
             Some(task) => drop(held.insert(number, (task, consumer_count))),
             None => master_queue.acknowledge(task),
@@ -219,17 +201,11 @@ impl Engine<'_> {
             // downloaded, or the result of a consumer that read the old file
             // (`ChangedOutputs::Read`).
             if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
-                self.site_files
-                    .invalid_rules
-                    .insert(*number, CHANGED_CONTENTS_REASON);
+                self.site_files.invalid_rules.insert(*number, CHANGED_CONTENTS_REASON);
             }
         }
         let files = &mut self.site_files;
-        for number in files
-            .nondeterministic
-            .iter()
-            .filter(|_| files.has_varied_again)
-        {
+        for number in files.nondeterministic.iter().filter(|_| files.has_varied_again) {
             let rule_hash = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
             if files.tasks_with_site_files.contains_key(&rule_hash) {
                 files.invalid_rules.insert(*number, CHANGED_CONTENTS_REASON);
@@ -268,18 +244,13 @@ impl Engine<'_> {
         // not recompute its outputs.
         let rules = (0..).zip(&self.makeflow.rules);
         let unchecked = rules.filter_map(|(number, rule)| {
-            let site_task = self
-                .site_files
-                .tasks_with_site_files
-                .get(&fingerprint(self.makeflow, rule))?;
+            let site_task =
+                self.site_files.tasks_with_site_files.get(&fingerprint(self.makeflow, rule))?;
             (!site_task.is_checked && self.schedule.is_complete(number))
                 .then_some((number, &site_task.task))
         });
-        let has_unchecked = self
-            .site_files
-            .tasks_with_site_files
-            .values()
-            .any(|task| !task.is_checked);
+        let has_unchecked =
+            self.site_files.tasks_with_site_files.values().any(|task| !task.is_checked);
         let Some(master) = self.options.place.master().filter(|_| has_unchecked) else {
             return Ok(BTreeMap::new());
         };
@@ -292,14 +263,10 @@ impl Engine<'_> {
             let tasks: TaskSet = rules.keys().map(|task| (*task, *task)).collect();
             let states = client.durable_states(&tasks).await?.unwrap_or_default();
             client.close().await;
-            let changed = states
-                .iter()
-                .filter(|state| state.changed != ChangedOutputs::None);
+            let changed = states.iter().filter(|state| state.changed != ChangedOutputs::None);
             let changed =
                 changed.flat_map(|state| tasks_of(state.range).map(|task| (task, state.changed)));
-            Ok(changed
-                .filter_map(|(task, change)| Some((*rules.get(&task)?, change)))
-                .collect())
+            Ok(changed.filter_map(|(task, change)| Some((*rules.get(&task)?, change))).collect())
         })
     }
 }

@@ -45,12 +45,7 @@ pub fn read_workflow(
     // JX is a superset of JSON, so one evaluator handles both.
     let makeflow = if language.is_jx || is_json {
         let decimals = decimals_of(log);
-        let value = jx::evaluate(
-            &text,
-            &variables(language, decimals)?,
-            &LocalFiles,
-            decimals,
-        );
+        let value = jx::evaluate(&text, &variables(language, decimals)?, &LocalFiles, decimals);
         let value = value.map_err(|error| invalid(file, &error))?;
         from_json(&value).map_err(|error| invalid(file, &error))?
     } else {
@@ -70,9 +65,7 @@ pub fn process_variable(name: &str) -> Option<String> {
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     let limit = limits::FILE_BYTES;
-    limit
-        .check(file.metadata()?.len())
-        .map_err(io::Error::other)?;
+    limit.check(file.metadata()?.len()).map_err(io::Error::other)?;
     let mut bytes = Vec::new();
     let length = file.by_ref().take(limit.max).read_to_end(&mut bytes)?;
     let excess = file.take(1).read_to_end(&mut Vec::new())?;
@@ -97,11 +90,9 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
             | Value::Number(_)
             | Value::String(_)
             | Value::Array(_) => {
-                return Err(invalid(
-                    file,
-                    &"expected an object of variables, such as {\"N\": 10}",
-                )
-                .into());
+                return Err(
+                    invalid(file, &"expected an object of variables, such as {\"N\": 10}").into()
+                );
             }
         }
     }

@@ -39,10 +39,8 @@ impl<'a> Engine<'a> {
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
-            let (has_local_slot, has_remote_slot) = (
-                self.local_jobs.has_room(),
-                self.remote_job_count < remote_max,
-            );
+            let (has_local_slot, has_remote_slot) =
+                (self.local_jobs.has_room(), self.remote_job_count < remote_max);
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
@@ -84,8 +82,7 @@ impl<'a> Engine<'a> {
                     // The task key is a hash by which a later run recognises an unchanged task. It
                     // covers the command without the setup and checks that `guarded_command` adds.
                     job.command = unwrapped_command;
-                    self.task_keys
-                        .insert(number, self.task_key(rule, &job, &inputs));
+                    self.task_keys.insert(number, self.task_key(rule, &job, &inputs));
                 }
             }
             self.remote_job_count += 1;
@@ -94,9 +91,7 @@ impl<'a> Engine<'a> {
         };
         self.running.insert(number, running);
         let counts = self.counts();
-        Ok(self
-            .log
-            .add(number, RuleState::Running, job_id, counts, "")?)
+        Ok(self.log.add(number, RuleState::Running, job_id, counts, "")?)
     }
 
     /// Records the current state of a rule's inputs, and where the rule will run.
@@ -113,26 +108,14 @@ impl<'a> Engine<'a> {
     /// Decides whether a rule runs in a sandbox or in the user's directory. Only `is_in_place` and
     /// `has_sandbox` are set in the result.
     pub fn place_of(&self, number: u32) -> RunningRule<'a> {
-        let (renames_files, is_local) = (
-            self.makeflow.rules[number as usize].has_renamed_files(),
-            self.is_local(number),
-        );
+        let (renames_files, is_local) =
+            (self.makeflow.rules[number as usize].has_renamed_files(), self.is_local(number));
         let is_in_place = !is_local
             && !renames_files
-            && self
-                .shared_directory
-                .as_ref()
-                .is_some_and(|shared| !shared.is_missing_on_worker);
-        let has_sandbox = if is_local {
-            renames_files || self.options.sandbox
-        } else {
-            !is_in_place
-        };
-        RunningRule {
-            is_in_place,
-            has_sandbox,
-            ..RunningRule::default()
-        }
+            && self.shared_directory.as_ref().is_some_and(|shared| !shared.is_missing_on_worker);
+        let has_sandbox =
+            if is_local { renames_files || self.options.sandbox } else { !is_in_place };
+        RunningRule { is_in_place, has_sandbox, ..RunningRule::default() }
     }
 
     /// Deletes a rule's previous outputs, and creates the parent directories that its command does
@@ -167,9 +150,7 @@ impl<'a> Engine<'a> {
         // Consider only the outputs whose parent directory is missing. Most rules have none.
         let outputs_without_parent = || {
             names.iter().copied().filter(|name| {
-                directories_above(name)
-                    .next_back()
-                    .is_some_and(|parent| is_missing(&parent))
+                directories_above(name).next_back().is_some_and(|parent| is_missing(&parent))
             })
         };
         let mut dirs_left_to_rule =
@@ -201,13 +182,8 @@ impl<'a> Engine<'a> {
         // The `# BEGIN` log line invalidates the rule's earlier results. Omit it if the rule only
         // recreates garbage-collected files, so that dependent rules stay up to date.
         let is_recreating = self.statuses[number as usize] == RuleStatus::Collected;
-        let begin = if is_recreating {
-            String::new()
-        } else {
-            begin_line(self.makeflow, rule)
-        };
-        self.log
-            .write(&(begin + &self.outputs.begin(number, is_recreating, find_rule_dir)))?;
+        let begin = if is_recreating { String::new() } else { begin_line(self.makeflow, rule) };
+        self.log.write(&(begin + &self.outputs.begin(number, is_recreating, find_rule_dir)))?;
         (running.created_dirs, running.dirs_left_to_rule) = (created, dirs_left_to_rule);
         Ok(())
     }

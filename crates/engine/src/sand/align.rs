@@ -61,13 +61,7 @@ pub fn align_list(list: Option<&Path>, options: &KernelOptions) -> Result<Vec<u8
 /// # Errors
 /// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
-    let AlignOptions {
-        pairs,
-        reads,
-        program,
-        arguments,
-        ..
-    } = options;
+    let AlignOptions { pairs, reads, program, arguments, .. } = options;
     let mut reads_by_name = HashMap::new();
     let mut input = open(reads)?;
     while let Some(read) = read_packed(&mut input).map_err(|error| reads_error(reads, error))? {
@@ -129,33 +123,23 @@ impl BlockSource for PairLists<'_> {
             }))));
         };
         let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
-        Ok(Some(Block::Local(Box::new(
-            move |processes: &ChildProcesses| match run_aligner(
-                &program,
-                program_args,
-                &list,
-                processes,
-            ) {
+        Ok(Some(Block::Local(Box::new(move |processes: &ChildProcesses| {
+            match run_aligner(&program, program_args, &list, processes) {
                 Ok(output) => (output, None),
                 Err(reason) => (Vec::new(), Some(reason)),
-            },
-        ))))
+            }
+        }))))
     }
 
     /// Converts the aligner's output for one block. A list of overlaps is printed as `[ ... ]`, and
     /// the brackets are stripped. The built-in aligner's other formats are returned unchanged.
     fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
-        if matches!(
-            self.options.kernel.format,
-            Format::Alignments | Format::Scores
-        ) && self.options.program.is_none()
+        if matches!(self.options.kernel.format, Format::Alignments | Format::Scores)
+            && self.options.program.is_none()
         {
             return Ok(stdout);
         }
-        let text = stdout
-            .trim_ascii()
-            .strip_prefix(b"[")
-            .and_then(|text| text.strip_suffix(b"]"));
+        let text = stdout.trim_ascii().strip_prefix(b"[").and_then(|text| text.strip_suffix(b"]"));
         let text = text.ok_or("did not print a list of overlaps in brackets")?;
         Ok(text.trim_ascii_start().to_vec())
     }
@@ -207,12 +191,8 @@ impl PairLists<'_> {
             let mut fields = text.splitn(3, u8::is_ascii_whitespace);
             let mut next_read = || -> Result<&Read, FileError> {
                 let name = fields.next().unwrap_or_default();
-                let unknown = || {
-                    invalid_input(format!(
-                        "there is no read {}",
-                        String::from_utf8_lossy(name)
-                    ))
-                };
+                let unknown =
+                    || invalid_input(format!("there is no read {}", String::from_utf8_lossy(name)));
                 self.reads.get(name).ok_or_else(unknown)
             };
             let (first, second) = (next_read()?, next_read()?);
@@ -235,10 +215,7 @@ impl PairLists<'_> {
             None => (&self.current_exe, "muster", "./muster sand align-kernel"),
             Some(program) => (program, "align", "./align"),
         };
-        let inputs = vec![
-            JobFile::path(program, name),
-            JobFile::bytes(list, "aligndata"),
-        ];
+        let inputs = vec![JobFile::path(program, name), JobFile::bytes(list, "aligndata")];
         let command = format!("{command} {} aligndata", self.options.arguments);
         WorkflowJob::of_block(command, inputs, "sand-align")
     }

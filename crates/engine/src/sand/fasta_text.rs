@@ -17,18 +17,13 @@ pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     if prefix.starts_with(b"\xff\xfe") || prefix.starts_with(b"\xfe\xff") {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
-        return Ok(Box::new(Cursor::new(
-            os_text::decode(&plain_text(&bytes)).into_owned(),
-        )));
+        return Ok(Box::new(Cursor::new(os_text::decode(&plain_text(&bytes)).into_owned())));
     }
     // Skip a UTF-8 byte order mark.
     if prefix == b"\xef\xbb\xbf" {
         input.read_exact(&mut prefix)?;
     }
-    Ok(Box::new(BufReader::with_capacity(
-        1 << 16,
-        NewlineNormalizer(input),
-    )))
+    Ok(Box::new(BufReader::with_capacity(1 << 16, NewlineNormalizer(input))))
 }
 
 /// Returns the first three bytes, and a reader that still yields the whole input.
@@ -45,10 +40,7 @@ struct NewlineNormalizer(Box<dyn BufRead>);
 impl Read for NewlineNormalizer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.0.read(buffer)?;
-        buffer[..count]
-            .iter_mut()
-            .filter(|byte| **byte == b'\r')
-            .for_each(|byte| *byte = b'\n');
+        buffer[..count].iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
         Ok(count)
     }
 }

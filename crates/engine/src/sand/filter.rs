@@ -100,10 +100,8 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     {
         reads.push(read);
     }
-    let groups: Vec<Arc<[Read]>> = reads
-        .chunks(options.block_size as usize)
-        .map(Arc::from)
-        .collect();
+    let groups: Vec<Arc<[Read]>> =
+        reads.chunks(options.block_size as usize).map(Arc::from).collect();
     let packed = if options.place.is_local() {
         Vec::new()
     } else {
@@ -137,12 +135,7 @@ pub(super) fn file_stamp(path: &Path) -> Result<String, FileError> {
     let metadata = fs::metadata(path).map_err(|source| FileError::new(path, source))?;
     let modified = metadata.modified().ok();
     let modified = modified.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    Ok(format!(
-        "{:?} {} {}",
-        path,
-        metadata.len(),
-        modified.unwrap_or_default().as_nanos()
-    ))
+    Ok(format!("{:?} {} {}", path, metadata.len(), modified.unwrap_or_default().as_nanos()))
 }
 
 fn pack(reads: &[Read]) -> Arc<[u8]> {
@@ -180,9 +173,7 @@ impl BlockSource for GroupPairs<'_> {
             (earlier + 1, earlier + 1)
         };
         if !self.options.place.is_local() {
-            return Ok(Some(Block::Remote(Box::new(
-                self.build_job(later, earlier),
-            ))));
+            return Ok(Some(Block::Remote(Box::new(self.build_job(later, earlier)))));
         }
         let first = Arc::clone(&self.groups[later]);
         let second = (later != earlier).then(|| Arc::clone(&self.groups[earlier]));
@@ -200,14 +191,10 @@ impl GroupPairs<'_> {
             JobFile::bytes(Arc::clone(&self.packed[group]), sandbox_name)
         };
         let kmer_options = &self.options.pieces;
-        let mut command = format!(
-            "./muster sand filter-kernel -k {} -w {}",
-            kmer_options.k, kmer_options.window
-        );
-        let mut inputs = vec![
-            JobFile::path(&self.current_exe, "muster"),
-            packed(later, "first.cfa"),
-        ];
+        let mut command =
+            format!("./muster sand filter-kernel -k {} -w {}", kmer_options.k, kmer_options.window);
+        let mut inputs =
+            vec![JobFile::path(&self.current_exe, "muster"), packed(later, "first.cfa")];
         if let Some(repeats) = &kmer_options.repeats {
             command += " -r repeats";
             inputs.push(JobFile::path(repeats, "repeats"));

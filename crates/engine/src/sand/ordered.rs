@@ -70,32 +70,22 @@ impl Writer {
         );
         let saved_progress = fs::read_to_string(&progress_path).unwrap_or_default();
         // Ignore a truncated last line.
-        let mut lines = saved_progress
-            .split_inclusive('\n')
-            .filter_map(|line| line.strip_suffix('\n'));
+        let mut lines =
+            saved_progress.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
         let has_same_inputs = lines.next() == Some(&output.resume_key);
         let lengths: Vec<u64> = lines.map_while(|line| line.parse().ok()).collect();
-        let file = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(output.path);
+        let file = File::options().create(true).truncate(false).write(true).open(output.path);
         let mut file = file.map_err(to_error)?;
         let file_len = file.metadata().map_err(to_error)?.len();
         // Reuse a block only if the inputs are unchanged and the output still holds all of it.
-        let done = lengths
-            .iter()
-            .take_while(|length| has_same_inputs && **length <= file_len)
-            .count();
+        let done =
+            lengths.iter().take_while(|length| has_same_inputs && **length <= file_len).count();
         let length = done.checked_sub(1).map_or(0, |last| lengths[last]);
         file.set_len(length).map_err(to_error)?;
         file.seek(SeekFrom::Start(length)).map_err(to_error)?;
         let to_error = |source| FileError::new(&progress_path, source);
         let mut progress = File::create(&progress_path).map_err(to_error)?;
-        let lengths: String = lengths[..done]
-            .iter()
-            .map(|length| format!("{length}\n"))
-            .collect();
+        let lengths: String = lengths[..done].iter().map(|length| format!("{length}\n")).collect();
         write!(progress, "{}\n{lengths}", output.resume_key).map_err(to_error)?;
         Ok(Writer {
             path: output.path.to_owned(),

@@ -42,11 +42,7 @@ impl WavefrontTable {
             let path = value_file(x, y);
             fs::metadata(&path).map_err(|source| FileError::new(path, source))?;
         }
-        Ok(WavefrontTable {
-            size,
-            start: [1, 1],
-            values: Values::Files,
-        })
+        Ok(WavefrontTable { size, start: [1, 1], values: Values::Files })
     }
 
     /// Reads the borders from `input`, and adds the result lines of an earlier run.
@@ -118,12 +114,7 @@ impl WavefrontTable {
         let column = (block.y..block.y + block.height).map(|y| (left, y));
         let lines = row.chain(column).map(|(x, y)| {
             let [user_x, user_y] = [x + self.start[0] - 1, y + self.start[1] - 1];
-            [
-                format!("{user_x} {user_y} ").as_bytes(),
-                self.value(x, y),
-                b"\n",
-            ]
-            .concat()
+            [format!("{user_x} {user_y} ").as_bytes(), self.value(x, y), b"\n"].concat()
         });
         lines.collect::<Vec<_>>().concat()
     }
@@ -173,10 +164,7 @@ impl CellFunction {
     ) -> (Vec<u8>, Option<String>) {
         let [x, y] = [x + self.start[0] - 1, y + self.start[1] - 1];
         match self.call(x, y, neighbours, processes) {
-            Ok(value) => (
-                [format!("{x} {y} ").as_bytes(), &value, b"\n"].concat(),
-                None,
-            ),
+            Ok(value) => ([format!("{x} {y} ").as_bytes(), &value, b"\n"].concat(), None),
             Err(reason) => (Vec::new(), Some(format!("cell {x} {y}: {reason}"))),
         }
     }
@@ -214,19 +202,12 @@ impl CellFunction {
         y: usize,
         processes: &ChildProcesses,
     ) -> (Vec<u8>, Option<String>) {
-        let files = [
-            value_file(x - 1, y),
-            value_file(x, y - 1),
-            value_file(x - 1, y - 1),
-        ];
+        let files = [value_file(x - 1, y), value_file(x, y - 1), value_file(x - 1, y - 1)];
         let output = processes.call(&self.program, files, None);
         let result = output.and_then(|output| {
             fs::write(value_file(x, y), output).map_err(|error| error.to_string())
         });
-        (
-            Vec::new(),
-            result.err().map(|reason| format!("cell {x} {y}: {reason}")),
-        )
+        (Vec::new(), result.err().map(|reason| format!("cell {x} {y}: {reason}")))
     }
 }
 

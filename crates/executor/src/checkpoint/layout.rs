@@ -84,10 +84,7 @@ impl Layout {
         run: &RunSpec,
         staged: &StagedFiles,
     ) -> (Layout, Vec<RelPath>) {
-        let patterns = run
-            .outputs
-            .iter()
-            .map(|output| PathPattern::new(output.name.as_str()));
+        let patterns = run.outputs.iter().map(|output| PathPattern::new(output.name.as_str()));
         let mut reader = Reader {
             run,
             staged,
@@ -115,10 +112,8 @@ impl Layout {
 
     /// Returns the names of the entries that the task has written, excluding directories.
     pub fn names(&self) -> impl Iterator<Item = &RelPath> {
-        let written = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| !matches!(entry, Entry::Directory { .. }));
+        let written =
+            self.entries.iter().filter(|(_, entry)| !matches!(entry, Entry::Directory { .. }));
         written.map(|(name, _)| name)
     }
 
@@ -151,9 +146,7 @@ impl Reader<'_> {
         while let Some(parent) = pending.pop().filter(|_| entry_count < SANDBOX_FILES_MAX) {
             // Ignore errors here, because unreadable entries are reported when outputs are
             // collected.
-            entry_count += self
-                .read_directory(work_dir, &parent, &mut pending)
-                .unwrap_or(0);
+            entry_count += self.read_directory(work_dir, &parent, &mut pending).unwrap_or(0);
         }
     }
 
@@ -214,11 +207,7 @@ impl Reader<'_> {
         stat: &Stat,
     ) -> Option<Entry> {
         let name_bytes = name.as_bytes();
-        let mode = self
-            .original_modes
-            .get(name)
-            .copied()
-            .unwrap_or(stat.st_mode & 0o7777);
+        let mode = self.original_modes.get(name).copied().unwrap_or(stat.st_mode & 0o7777);
         let is_saved = self.saves_undeclared
             || self.staged.contains(&name_bytes)
             || self.staged.is_restored(&name_bytes)
@@ -237,9 +226,7 @@ impl Reader<'_> {
             return None;
         }
         if kind == FileType::Symlink {
-            let target = rustix::fs::readlinkat(dir, file_name, Vec::new())
-                .ok()?
-                .into_bytes();
+            let target = rustix::fs::readlinkat(dir, file_name, Vec::new()).ok()?.into_bytes();
             // Make an absolute target inside the sandbox relative, because the next sandbox has a
             // different path.
             let relative_target = target.strip_prefix(&self.work_dir_prefix[..]);
@@ -251,10 +238,8 @@ impl Reader<'_> {
             return (kind == FileType::Fifo).then_some(Entry::Pipe { mode });
         }
         if stat.st_nlink > 1 {
-            let first = self
-                .inodes
-                .entry((stat.st_dev, stat.st_ino))
-                .or_insert_with(|| name.clone());
+            let first =
+                self.inodes.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| name.clone());
             if first != name {
                 return Some(Entry::HardLink(first.clone()));
             }
@@ -264,20 +249,14 @@ impl Reader<'_> {
         }
         let is_sparse = stat.st_blocks.saturating_mul(512) < stat.st_size;
         let holes = is_sparse.then(|| find_holes(dir, file_name, stat.st_size as u64).ok());
-        Some(Entry::File {
-            mode,
-            holes: holes.flatten().unwrap_or_default(),
-        })
+        Some(Entry::File { mode, holes: holes.flatten().unwrap_or_default() })
     }
 
     /// Returns whether a saved symbolic link points to `name`, to one of its ancestors, or to a
     /// path below it.
     fn overlaps_link_target(&self, name: &RelPath) -> bool {
         let text = name.as_str();
-        let mut ancestors = text
-            .match_indices('/')
-            .map(|(index, _)| &text[..index])
-            .chain([text]);
+        let mut ancestors = text.match_indices('/').map(|(index, _)| &text[..index]).chain([text]);
         !self.link_targets.is_empty()
             && ancestors.any(|ancestor| {
                 RelPath::new(ancestor).is_ok_and(|ancestor| self.link_targets.contains(&ancestor))
@@ -294,17 +273,14 @@ impl Reader<'_> {
         let count_before = self.link_targets.len();
         for (name, entry) in &self.layout.entries {
             if let Entry::Symlink(target) = entry {
-                self.link_targets
-                    .extend(resolve_name(&name.as_bytes(), target));
+                self.link_targets.extend(resolve_name(&name.as_bytes(), target));
             }
         }
         self.link_targets.len() > count_before
     }
 
     fn is_declared(&self, name: &RelPath) -> bool {
-        self.patterns
-            .iter()
-            .any(|pattern| pattern.covers(name.as_str()))
+        self.patterns.iter().any(|pattern| pattern.covers(name.as_str()))
     }
 }
 
@@ -341,13 +317,7 @@ impl Entry {
             }
             Entry::Pipe { mode } => {
                 remove()?;
-                rustix::fs::mknodat(
-                    dir,
-                    file_name,
-                    FileType::Fifo,
-                    Mode::from_raw_mode(*mode),
-                    0,
-                )?;
+                rustix::fs::mknodat(dir, file_name, FileType::Fifo, Mode::from_raw_mode(*mode), 0)?;
             }
         }
         Ok(())
@@ -410,12 +380,8 @@ fn find_holes(
 
 /// Opens the directory at `path` below `work_dir` without following symbolic links.
 fn open_path(work_dir: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
-    let mut parts = path
-        .split(|byte| *byte == b'/')
-        .filter(|part| !part.is_empty());
-    parts.try_fold(open_directory(work_dir, c".")?, |dir, part| {
-        open_directory(dir.as_fd(), part)
-    })
+    let mut parts = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
+    parts.try_fold(open_directory(work_dir, c".")?, |dir, part| open_directory(dir.as_fd(), part))
 }
 
 /// Opens the parent directory of `name` without following symbolic links, creating it if necessary.

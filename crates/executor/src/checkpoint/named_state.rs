@@ -51,25 +51,16 @@ impl CheckpointHashes {
         // Compare paths and lengths first, and hash the files only if those are unchanged.
         let lengths = self.0.iter().map(|(path, (bytes, _))| (path, bytes));
         !lengths.eq(&files)
-            || self
-                .0
-                .iter()
-                .any(|(path, (bytes, hash))| hash_file(path, *bytes) != *hash)
+            || self.0.iter().any(|(path, (bytes, hash))| hash_file(path, *bytes) != *hash)
     }
 }
 
 /// Returns the outputs that hold a task's checkpoint state. Falls back to the `ReturnWhen::Failure`
 /// outputs, because version 8 of the wire protocol declares checkpoint files that way.
 pub(crate) fn checkpoint_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
-    let has_checkpoint_outputs = run
-        .outputs
-        .iter()
-        .any(|output| output.when == ReturnWhen::Checkpoint);
-    let when = if has_checkpoint_outputs {
-        ReturnWhen::Checkpoint
-    } else {
-        ReturnWhen::Failure
-    };
+    let has_checkpoint_outputs =
+        run.outputs.iter().any(|output| output.when == ReturnWhen::Checkpoint);
+    let when = if has_checkpoint_outputs { ReturnWhen::Checkpoint } else { ReturnWhen::Failure };
     run.outputs.iter().filter(move |output| output.when == when)
 }
 
@@ -88,17 +79,12 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
                 pending.push(base.join(OsStr::from_bytes(&path)));
                 ControlFlow::Continue(())
             };
-            pattern
-                .search_directory(&work_dir, &mut steps_left, add)
-                .ok();
+            pattern.search_directory(&work_dir, &mut steps_left, add).ok();
         }
     }
     let (mut files, named_path_count) = (BTreeMap::new(), pending.len());
     let mut index = 0;
-    while let Some(path) = pending
-        .get(index)
-        .filter(|_| (index as u64) < SANDBOX_FILES_MAX)
-    {
+    while let Some(path) = pending.get(index).filter(|_| (index as u64) < SANDBOX_FILES_MAX) {
         match fs::metadata(path) {
             Ok(metadata) if metadata.is_file() => drop(files.insert(path.clone(), metadata.len())),
             // Follow only the symbolic links that the user named, because links below them may form
@@ -117,16 +103,8 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
 }
 
 fn hash_file(path: &Path, bytes: u64) -> Option<blake3::Hash> {
-    let file = File::options()
-        .read(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open(path)
-        .ok()?;
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
     let mut hasher = blake3::Hasher::new();
-    io::copy(
-        &mut io::BufReader::with_capacity(1 << 16, file.take(bytes)),
-        &mut hasher,
-    )
-    .ok()?;
+    io::copy(&mut io::BufReader::with_capacity(1 << 16, file.take(bytes)), &mut hasher).ok()?;
     Some(hasher.finalize())
 }

@@ -34,8 +34,7 @@ impl Sandbox {
         };
         let layout =
             read_layout(store, file).map_err(|error| handle_restore_error(store, file, &error))?;
-        self.delete(&layout.deleted)
-            .map_err(|error| handle_restore_error(store, file, &error))?;
+        self.delete(&layout.deleted).map_err(|error| handle_restore_error(store, file, &error))?;
         self.restore_files(store, run, checkpoint, &|_| true)?;
         layout
             .apply(self.work_dir.as_fd())
@@ -49,15 +48,13 @@ impl Sandbox {
     /// Rolls the `--checkpoint` files back to the last snapshot, for a task that was interrupted
     /// while saving them.
     pub(crate) fn roll_back_checkpoint_files(&mut self, store: &ContentStore, run: &RunSpec) {
-        let patterns: Vec<PathPattern> = checkpoint_outputs(run)
-            .map(|output| PathPattern::new(output.name.as_str()))
-            .collect();
+        let patterns: Vec<PathPattern> =
+            checkpoint_outputs(run).map(|output| PathPattern::new(output.name.as_str())).collect();
         let is_checkpoint_file =
             |name: &RelPath| patterns.iter().any(|pattern| pattern.covers(name.as_str()));
         if let Some(spec) = &run.checkpoint {
             // Ignore errors, so that the user still gets the files in their current state.
-            self.restore_files(store, run, &spec.previous, &is_checkpoint_file)
-                .ok();
+            self.restore_files(store, run, &spec.previous, &is_checkpoint_file).ok();
         }
     }
 
@@ -106,12 +103,7 @@ impl Sandbox {
         self.remove_entry(&input.name)?;
         let path = path_of(&input.name);
         // Copy the file, because the task continues writing to it.
-        store.checkout(
-            input.file.digest,
-            &path,
-            CheckoutMode::Copy,
-            usage_of(input.kind),
-        )?;
+        store.checkout(input.file.digest, &path, CheckoutMode::Copy, usage_of(input.kind))?;
         if let InputKind::File(attributes) = input.kind {
             set_attributes(&path, attributes)?;
         }
@@ -147,9 +139,7 @@ impl Sandbox {
 fn read_layout(store: &ContentStore, input: &InputFile) -> io::Result<Layout> {
     store.ensure_verified(input.file.digest, FileUse::Data)?;
     let mut bytes = Vec::new();
-    store
-        .open_object(input.file.digest)?
-        .read_to_end(&mut bytes)?;
+    store.open_object(input.file.digest)?.read_to_end(&mut bytes)?;
     postcard::from_bytes(&bytes).map_err(io::Error::other)
 }
 

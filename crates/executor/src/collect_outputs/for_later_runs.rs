@@ -36,19 +36,14 @@ impl Collector<'_> {
             need: OutputNeed::Optional,
             location: OutputLocation::Master,
         };
-        for output in run
-            .outputs
-            .iter()
-            .filter(|output| output.when == ReturnWhen::Success)
-        {
+        for output in run.outputs.iter().filter(|output| output.when == ReturnWhen::Success) {
             self.collect_declared(&optional_output(&output.name))?;
         }
         // Skip the symbolic links, because the snapshot records them separately, in its `Layout`.
         self.links.clear();
         for name in undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
-                self.collect_entry(dir.as_fd(), name, &optional_output(name))?
-                    .ok();
+                self.collect_entry(dir.as_fd(), name, &optional_output(name))?.ok();
             }
         }
         self.finish_pack()?;
@@ -82,10 +77,7 @@ impl Collector<'_> {
         if self.unchanged_inputs.is_empty() {
             return Ok(());
         }
-        let inputs = run
-            .inputs
-            .iter()
-            .filter(|input| input.kind != InputKind::Archive);
+        let inputs = run.inputs.iter().filter(|input| input.kind != InputKind::Archive);
         let inputs: HashMap<&RelPath, FileRef> =
             inputs.map(|input| (&input.name, input.file)).collect();
         for (name, location) in std::mem::take(&mut self.unchanged_inputs) {
@@ -117,9 +109,7 @@ impl Collector<'_> {
     ) -> io::Result<()> {
         let (parent, file_name) = split_name(name.as_str());
         let file_name = os_text::decode(file_name);
-        let dir = self
-            .open_subdirectory(parent)
-            .map_err(|_| io::ErrorKind::NotFound)?;
+        let dir = self.open_subdirectory(parent).map_err(|_| io::ErrorKind::NotFound)?;
         let stat = rustix::fs::statat(&dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW)?;
         let attributes = self.attributes_of(&stat);
         if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
@@ -127,9 +117,7 @@ impl Collector<'_> {
         }
         if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
             let target = rustix::fs::readlinkat(&dir, &*file_name, Vec::new())?;
-            return self
-                .pack
-                .add_link(&name.as_bytes(), target.as_bytes(), attributes);
+            return self.pack.add_link(&name.as_bytes(), target.as_bytes(), attributes);
         }
         let (bytes, count) = (stat.st_size as u64, self.outputs.len());
         let stays_at_site = location == OutputLocation::Site;
@@ -147,7 +135,6 @@ impl Collector<'_> {
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(&dir, &*file_name, flags, Mode::empty())?);
-        self.pack
-            .add_file(&name.as_bytes(), attributes, bytes, file)
+        self.pack.add_file(&name.as_bytes(), attributes, bytes, file)
     }
 }

@@ -32,18 +32,13 @@ impl Collector<'_> {
     ) -> bool {
         let is_directory = |(_, stat): (OwnedFd, Stat)| file_type(&stat) == FileType::Directory;
         if link.is_declared_by_name
-            || !self
-                .open_following_links(&link.name)
-                .is_some_and(is_directory)
+            || !self.open_following_links(&link.name).is_some_and(is_directory)
         {
             return false;
         }
         let name = link.name.as_bytes();
         let target = rustix::fs::readlinkat(self.sources.work, &*name, Vec::new());
-        let Some(target) = target
-            .ok()
-            .and_then(|path| resolve_name(&name, path.as_bytes()))
-        else {
+        let Some(target) = target.ok().and_then(|path| resolve_name(&name, path.as_bytes())) else {
             return false;
         };
         let is_returned = |target: &RelPath| {
@@ -69,10 +64,8 @@ impl Collector<'_> {
             match self.open_following_links(&name) {
                 Some((file, stat)) if file_type(&stat) == FileType::RegularFile => {
                     let (bytes, attributes) = (stat.st_size as u64, self.attributes_of(&stat));
-                    self.bytes_left = self
-                        .bytes_left
-                        .checked_sub(bytes)
-                        .ok_or(ExitReason::TooMuchOutput)?;
+                    self.bytes_left =
+                        self.bytes_left.checked_sub(bytes).ok_or(ExitReason::TooMuchOutput)?;
                     self.pack
                         .add_file(&name.as_bytes(), attributes, bytes, File::from(file))
                         .map_err(to_exit_reason)?;
@@ -119,8 +112,7 @@ impl Collector<'_> {
             UNDECLARED_REPORTED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())),
         );
         let reported_links = links.into_iter();
-        self.dropped
-            .extend(reported_links.map(DroppedFile::special));
+        self.dropped.extend(reported_links.map(DroppedFile::special));
     }
 
     /// Opens an entry, following symbolic links as long as they stay inside the sandbox.

@@ -51,21 +51,14 @@ impl Collector<'_> {
                 if kind == FileType::Directory {
                     pending.push(path);
                 } else if kind == FileType::RegularFile
-                    && !run
-                        .outputs
-                        .iter()
-                        .any(|output| covers_file(output, &name, &self.excluded))
+                    && !run.outputs.iter().any(|output| covers_file(output, &name, &self.excluded))
                     && let Ok(stat) = rustix::fs::statat(&dir, entry, AtFlags::SYMLINK_NOFOLLOW)
                     && !self.is_unchanged(&name, &stat)
                 {
                     let bytes = stat.st_size as u64;
                     // `Unnamed` means that no output declaration names the file.
                     let reason = DropReason::Unnamed;
-                    files.push(DroppedFile {
-                        name,
-                        bytes,
-                        reason,
-                    });
+                    files.push(DroppedFile { name, bytes, reason });
                 }
                 // Returning true continues the directory listing.
                 files.len() < UNDECLARED_REPORTED_MAX && scanned_count < scanned_max

@@ -21,10 +21,7 @@ const LANDLOCK_ABI: ABI = ABI::V3;
 
 pub(super) fn is_available() -> bool {
     let strict_ruleset = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
-    strict_ruleset
-        .handle_access(AccessFs::from_all(ABI::V1))
-        .and_then(Ruleset::create)
-        .is_ok()
+    strict_ruleset.handle_access(AccessFs::from_all(ABI::V1)).and_then(Ruleset::create).is_ok()
 }
 
 pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
@@ -85,16 +82,10 @@ fn allow_except(
     rights: BitFlags<AccessFs>,
     hidden: &[PathBuf],
 ) -> Result<(), RulesetError> {
-    if hidden
-        .iter()
-        .any(|hidden_path| path.starts_with(hidden_path))
-    {
+    if hidden.iter().any(|hidden_path| path.starts_with(hidden_path)) {
         return Ok(());
     }
-    if !hidden
-        .iter()
-        .any(|hidden_path| hidden_path.starts_with(path))
-    {
+    if !hidden.iter().any(|hidden_path| hidden_path.starts_with(path)) {
         return allow(rules, path, rights);
     }
     // `path` contains a hidden path, so allow only listing here, and decide entry by entry.
@@ -110,11 +101,9 @@ fn allow(
     path: &Path,
     rights: BitFlags<AccessFs>,
 ) -> Result<(), RulesetError> {
-    let Ok(file) = rustix::fs::open(
-        path,
-        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-        Mode::empty(),
-    ) else {
+    let Ok(file) =
+        rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+    else {
         return Ok(());
     };
     let rights = match rustix::fs::fstat(&file).map(|stat| FileType::from_raw_mode(stat.st_mode)) {

@@ -34,11 +34,10 @@ pub(super) fn hide(hidden: &[PathBuf], exceptions: &[(PathBuf, Access)]) -> io::
     enter_namespace()?;
     // Open the exceptions now, because the mounts below make their paths unreachable.
     let mut exposed_paths: Vec<(&Path, Access, OwnedFd)> = Vec::new();
-    for (path, access) in exceptions.iter().filter(|(path, _)| {
-        hidden
-            .iter()
-            .any(|hidden_path| path.starts_with(hidden_path))
-    }) {
+    for (path, access) in exceptions
+        .iter()
+        .filter(|(path, _)| hidden.iter().any(|hidden_path| path.starts_with(hidden_path)))
+    {
         exposed_paths.push((
             path,
             *access,
@@ -75,10 +74,7 @@ fn enter_namespace() -> io::Result<()> {
         }
         sys::map_user(uid, gid)?;
     }
-    Ok(mount_change(
-        "/",
-        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
-    )?)
+    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
 }
 
 /// Bind-mounts `source` at `path`, which is inside a hidden directory.
@@ -129,9 +125,5 @@ fn remount_read_only(path: &Path) -> io::Result<()> {
         .filter(|(flag, _)| current_flags.contains(*flag))
         .map(|(_, flag)| flag)
         .collect();
-    Ok(mount_remount(
-        path,
-        flags | MountFlags::BIND | MountFlags::RDONLY,
-        "",
-    )?)
+    Ok(mount_remount(path, flags | MountFlags::BIND | MountFlags::RDONLY, "")?)
 }

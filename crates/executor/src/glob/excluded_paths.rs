@@ -15,9 +15,7 @@ struct Exclusion {
 
 impl Exclusion {
     fn covers(&self, path: &str) -> bool {
-        let mut names = path
-            .split('/')
-            .filter(|name| !matches!(*name, "" | "." | ".."));
+        let mut names = path.split('/').filter(|name| !matches!(*name, "" | "." | ".."));
         if self.is_anchored {
             self.pattern.covers(path)
         } else {
@@ -55,10 +53,7 @@ impl ExcludedPaths {
 
 /// Returns whether `name` is an internal directory of git or Python, which holds no results.
 pub fn is_tool_directory(name: &str) -> bool {
-    matches!(
-        name,
-        ".git" | "__pycache__" | ".pytest_cache" | ".mypy_cache" | ".ipynb_checkpoints"
-    )
+    matches!(name, ".git" | "__pycache__" | ".pytest_cache" | ".mypy_cache" | ".ipynb_checkpoints")
 }
 
 #[cfg(test)]

@@ -58,10 +58,7 @@ impl PathPattern {
         }
         let first_wildcard = parts.iter().position(|component| is_pattern(component));
         let base_length = first_wildcard.unwrap_or(parts.len().saturating_sub(1));
-        PathPattern {
-            components: parts,
-            base_length,
-        }
+        PathPattern { components: parts, base_length }
     }
 
     /// Returns the directory before the first wildcard. It may be empty.
@@ -91,12 +88,7 @@ impl PathPattern {
     ) -> Result<(), SearchError> {
         let dir = File::open(dir).map_err(SearchError::Io)?;
         let base = format!("./{}", self.base());
-        match rustix::fs::openat(
-            dir,
-            &*os_text::decode(&base),
-            DIRECTORY_FLAGS,
-            Mode::empty(),
-        ) {
+        match rustix::fs::openat(dir, &*os_text::decode(&base), DIRECTORY_FLAGS, Mode::empty()) {
             Ok(base) => self.search(base.as_fd(), steps_left, visit, drop),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(()),
             Err(error) => Err(SearchError::Io(error.into())),
@@ -175,9 +167,7 @@ impl PathPattern {
     /// Returns whether a component other than `**` matches `name` in one of `states`.
     fn matches_single_level(&self, states: &[usize], name: &[u8]) -> bool {
         let is_single_level = |state: &usize| {
-            self.components
-                .get(*state)
-                .is_some_and(|component| component != ANY_DEPTH)
+            self.components.get(*state).is_some_and(|component| component != ANY_DEPTH)
         };
         let single_level_states: Vec<usize> =
             states.iter().copied().filter(is_single_level).collect();
@@ -205,11 +195,7 @@ impl PathPattern {
         let mut states = Vec::new();
         for state in reached {
             states.push(state);
-            if self
-                .components
-                .get(state)
-                .is_some_and(|component| component == ANY_DEPTH)
-            {
+            if self.components.get(state).is_some_and(|component| component == ANY_DEPTH) {
                 states.push(state + 1);
             }
         }
@@ -220,8 +206,7 @@ impl PathPattern {
 }
 
 fn components(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/')
-        .filter(|component| !matches!(*component, "" | "."))
+    path.split('/').filter(|component| !matches!(*component, "" | "."))
 }
 
 /// Escapes control characters in a pattern component, in the same way as in file names.
@@ -247,25 +232,15 @@ mod tests {
     #[test]
     fn wildcards_match_in_every_component() {
         for (pattern, matching_paths, other_paths) in [
-            (
-                "out/*/stats",
-                "out/a/stats out/a/stats/x",
-                "out/stats out/a/b/stats out/.a/stats",
-            ),
+            ("out/*/stats", "out/a/stats out/a/stats/x", "out/stats out/a/b/stats out/.a/stats"),
             ("**/*.txt", "a.txt a/b/c.txt", ".git/a.txt a/b.dat"),
             ("a/**/**/b", "a/b a/x/y/b", "b a/x"),
             ("./a/**", "a/b a/b/c", "a b/a"),
             ("run[1]/x", "run[1]/x run1/x", "run2/x"),
         ] {
             let parsed = PathPattern::new(pattern);
-            assert!(
-                matching_paths.split(' ').all(|name| parsed.covers(name)),
-                "{pattern}"
-            );
-            assert!(
-                !other_paths.split(' ').any(|name| parsed.covers(name)),
-                "{pattern}"
-            );
+            assert!(matching_paths.split(' ').all(|name| parsed.covers(name)), "{pattern}");
+            assert!(!other_paths.split(' ').any(|name| parsed.covers(name)), "{pattern}");
         }
     }
 

@@ -173,11 +173,7 @@ impl RunClaim {
         }
         let marker = directory.marker.try_clone()?;
         match link_result {
-            Ok(()) => Ok(Some(Self {
-                heartbeat: Some(heartbeat),
-                marker,
-                name: name.to_owned(),
-            })),
+            Ok(()) => Ok(Some(Self { heartbeat: Some(heartbeat), marker, name: name.to_owned() })),
             Err(Errno::EXIST) => {
                 *cached_heartbeat = Some(heartbeat);
                 Ok(None)
@@ -188,10 +184,7 @@ impl RunClaim {
 
     /// Writes a heartbeat if one is due. Returns false if the attempt must stop.
     pub fn renew(&mut self, now: Time) -> bool {
-        let Some(heartbeat) = self
-            .heartbeat
-            .as_mut()
-            .filter(|heartbeat| now >= heartbeat.renew_at)
+        let Some(heartbeat) = self.heartbeat.as_mut().filter(|heartbeat| now >= heartbeat.renew_at)
         else {
             return true;
         };
@@ -334,9 +327,7 @@ fn may_replace_claim(
     }
     let is_unlocked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
     let mut contents = Vec::new();
-    (&mut file)
-        .take(CLAIM_BYTES_MAX)
-        .read_to_end(&mut contents)?;
+    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut contents)?;
     let is_from_this_host = contents.starts_with(BOOT_ID.as_bytes());
     if is_unlocked && is_from_this_host {
         return Ok(true);

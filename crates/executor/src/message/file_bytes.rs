@@ -16,19 +16,12 @@ pub(super) fn serialize<S: Serializer>(
     files: &[(Digest, Vec<u8>)],
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(
-        files
-            .iter()
-            .map(|(digest, contents)| (digest, Contents(contents))),
-    )
+    serializer.collect_seq(files.iter().map(|(digest, contents)| (digest, Contents(contents))))
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<(Digest, Vec<u8>)>, D::Error> {
     let files = Vec::<(Digest, &[u8])>::deserialize(deserializer)?;
-    Ok(files
-        .into_iter()
-        .map(|(digest, contents)| (digest, contents.to_vec()))
-        .collect())
+    Ok(files.into_iter().map(|(digest, contents)| (digest, contents.to_vec())).collect())
 }

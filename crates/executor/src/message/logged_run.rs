@@ -101,13 +101,8 @@ impl Serialize for FinishedRun {
             stdout,
             stderr,
         );
-        let trailing_fields = (
-            missing,
-            corrupted_inputs,
-            interruption,
-            ran_in_bash,
-            killed_processes,
-        );
+        let trailing_fields =
+            (missing, corrupted_inputs, interruption, ran_in_bash, killed_processes);
         (leading_fields, list, trailing_fields).serialize(serializer)
     }
 }

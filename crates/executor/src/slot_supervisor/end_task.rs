@@ -99,9 +99,7 @@ impl SlotSupervisor<'_> {
                 program.stop(ExitReason::TooMuchOutput, Span::ZERO);
             }
             if let Some(reason) =
-                program
-                    .usage_watch
-                    .check(&self.clock, &self.cgroup, &mut self.guard)
+                program.usage_watch.check(&self.clock, &self.cgroup, &mut self.guard)
             {
                 // There is no grace period, because other tasks on the host need the memory now.
                 program.stop(reason, Span::ZERO);
@@ -138,11 +136,7 @@ impl SlotSupervisor<'_> {
         }
         if let Reaped::AllAlive = remaining_children {
             program.stop_if_terminated(run.checkpoint.is_some() && program.requests_restart());
-            if program
-                .stop
-                .as_ref()
-                .is_some_and(|stop| self.clock.now() < stop.kill_at)
-            {
+            if program.stop.as_ref().is_some_and(|stop| self.clock.now() < stop.kill_at) {
                 return Ok(false);
             }
             if program.stop.is_none() && run.call.is_none() {
@@ -158,11 +152,7 @@ impl SlotSupervisor<'_> {
     /// Checks for the function server's answer, and returns whether the call is over. The server is
     /// killed if it is not reusable or has left processes behind.
     fn poll_server(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
-        match self
-            .function_server
-            .as_mut()
-            .map_or(CallState::Pending, FunctionServer::poll)
-        {
+        match self.function_server.as_mut().map_or(CallState::Pending, FunctionServer::poll) {
             CallState::Pending => Ok(false),
             CallState::Refused => {
                 program.stop(ExitReason::ServerRefused, Span::ZERO);
@@ -189,11 +179,7 @@ impl SlotSupervisor<'_> {
                 }
                 Ok(true)
             }
-            CallState::Answered {
-                code,
-                is_reusable,
-                cpu_time,
-            } => {
+            CallState::Answered { code, is_reusable, cpu_time } => {
                 program.exit = Some((Ok(code), self.clock.now()));
                 program.user_us += cpu_time.0;
                 if !is_reusable || sys::has_several_children() {
@@ -292,7 +278,4 @@ fn find_pipeline_filters(run: &RunSpec) -> io::Result<Vec<Pid>> {
 const SURVIVOR_GRACE: Span = Span::millis(200);
 
 /// How long to wait for a function server to exit after it has closed its socket.
-const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 50_000_000,
-};
+const SERVER_EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };

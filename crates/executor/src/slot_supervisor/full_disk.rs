@@ -60,8 +60,7 @@ impl SlotSupervisor<'_> {
             return Ok(true);
         }
         let run_ms = self.clock.now().since(start).0 / 1_000;
-        self.store
-            .was_full_since(wall_ms().saturating_sub(run_ms + FILE_TIME_SLACK_MS))
+        self.store.was_full_since(wall_ms().saturating_sub(run_ms + FILE_TIME_SLACK_MS))
     }
 }
 
@@ -69,10 +68,7 @@ impl SlotSupervisor<'_> {
 /// directory or for its output streams. The run is not retried, because it has already changed the
 /// user's files.
 pub(super) fn fail_in_place_run_if_full(finished: &mut FinishedRun, is_directory_full: bool) {
-    let has_ended = matches!(
-        finished.reason,
-        ExitReason::Exited(_) | ExitReason::Signalled(_)
-    );
+    let has_ended = matches!(finished.reason, ExitReason::Exited(_) | ExitReason::Signalled(_));
     if finished.reason == ExitReason::NoSpace || has_ended && is_directory_full {
         (finished.reason, finished.interruption) = (ExitReason::DirectoryFull, None);
     }

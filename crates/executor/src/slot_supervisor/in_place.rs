@@ -67,10 +67,7 @@ impl SlotSupervisor<'_> {
                 // fail a task with checkpoints, because it would resume from files that both
                 // attempts wrote.
                 ClaimEnd::BothStopped | ClaimEnd::OtherEnded => {
-                    return self
-                        .streams
-                        .clear()
-                        .and(not_started(ExitReason::Overlapped));
+                    return self.streams.clear().and(not_started(ExitReason::Overlapped));
                 }
             }
         }
@@ -92,9 +89,7 @@ impl SlotSupervisor<'_> {
         {
             // Accept unchanged outputs from a resumed task, because an earlier attempt may have
             // written them.
-            finished
-                .missing
-                .retain(|output| output.reason != MissingReason::Unchanged);
+            finished.missing.retain(|output| output.reason != MissingReason::Unchanged);
         }
         Ok(Some(finished))
     }

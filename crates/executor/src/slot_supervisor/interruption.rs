@@ -55,18 +55,13 @@ impl SlotSupervisor<'_> {
         run: &RunSpec,
         program: &mut RunningProgram,
     ) -> io::Result<LinkState> {
-        let may_be_signalled_first = run
-            .checkpoint
-            .as_ref()
-            .is_some_and(|spec| spec.shares_signals);
+        let may_be_signalled_first =
+            run.checkpoint.as_ref().is_some_and(|spec| spec.shares_signals);
         if !may_be_signalled_first || checkpoint_outputs(run).next().is_none() {
             return Ok(LinkState::Open);
         }
         let now = self.clock.now();
-        let deadline = now
-            + now
-                .since(program.started)
-                .clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
+        let deadline = now + now.since(program.started).clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
         while program.stop_reason().is_none() && !program.requests_restart() {
             if program.has_external_sigterm || sys::take_pending_sigterm() {
                 program.has_external_sigterm = true;
@@ -92,10 +87,8 @@ impl SlotSupervisor<'_> {
         hashes_at_start: Option<&CheckpointHashes>,
         dir: BorrowedFd<'_>,
     ) -> io::Result<CheckpointAction> {
-        let is_stopped = matches!(
-            program.stop_reason(),
-            Some(ExitReason::Stopped | ExitReason::TimedOut)
-        );
+        let is_stopped =
+            matches!(program.stop_reason(), Some(ExitReason::Stopped | ExitReason::TimedOut));
         let requests_restart =
             program.requests_restart() && (is_stopped || program.stop_reason().is_none());
         let Some(hashes_at_start) = hashes_at_start.filter(|_| is_stopped || requests_restart)
@@ -148,17 +141,9 @@ impl SlotSupervisor<'_> {
         if run.in_place.is_some() || checkpoint_outputs(run).next().is_none() {
             return SavedFiles::default();
         }
-        let (layout, undeclared) = Layout::read(
-            self.sandbox.dir(),
-            &self.sandbox.path(),
-            run,
-            &self.sandbox.staged,
-        );
-        SavedFiles {
-            outputs: Vec::new(),
-            layout,
-            undeclared,
-        }
+        let (layout, undeclared) =
+            Layout::read(self.sandbox.dir(), &self.sandbox.path(), run, &self.sandbox.staged);
+        SavedFiles { outputs: Vec::new(), layout, undeclared }
     }
 }
 

@@ -95,14 +95,12 @@ impl SlotSupervisor<'_> {
         require_open(self.wait_for_end(&default_spec, &mut program, &mut PeriodicWork::None)?)?;
         // Do not charge the IO of `conda-unpack` to the task.
         self.io_counter.take();
-        Ok(
-            match (program.stop.and_then(|stop| stop.reason), program.exit) {
-                (Some(ExitReason::Stopped), _) => Err(ExitReason::Cancelled),
-                (Some(reason), _) => Err(reason),
-                (None, Some((Ok(0), _))) => environment.mark_complete().map_err(to_exit_reason),
-                (None, _) => Err(to_exit_reason(environment.read_relocation_error())),
-            },
-        )
+        Ok(match (program.stop.and_then(|stop| stop.reason), program.exit) {
+            (Some(ExitReason::Stopped), _) => Err(ExitReason::Cancelled),
+            (Some(reason), _) => Err(reason),
+            (None, Some((Ok(0), _))) => environment.mark_complete().map_err(to_exit_reason),
+            (None, _) => Err(to_exit_reason(environment.read_relocation_error())),
+        })
     }
 }
 

@@ -26,10 +26,7 @@ fn task_exit_or_cancel_kills_all_processes() {
         assert!(find_marked_processes(&marker).is_empty());
         supervisor.start(&task_with_daemons(&marker));
         wait_for_daemons(&world.sandbox(0), &marker);
-        supervisor.send(&ToSupervisor::Cancel {
-            run_id: 1,
-            grace_max: Span::ZERO,
-        });
+        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
         assert!(find_marked_processes(&marker).is_empty());
         assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
@@ -50,23 +47,17 @@ fn supervisor_death_kills_task_and_slot_recovers() {
             rustix::process::kill_process(supervisor, Signal::KILL).expect("killed");
         }
         assert_eq!(supervisor.receive(), None);
-        wait_until("the daemons are dead", || {
-            find_marked_processes(&marker).is_empty()
-        });
-        assert_eq!(
-            world.supervisor(0).sh("ls -A").reason,
-            ExitReason::Exited(0)
-        );
+        wait_until("the daemons are dead", || find_marked_processes(&marker).is_empty());
+        assert_eq!(world.supervisor(0).sh("ls -A").reason, ExitReason::Exited(0));
         world.close();
     }
 }
 
 #[test]
 fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
-    for (user_namespace, expected) in [
-        (false, Confinement::Subreaper),
-        (true, Confinement::UserNamespace),
-    ] {
+    for (user_namespace, expected) in
+        [(false, Confinement::Subreaper), (true, Confinement::UserNamespace)]
+    {
         let name = format!("nobody-{user_namespace}");
         let root = create_test_dir(&name);
         let (world, user) = unprivileged_world(&root, user_namespace);
@@ -75,16 +66,11 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
         let marker = unique_marker(&name);
         supervisor.start(&task_with_daemons(&marker));
         wait_for_daemons(&world.sandbox(0), &marker);
-        supervisor.send(&ToSupervisor::Cancel {
-            run_id: 1,
-            grace_max: Span::ZERO,
-        });
+        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
         assert!(find_marked_processes(&marker).is_empty());
-        let finished = supervisor.run(&with_outputs(
-            sh("id -u; mkdir d; echo 1 > d/f; chmod 0 d; echo 2 > g"),
-            &["g"],
-        ));
+        let finished = supervisor
+            .run(&with_outputs(sh("id -u; mkdir d; echo 1 > d/f; chmod 0 d; echo 2 > g"), &["g"]));
         assert_eq!(
             (finished.reason, text(&finished.stdout)),
             (ExitReason::Exited(0), &*format!("{user}\n"))
@@ -122,11 +108,8 @@ fn unprivileged_world(root: &Path, user_namespace: bool) -> (World, u32) {
         .arg(binary)
         .args(server_command.get_args());
     let world = World::with_command(state_dir, fork_server, confinement, user_namespace);
-    let chown_status = Command::new("chown")
-        .args(["-R", "65534:65534"])
-        .arg(&world.root)
-        .status()
-        .expect("chown");
+    let chown_status =
+        Command::new("chown").args(["-R", "65534:65534"]).arg(&world.root).status().expect("chown");
     assert!(chown_status.success());
     (world, 65_534)
 }
@@ -154,9 +137,7 @@ fn closing_supervisor_link_kills_task() {
     supervisor.start(&task_with_daemons(&marker));
     wait_for_daemons(&world.sandbox(0), &marker);
     drop(supervisor);
-    wait_until("the daemons are dead", || {
-        find_marked_processes(&marker).is_empty()
-    });
+    wait_until("the daemons are dead", || find_marked_processes(&marker).is_empty());
     world.close();
 }
 
@@ -169,9 +150,7 @@ fn fork_server_death_kills_task() {
     wait_for_daemons(&world.sandbox(0), &marker);
     send_signal(world.fork_server_pid(), Signal::KILL);
     assert_eq!(supervisor.receive(), None);
-    wait_until("the daemons are dead", || {
-        find_marked_processes(&marker).is_empty()
-    });
+    wait_until("the daemons are dead", || find_marked_processes(&marker).is_empty());
     let mut new_supervisor = world.supervisor(1);
     assert_eq!(
         new_supervisor.sh("true").reason,
@@ -179,17 +158,11 @@ fn fork_server_death_kills_task() {
         "a new fork server replaces the dead one"
     );
     assert!(
-        world
-            .fork_server
-            .check_host(supervisor.link.server_generation)
-            .is_err(),
+        world.fork_server.check_host(supervisor.link.server_generation).is_err(),
         "the host check reports the fork server's death"
     );
     assert!(
-        world
-            .fork_server
-            .check_host(new_supervisor.link.server_generation)
-            .is_ok(),
+        world.fork_server.check_host(new_supervisor.link.server_generation).is_ok(),
         "the host check passes with the new fork server"
     );
     world.close();
@@ -202,16 +175,10 @@ fn a_removed_state_directory_is_created_again() {
     assert_eq!(supervisor.sh("true").reason, ExitReason::Exited(0));
     fs::remove_dir_all(&world.root).expect("removed");
     assert!(
-        world
-            .fork_server
-            .check_host(supervisor.link.server_generation)
-            .is_err(),
+        world.fork_server.check_host(supervisor.link.server_generation).is_err(),
         "the host check fails without the state directory"
     );
-    assert_eq!(
-        world.supervisor(1).sh("echo 1 > a; cat a").reason,
-        ExitReason::Exited(0)
-    );
+    assert_eq!(world.supervisor(1).sh("echo 1 > a; cat a").reason, ExitReason::Exited(0));
     world.close();
 }
 
@@ -230,9 +197,8 @@ fn worker_death_kills_task_in_any_kill_order() {
         "supervisor server worker stopped",
     ];
     // "0" and "1" are indexes into `CONFINEMENTS`: a mount namespace, and a plain subreaper.
-    for (kill_order, confinement) in orders
-        .into_iter()
-        .flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])
+    for (kill_order, confinement) in
+        orders.into_iter().flat_map(|kill_order| [(kill_order, "0"), (kill_order, "1")])
     {
         let name = kill_order.replace(' ', "-") + confinement;
         let root = create_test_dir(&name);
@@ -312,9 +278,7 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
     killer.start(&run);
 
     assert_eq!(killer.receive(), None);
-    wait_until("the task is dead", || {
-        find_marked_processes(&marker).is_empty()
-    });
+    wait_until("the task is dead", || find_marked_processes(&marker).is_empty());
     fs::write(world.sandbox(1).join("end"), "").expect("a file");
     assert_eq!(neighbour.receive_result().reason, ExitReason::Exited(0));
     world.close();
@@ -323,21 +287,17 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
 /// Waits until the supervisor has registered all of the task's process groups. For each group, its
 /// `OrphanGuard` opens a pipe that makes the kernel kill the group when the supervisor dies.
 fn wait_for_registered_groups(supervisor: Pid, marker: &str) {
-    let pids = find_marked_processes(marker)
-        .into_iter()
-        .filter_map(Pid::from_raw);
+    let pids = find_marked_processes(marker).into_iter().filter_map(Pid::from_raw);
     let groups =
         pids.filter_map(|pid| Some(rustix::process::getpgid(Some(pid)).ok()?.as_raw_pid()));
     let groups: std::collections::BTreeSet<i32> = groups.collect();
     wait_until("the groups are registered", || {
         let files = fs::read_dir(format!("/proc/{}/fdinfo", supervisor.as_raw_pid()));
-        let flags = files
-            .expect("the supervisor is still alive")
-            .filter_map(|file| {
-                let info = fs::read_to_string(file.ok()?.path()).ok()?;
-                let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
-                i32::from_str_radix(flags.trim(), 8).ok()
-            });
+        let flags = files.expect("the supervisor is still alive").filter_map(|file| {
+            let info = fs::read_to_string(file.ok()?.path()).ok()?;
+            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+            i32::from_str_radix(flags.trim(), 8).ok()
+        });
         // The guard's pipes are the descriptors with `O_ASYNC`. Expect two descriptors per pipe,
         // and one extra pipe because the program's own group is registered twice.
         flags.filter(|flags| flags & libc::O_ASYNC != 0).count() >= 2 * (groups.len() + 1)
@@ -352,9 +312,7 @@ fn is_sleeping(process: Pid) -> bool {
 
 /// Returns whether a process is gone or is a zombie. In both cases its command line is empty.
 fn is_dead(pid: u32) -> bool {
-    fs::read(format!("/proc/{pid}/cmdline"))
-        .unwrap_or_default()
-        .is_empty()
+    fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default().is_empty()
 }
 
 /// Reads the fork server's PID, which the worker prints after starting its task.

@@ -7,10 +7,7 @@ use super::*;
 const QUOTA_BYTES: u64 = 1 << 20;
 
 fn sh_with_quota(script: &str) -> RunSpec {
-    RunSpec {
-        disk_bytes_max: Some(QUOTA_BYTES),
-        ..sh(script)
-    }
+    RunSpec { disk_bytes_max: Some(QUOTA_BYTES), ..sh(script) }
 }
 
 /// A task that exceeds its quota is killed, and the next task gets a clean sandbox (guarantee W3).
@@ -28,20 +25,13 @@ fn a_task_over_its_disk_quota_is_killed() {
         "while :; do head -c 64K /dev/zero >> x; done",
     ] {
         let finished = supervisor.run(&sh_with_quota(script));
-        let ExitReason::Exhausted {
-            resource: Resource::Disk,
-            measured,
-            limit: QUOTA_BYTES,
-        } = finished.reason
+        let ExitReason::Exhausted { resource: Resource::Disk, measured, limit: QUOTA_BYTES } =
+            finished.reason
         else {
             panic!("{script}: {:?}", finished.reason)
         };
         assert!(measured > QUOTA_BYTES, "{script}: {measured}");
-        assert_eq!(
-            supervisor.sh("ls -A").stdout,
-            CapturedStream::default(),
-            "{script}"
-        );
+        assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default(), "{script}");
     }
     world.close();
 }
@@ -69,19 +59,13 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
     let world = World::new("quota-inputs");
     let mut supervisor = world.supervisor(0);
     let input = world.input("big", &"x".repeat(3 << 20));
-    let with_input = |script| RunSpec {
-        inputs: vec![input.clone()],
-        ..sh_with_quota(script)
-    };
+    let with_input = |script| RunSpec { inputs: vec![input.clone()], ..sh_with_quota(script) };
     let finished = supervisor.run(&with_input("head -c 500K big > part"));
     assert_eq!(finished.reason, ExitReason::Exited(0));
     // Both scripts create a new file that is larger than the quota.
     for script in ["cp big copy", "chmod u+w big; cat big big > x; mv x big"] {
         let finished = supervisor.run(&with_input(script));
-        assert!(
-            matches!(finished.reason, ExitReason::Exhausted { .. }),
-            "{script}"
-        );
+        assert!(matches!(finished.reason, ExitReason::Exhausted { .. }), "{script}");
     }
     world.close();
 }
@@ -90,19 +74,13 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
 fn too_many_files_exceed_the_quota() {
     let world = World::new("quota-files");
     let mut supervisor = world.supervisor(0);
-    let many_files_run = RunSpec {
-        files_max: 500,
-        ..sh("mkdir d; cd d; seq 2000 | xargs touch; sleep 60")
-    };
+    let many_files_run =
+        RunSpec { files_max: 500, ..sh("mkdir d; cd d; seq 2000 | xargs touch; sleep 60") };
     let finished = supervisor.run(&many_files_run);
     assert!(
         matches!(
             finished.reason,
-            ExitReason::Exhausted {
-                resource: Resource::Files,
-                limit: 500,
-                ..
-            }
+            ExitReason::Exhausted { resource: Resource::Files, limit: 500, .. }
         ),
         "{:?}",
         finished.reason
@@ -119,11 +97,8 @@ fn memory_limit_covers_all_task_processes_together() {
     let mut run = sh(&format!("({allocate_40_mb}) & ({allocate_40_mb}) & wait"));
     run.memory_bytes_max = Some(60_000_000);
     let finished = supervisor.run(&run);
-    let ExitReason::Exhausted {
-        resource: Resource::Memory,
-        measured,
-        limit: 60_000_000,
-    } = finished.reason
+    let ExitReason::Exhausted { resource: Resource::Memory, measured, limit: 60_000_000 } =
+        finished.reason
     else {
         panic!("{finished:?}");
     };

@@ -15,20 +15,12 @@ fn stages_inputs_and_collects_declared_outputs() {
     let script = "cat in/deep/one two > out; mkdir -p dir/sub; echo a > dir/a; echo b > dir/sub/b; \
         echo x > dir/sub.c; chmod 755 dir/a; mkdir runs; for i in 2 1 10; do echo $i > runs/r$i.dat; done; \
         echo no > runs/r3.txt; echo secret > .hidden.dat";
-    let mut run = with_outputs(
-        sh(script),
-        &["out", "dir", "runs/*.dat", "*.dat", "nothing"],
-    );
+    let mut run = with_outputs(sh(script), &["out", "dir", "runs/*.dat", "*.dat", "nothing"]);
     run.inputs = vec![world.input("in/deep/one", "1"), world.input("two", "2")];
     // `*.dat` matches nothing, because wildcards skip `.hidden.dat`.
     run.outputs[3].need = OutputNeed::Optional;
     let finished = supervisor.run(&run);
-    assert_eq!(
-        finished.reason,
-        ExitReason::Exited(0),
-        "{}",
-        text(&finished.stderr)
-    );
+    assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
     let actual: Vec<_> = finished
         .outputs
         .iter()
@@ -52,10 +44,7 @@ fn stages_inputs_and_collects_declared_outputs() {
         actual,
         expected.map(|(name, contents, executable)| (name, contents.to_owned(), executable))
     );
-    let missing = MissingOutput {
-        name: "nothing".into(),
-        reason: MissingReason::Absent,
-    };
+    let missing = MissingOutput { name: "nothing".into(), reason: MissingReason::Absent };
     assert_eq!(finished.missing, [missing]);
     world.close();
 }
@@ -65,15 +54,8 @@ fn output_declared_twice_is_collected_once() {
     let world = World::new("twice");
     let mut supervisor = world.supervisor(0);
     let script = "mkdir d; echo 1 > d/a; echo 2 > x; ln x y";
-    let finished = supervisor.run(&with_outputs(
-        sh(script),
-        &["d", "d/a", "d/?", "x", "*", "x"],
-    ));
-    let actual: Vec<_> = finished
-        .outputs
-        .iter()
-        .map(|output| output.name.as_str())
-        .collect();
+    let finished = supervisor.run(&with_outputs(sh(script), &["d", "d/a", "d/?", "x", "*", "x"]));
+    let actual: Vec<_> = finished.outputs.iter().map(|output| output.name.as_str()).collect();
     assert_eq!((actual, finished.missing), (vec!["d/a", "x", "y"], vec![]));
     assert_eq!(finished.outputs[1].file, finished.outputs[2].file);
     world.close();
@@ -118,10 +100,7 @@ fn sandbox_contents_and_permissions_are_reset_between_tasks() {
         // A tree that is about 1,000 directories deep.
         "p=x; for i in 1 2 3 4 5 6 7 8 9 0; do p=$p/$p; mkdir -p $p 2>/dev/null; done",
     ] {
-        assert!(
-            matches!(supervisor.sh(script).reason, ExitReason::Exited(_)),
-            "{script}"
-        );
+        assert!(matches!(supervisor.sh(script).reason, ExitReason::Exited(_)), "{script}");
         // Both directories must be empty, so only their modes are printed.
         let finished = supervisor.sh("ls -A; stat -c %a .; stat -c %a $TMPDIR; ls -A $TMPDIR");
         assert_eq!(
@@ -160,10 +139,7 @@ fn modified_input_is_not_given_to_other_tasks() {
         ("echo more >> large", false),
         ("echo more >> large; rm large", false),
         ("echo more >> large; mv large elsewhere", false),
-        (
-            "echo bad | dd of=large conv=notrunc; touch -d 2001-01-01 large; chmod 444 large",
-            false,
-        ),
+        ("echo bad | dd of=large conv=notrunc; touch -d 2001-01-01 large; chmod 444 large", false),
         ("echo more >> large", true),
     ]
     .into_iter()
@@ -171,25 +147,16 @@ fn modified_input_is_not_given_to_other_tasks() {
     {
         let contents = n.to_string().repeat(300_000);
         let large = world.input("large", &contents);
-        let mut run = sh(&format!(
-            "chmod u+w small large; echo more >> small; {script}"
-        ));
+        let mut run = sh(&format!("chmod u+w small large; echo more >> small; {script}"));
         run.inputs = vec![small.clone(), large.clone()];
-        run.inputs[1].kind = if executable {
-            InputKind::Program
-        } else {
-            InputKind::Data
-        };
+        run.inputs[1].kind = if executable { InputKind::Program } else { InputKind::Data };
         let finished = supervisor.run(&run);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{script}");
         // Only `large` is a hard link into the store, so the write to `small` does no harm.
         assert!(world.store.contains(small.file.digest).is_some());
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
         let is_in_store = || world.store.contains(large.file.digest).is_some();
-        assert!(
-            !is_in_store(),
-            "the corrupt file leaves the store: {script}"
-        );
+        assert!(!is_in_store(), "the corrupt file leaves the store: {script}");
         if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
@@ -209,12 +176,7 @@ fn slots_of_an_earlier_worker_are_removed() {
     fs::create_dir_all(root.join("slots/5/box/deep")).expect("directories");
     fs::write(root.join("slots/5/box/deep/file"), "old").expect("a file");
     let world = World::at(root, Confinement::MountNamespace);
-    assert_eq!(
-        fs::read_dir(world.root.join("slots"))
-            .expect("slots")
-            .count(),
-        0
-    );
+    assert_eq!(fs::read_dir(world.root.join("slots")).expect("slots").count(), 0);
     world.close();
 }
 
@@ -229,12 +191,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         run.argv = sh(&format!("stat -c %i large; tail -c 4 large; {script}")).argv;
         run.inputs = vec![world.input("large", &contents)];
         let finished = supervisor.run(&run);
-        assert_eq!(
-            finished.reason,
-            ExitReason::Exited(0),
-            "{}",
-            text(&finished.stderr)
-        );
+        assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
         let stdout = text(&finished.stdout);
         let (inode, tail) = stdout.split_once('\n').expect("two lines");
         assert_eq!(tail, "cdef", "the task sees the original contents");
@@ -273,10 +230,8 @@ fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
         let mut run = sh("ls ../copies | wc -l");
         let mut file = world.input("large", &input.to_string().repeat(128 << 10));
         // An input with its own mode and modification time needs a private copy.
-        file.kind = InputKind::File(muster_proto::task::FileAttributes {
-            mode: 0o644,
-            modified_ns: 1,
-        });
+        file.kind =
+            InputKind::File(muster_proto::task::FileAttributes { mode: 0o644, modified_ns: 1 });
         run.inputs = vec![file];
         text(&supervisor.run(&run).stdout).trim().to_owned()
     };
@@ -305,17 +260,11 @@ fn root_tasks_link_store_file_exclusively() {
     run.inputs = vec![large.clone()];
     first_slot.start(&run);
     let sandbox = world.root.join("slots/0/box");
-    wait_until("the first task has started", || {
-        sandbox.join("started").exists()
-    });
+    wait_until("the first task has started", || sandbox.join("started").exists());
     let mut concurrent_run = sh("stat -c %i large; echo more >> large");
     concurrent_run.inputs = vec![large.clone()];
     let finished = second_slot.run(&concurrent_run);
-    assert_ne!(
-        text(&finished.stdout).trim(),
-        stored_inode,
-        "the second slot gets a copy"
-    );
+    assert_ne!(text(&finished.stdout).trim(), stored_inode, "the second slot gets a copy");
     fs::write(sandbox.join("end"), "").expect("a file");
     let finished = first_slot.receive_result();
     assert_eq!(text(&finished.stdout).trim(), stored_inode);
@@ -345,30 +294,10 @@ fn outputs_are_collected_on_success_or_failure_as_declared() {
         run
     };
     for (script, reason, expected_outputs, missing) in [
-        (
-            "touch always result core.1",
-            ExitReason::Exited(0),
-            &["always", "result"][..],
-            &[][..],
-        ),
-        (
-            "touch always result core.1; exit 3",
-            ExitReason::Exited(3),
-            &["always", "core.1"],
-            &[],
-        ),
-        (
-            "touch always core.1; kill -9 $$",
-            ExitReason::Signalled(9),
-            &["always", "core.1"],
-            &[],
-        ),
-        (
-            "touch always",
-            ExitReason::Exited(0),
-            &["always"],
-            &["result"],
-        ),
+        ("touch always result core.1", ExitReason::Exited(0), &["always", "result"][..], &[][..]),
+        ("touch always result core.1; exit 3", ExitReason::Exited(3), &["always", "core.1"], &[]),
+        ("touch always core.1; kill -9 $$", ExitReason::Signalled(9), &["always", "core.1"], &[]),
+        ("touch always", ExitReason::Exited(0), &["always"], &["result"]),
     ] {
         let finished = supervisor.run(&run(script));
         assert_eq!(finished.reason, reason, "{script}");

@@ -12,20 +12,11 @@ use super::*;
 fn every_process_gets_sigterm_once_and_may_save_after_its_shell_has_died() {
     let spawn_from_thread = "python3 -S -c 'import subprocess, threading
 threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],)).start()'; :";
-    let cancel = ToSupervisor::Cancel {
-        run_id: 1,
-        grace_max: LONG_GRACE,
-    };
-    let requests = [
-        (ToSupervisor::Stop { run_id: 1 }, ExitReason::Stopped),
-        (cancel, ExitReason::Cancelled),
-    ];
+    let cancel = ToSupervisor::Cancel { run_id: 1, grace_max: LONG_GRACE };
+    let requests =
+        [(ToSupervisor::Stop { run_id: 1 }, ExitReason::Stopped), (cancel, ExitReason::Cancelled)];
     for (confinement, (request, reason)) in CONFINEMENTS.into_iter().zip(requests) {
-        for script in [
-            "sh saver; :",
-            "setsid -f sh saver; sleep 1000",
-            spawn_from_thread,
-        ] {
+        for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", spawn_from_thread] {
             let world = World::confined("grace", confinement);
             let mut supervisor = start_saver(&world, script, LONG_GRACE);
 
@@ -47,10 +38,7 @@ fn stopped_process_is_resumed_so_it_can_save() {
 
     supervisor.send(&ToSupervisor::Stop { run_id: 1 });
 
-    assert_eq!(
-        text(&finish_saving(&world, &mut supervisor).stdout),
-        "told\nsaved\n"
-    );
+    assert_eq!(text(&finish_saving(&world, &mut supervisor).stdout), "told\nsaved\n");
     world.close();
 }
 

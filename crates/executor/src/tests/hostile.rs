@@ -84,10 +84,7 @@ impl Case {
     }
 
     fn with_output_limit(self, output_bytes_max: u64) -> Self {
-        Self {
-            output_bytes_max,
-            ..self
-        }
+        Self { output_bytes_max, ..self }
     }
 }
 
@@ -110,23 +107,14 @@ impl Fixture {
         let protected = ProtectedTree::create(&world.root.join("protected"));
         let supervisor = world.supervisor(0);
         let inputs = world.hostile_inputs();
-        Self {
-            world,
-            protected,
-            supervisor,
-            inputs,
-        }
+        Self { world, protected, supervisor, inputs }
     }
 
     /// Builds a run with both inputs, the outputs `names`, and `PROTECTED` in its environment.
     fn build_run(&self, script: &str, names: &[&str]) -> RunSpec {
         let mut run = with_outputs(sh(script), names);
         run.inputs.clone_from(&self.inputs);
-        let protected = self
-            .protected
-            .path()
-            .canonicalize()
-            .expect("the protected tree exists");
+        let protected = self.protected.path().canonicalize().expect("the protected tree exists");
         let protected = protected.to_str().expect("text").to_owned();
         run.environment.push(("PROTECTED".into(), protected));
         run
@@ -151,12 +139,7 @@ impl Fixture {
 
     fn assert_result(&self, case: &Case, finished: &FinishedRun) {
         let name = case.name;
-        assert_eq!(
-            finished.reason,
-            case.reason,
-            "{name}: {}",
-            text(&finished.stderr)
-        );
+        assert_eq!(finished.reason, case.reason, "{name}: {}", text(&finished.stderr));
         let dropped = finished.dropped_files.iter();
         let dropped: Vec<_> = dropped.map(|file| file.name.as_str()).collect();
         assert_eq!(dropped, case.dropped, "{name}");
@@ -168,11 +151,7 @@ impl Fixture {
         });
         let expected = case.collected.iter();
         let expected = expected.map(|&(name, contents)| (name.to_owned(), contents.to_owned()));
-        assert_eq!(
-            collected.collect::<Vec<_>>(),
-            expected.collect::<Vec<_>>(),
-            "{name}"
-        );
+        assert_eq!(collected.collect::<Vec<_>>(), expected.collect::<Vec<_>>(), "{name}");
         let missing = finished.missing.iter();
         let missing = missing.map(|missing| (missing.name.clone(), missing.reason));
         assert_eq!(missing.collect::<Vec<_>>(), case.missing, "{name}");
@@ -204,10 +183,7 @@ impl Fixture {
             "after {case_name}: {}",
             text(&finished.stderr)
         );
-        let stdout_digest = finished
-            .stdout
-            .file
-            .expect("long stdout is saved in the store");
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         // Expect the contents of both inputs, the sandbox's listing and mode, the listing of the
         // sandbox's parent (the slot directory), and 400 lines of filler.
@@ -217,10 +193,7 @@ impl Fixture {
             large_contents(),
             "0123456789abcdef\n".repeat(400)
         );
-        assert!(
-            stdout == expected,
-            "after {case_name} the next task sees: {stdout:.200}"
-        );
+        assert!(stdout == expected, "after {case_name} the next task sees: {stdout:.200}");
         assert_eq!(
             self.world.contents(finished.outputs[0].file.digest),
             b"left\n",
@@ -237,10 +210,7 @@ impl Fixture {
 
 impl World {
     fn hostile_inputs(&self) -> Vec<InputFile> {
-        vec![
-            self.input("in", SMALL_CONTENTS),
-            self.input("large", &large_contents()),
-        ]
+        vec![self.input("in", SMALL_CONTENTS), self.input("large", &large_contents())]
     }
 
     /// Checks that every file in the store is read-only and matches its digest.
@@ -355,10 +325,7 @@ fn files_behind_links_count_towards_the_output_limit() {
 #[test]
 fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
     if crate::sys::create_signal_scope().is_none() {
-        return skip(
-            "signal scope",
-            "this kernel's Landlock cannot limit signals",
-        );
+        return skip("signal scope", "this kernel's Landlock cannot limit signals");
     }
     let world = World::new("reach-supervisor");
     let mut supervisor = world.supervisor(0);

@@ -12,10 +12,7 @@ use super::*;
 fn create_user_directory(world: &World) -> InPlace {
     let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
     fs::create_dir(&directory).expect("a directory");
-    fs::DirBuilder::new()
-        .mode(0o700)
-        .create(&marker)
-        .expect("a directory");
+    fs::DirBuilder::new().mode(0o700).create(&marker).expect("a directory");
     let text = |path: PathBuf| path.to_str().expect("text").to_owned();
     InPlace {
         inode: fs::metadata(&directory).expect("a directory").ino(),
@@ -31,15 +28,9 @@ fn in_place(run: RunSpec, user_dir: &InPlace) -> RunSpec {
     let in_place = RunInPlace {
         place: user_dir.clone(),
         task: "1".into(),
-        attempt_no: AttemptNo {
-            epoch: Epoch(1),
-            n: 1,
-        },
+        attempt_no: AttemptNo { epoch: Epoch(1), n: 1 },
     };
-    RunSpec {
-        in_place: Some(in_place),
-        ..run
-    }
+    RunSpec { in_place: Some(in_place), ..run }
 }
 
 #[test]
@@ -48,10 +39,7 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     let mut supervisor = world.supervisor(0);
     let user_dir = create_user_directory(&world);
     let run = in_place(
-        with_outputs(
-            sh("pwd; umask; ulimit -n; echo $MUSTER_SANDBOX; touch made"),
-            &["made"],
-        ),
+        with_outputs(sh("pwd; umask; ulimit -n; echo $MUSTER_SANDBOX; touch made"), &["made"]),
         &user_dir,
     );
     let finished = supervisor.run(&run);
@@ -67,15 +55,9 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
     // `made` is left over from the first run, so it does not count as an output of this run.
     let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
-    let missing = supervisor
-        .run(&run_without_writes)
-        .missing
-        .into_iter()
-        .map(|missing| missing.reason);
-    assert_eq!(
-        missing.collect::<Vec<_>>(),
-        [MissingReason::Unchanged, MissingReason::Absent]
-    );
+    let missing =
+        supervisor.run(&run_without_writes).missing.into_iter().map(|missing| missing.reason);
+    assert_eq!(missing.collect::<Vec<_>>(), [MissingReason::Unchanged, MissingReason::Absent]);
     let names = fs::read_dir(&user_dir.marker).expect("the marker directory can be listed");
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
@@ -92,18 +74,9 @@ fn a_worker_that_sees_another_directory_does_not_run_the_task() {
     let mut supervisor = world.supervisor(0);
     let user_dir = create_user_directory(&world);
     for wrong_dir in [
-        InPlace {
-            inode: user_dir.inode + 1,
-            ..user_dir.clone()
-        },
-        InPlace {
-            directory: "/no/such".into(),
-            ..user_dir.clone()
-        },
-        InPlace {
-            marker: "/no/such".into(),
-            ..user_dir.clone()
-        },
+        InPlace { inode: user_dir.inode + 1, ..user_dir.clone() },
+        InPlace { directory: "/no/such".into(), ..user_dir.clone() },
+        InPlace { marker: "/no/such".into(), ..user_dir.clone() },
     ] {
         let finished = supervisor.run(&in_place(sh("touch made"), &wrong_dir));
         assert_eq!(finished.reason, ExitReason::NoDirectory);

@@ -5,10 +5,8 @@ use muster_proto::os_text;
 
 use super::*;
 
-const ATTRIBUTES: FileAttributes = FileAttributes {
-    mode: 0o640,
-    modified_ns: 1_500_000_000_123_456_789,
-};
+const ATTRIBUTES: FileAttributes =
+    FileAttributes { mode: 0o640, modified_ns: 1_500_000_000_123_456_789 };
 
 /// Stores an input with the mode and modification time in `ATTRIBUTES`.
 fn input_with_attributes(world: &World, name: &[u8], contents: &str) -> InputFile {
@@ -24,10 +22,9 @@ fn inputs_keep_paths_permissions_and_times() {
     let world = World::new("mirror");
     let mut supervisor = world.supervisor(0);
     let large = "0123456789abcdef".repeat(8 << 10);
-    let mut run = sh(
-        "cat ../../far ../near $(printf 'caf\\351') 'a\nb'; stat -c '%a %.Y %s' d/large; \
-        echo more >> d/large; tail -c 5 d/large; ls; [ \"$PWD\" = \"$MUSTER_SANDBOX\" ]",
-    );
+    let mut run =
+        sh("cat ../../far ../near $(printf 'caf\\351') 'a\nb'; stat -c '%a %.Y %s' d/large; \
+        echo more >> d/large; tail -c 5 d/large; ls; [ \"$PWD\" = \"$MUSTER_SANDBOX\" ]");
     run.inputs = vec![
         input_with_attributes(&world, b"../../far", "far "),
         input_with_attributes(&world, b"../near", "near "),
@@ -59,14 +56,8 @@ fn only_what_a_task_wrote_is_returned() {
     let world = World::new("written");
     let mut supervisor = world.supervisor(0);
     let outputs_and_missing = |finished: &FinishedRun| {
-        let names = finished
-            .outputs
-            .iter()
-            .map(|output| output.name.as_str().to_owned());
-        let missing = finished
-            .missing
-            .iter()
-            .map(|missing| (missing.name.clone(), missing.reason));
+        let names = finished.outputs.iter().map(|output| output.name.as_str().to_owned());
+        let missing = finished.missing.iter().map(|missing| (missing.name.clone(), missing.reason));
         (names.collect::<Vec<_>>(), missing.collect::<Vec<_>>())
     };
     let mut run = with_outputs(sh("echo new > new; echo more >> changed"), &["*", "same"]);
@@ -76,10 +67,7 @@ fn only_what_a_task_wrote_is_returned() {
         .into();
     let unchanged = vec![("same".to_owned(), MissingReason::Unchanged)];
     let finished = supervisor.run(&run);
-    assert_eq!(
-        outputs_and_missing(&finished),
-        (vec!["changed".into(), "new".into()], unchanged)
-    );
+    assert_eq!(outputs_and_missing(&finished), (vec!["changed".into(), "new".into()], unchanged));
     // With `Present`, the output `same` only has to exist, so it is returned unchanged.
     run.outputs[1].need = OutputNeed::Present;
     let finished = supervisor.run(&run);
@@ -89,10 +77,7 @@ fn only_what_a_task_wrote_is_returned() {
     let Some(attributes) = finished.outputs[0].attributes else {
         panic!("{finished:?}");
     };
-    assert_eq!(
-        attributes.mode, ATTRIBUTES.mode,
-        "a changed file keeps its permissions"
-    );
+    assert_eq!(attributes.mode, ATTRIBUTES.mode, "a changed file keeps its permissions");
     world.close();
 }
 
@@ -124,10 +109,7 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
         let target = entry.link_name_bytes().map(|target| target.into_owned());
         (entry.path_bytes().into_owned(), target)
     });
-    let expected = vec![
-        (b"empty".to_vec(), None),
-        (b"result".to_vec(), Some(b"run3".to_vec())),
-    ];
+    let expected = vec![(b"empty".to_vec(), None), (b"result".to_vec(), Some(b"run3".to_vec()))];
     assert_eq!(entries.collect::<Vec<_>>(), expected);
     world.close();
 }
@@ -136,18 +118,13 @@ fn internal_symlinks_are_returned_as_contents_or_as_links() {
 fn many_outputs_are_packed_into_one_archive() {
     let world = World::new("many");
     let mut supervisor = world.supervisor(0);
-    let finished = supervisor.run(&with_outputs(
-        sh("mkdir d; cd d; seq 10000 | split -l 1 -a 4"),
-        &["d"],
-    ));
+    let finished =
+        supervisor.run(&with_outputs(sh("mkdir d; cd d; seq 10000 | split -l 1 -a 4"), &["d"]));
     assert_eq!(finished.reason, ExitReason::Exited(0));
     let tar_file = finished.outputs.last().expect("an archive");
     assert!(tar_file.is_archive() && tar_file.is_for_user());
     let tar_file = world.contents(tar_file.file.digest);
-    let packed_count = tar::Archive::new(&tar_file[..])
-        .entries()
-        .expect("an archive")
-        .count();
+    let packed_count = tar::Archive::new(&tar_file[..]).entries().expect("an archive").count();
     // Each file is either in the archive or a separate output. Subtract the archive itself.
     assert_eq!(packed_count + finished.outputs.len() - 1, 10_000);
     world.close();
@@ -167,10 +144,8 @@ fn undeclared_files_are_reported() {
         panic!("no result");
     };
     // `Unnamed` means that no output declares the file. Hidden files and caches are not reported.
-    let undeclared = finished
-        .dropped_files
-        .iter()
-        .filter(|file| file.reason == DropReason::Unnamed);
+    let undeclared =
+        finished.dropped_files.iter().filter(|file| file.reason == DropReason::Unnamed);
     let undeclared: Vec<&str> = undeclared.map(|output| output.name.as_str()).collect();
     assert_eq!(undeclared, ["a.gz", "d/b"]);
     world.close();
@@ -199,14 +174,9 @@ fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     run.wall_max = None;
     run.grace = Span::secs(60);
     supervisor.start(&run);
-    wait_until("the supervisor is running", || {
-        !world.supervisors().is_empty()
-    });
+    wait_until("the supervisor is running", || !world.supervisors().is_empty());
     for grace_max in [Span::secs(60), Span::ZERO] {
-        supervisor.send(&ToSupervisor::Cancel {
-            run_id: 1,
-            grace_max,
-        });
+        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max });
     }
     assert_eq!(
         supervisor.receive_result().reason,
@@ -221,52 +191,27 @@ fn programs_are_started_as_a_shell_does() {
     let world = World::new("shell");
     let mut supervisor = world.supervisor(0);
     let program = |contents: &str| InputFile {
-        kind: InputKind::File(FileAttributes {
-            mode: 0o755,
-            modified_ns: 0,
-        }),
+        kind: InputKind::File(FileAttributes { mode: 0o755, modified_ns: 0 }),
         ..world.input("job", contents)
     };
     for (contents, reason, stdout) in [
         ("echo hello $1", ExitReason::Exited(0), "hello you\n"),
-        (
-            "#!/bin/sh\r\necho hi\r\n",
-            ExitReason::NoInterpreter("/bin/sh\\r".into()),
-            "",
-        ),
-        (
-            "#!/no/such\n",
-            ExitReason::NoInterpreter("/no/such".into()),
-            "",
-        ),
+        ("#!/bin/sh\r\necho hi\r\n", ExitReason::NoInterpreter("/bin/sh\\r".into()), ""),
+        ("#!/no/such\n", ExitReason::NoInterpreter("/no/such".into()), ""),
         ("\u{7f}ELF\0\0", ExitReason::NotExecutable, ""),
     ] {
         let mut run = exec(&["./job", "you"]);
         run.inputs = vec![program(contents)];
         let finished = supervisor.run(&run);
-        assert_eq!(
-            (finished.reason, text(&finished.stdout)),
-            (reason, stdout),
-            "{contents}"
-        );
+        assert_eq!((finished.reason, text(&finished.stdout)), (reason, stdout), "{contents}");
     }
     let mut run = exec(&["job"]);
     run.inputs = vec![
-        InputFile {
-            name: rel_path("a/job/file"),
-            ..program("")
-        },
-        InputFile {
-            name: rel_path("b/job"),
-            ..program("echo found")
-        },
+        InputFile { name: rel_path("a/job/file"), ..program("") },
+        InputFile { name: rel_path("b/job"), ..program("echo found") },
     ];
     run.environment = vec![("PATH".into(), "a:b:/bin".into())];
-    assert_eq!(
-        text(&supervisor.run(&run).stdout),
-        "found\n",
-        "the PATH search skips directories"
-    );
+    assert_eq!(text(&supervisor.run(&run).stdout), "found\n", "the PATH search skips directories");
     world.close();
 }
 
@@ -275,28 +220,17 @@ fn non_utf8_arguments_and_variables_are_preserved() {
     let world = World::new("bytes-in-words");
     let mut supervisor = world.supervisor(0);
     let argument = os_text::encode(b"caf\xe9");
-    let mut run = exec(&[
-        "sh",
-        "-c",
-        "printf '%s %s' \"$1\" \"$NAME\" | od -An -tx1",
-        "sh",
-        &argument,
-    ]);
-    run.user_environment = vec![
-        ("NAME".into(), argument.into_owned()),
-        ("TMPDIR".into(), "/var/tmp".into()),
-    ];
+    let mut run =
+        exec(&["sh", "-c", "printf '%s %s' \"$1\" \"$NAME\" | od -An -tx1", "sh", &argument]);
+    run.user_environment =
+        vec![("NAME".into(), argument.into_owned()), ("TMPDIR".into(), "/var/tmp".into())];
     assert_eq!(
         text(&supervisor.run(&run).stdout).trim(),
         // The bytes of `caf\xe9` twice, separated by a space.
         "63 61 66 e9 20 63 61 66 e9"
     );
     run.argv = exec(&["printenv", "TMPDIR"]).argv;
-    assert_eq!(
-        text(&supervisor.run(&run).stdout),
-        "/var/tmp\n",
-        "the user's variables win"
-    );
+    assert_eq!(text(&supervisor.run(&run).stdout), "/var/tmp\n", "the user's variables win");
     world.close();
 }
 
@@ -326,17 +260,9 @@ fn large_input_is_copied_on_write() {
         // The input's original mode, mtime and size, then the appended line.
         assert_eq!(stdout, "640 1500000000 20971520\nmore\n");
         let output = &finished.outputs[0];
-        assert_eq!(
-            (output.name.as_str(), output.file.bytes),
-            ("new", (20 << 20) + 5)
-        );
+        assert_eq!((output.name.as_str(), output.file.bytes), ("new", (20 << 20) + 5));
         assert!(finished.corrupted_inputs.is_empty());
-        assert!(
-            world
-                .store
-                .verify(large.digest)
-                .expect("the input is still in the store")
-        );
+        assert!(world.store.verify(large.digest).expect("the input is still in the store"));
     }
     // Unchanged inputs are not returned, even if they are above the working directory.
     let mut run = with_outputs(sh("cat ../large | wc -c"), &["*"]);

@@ -13,10 +13,7 @@ fn the_result_of_a_program_is_its_exit_code_or_signal() {
     assert_eq!(supervisor.sh("exit 0").reason, ExitReason::Exited(0));
     assert_eq!(supervisor.sh("exit 7").reason, ExitReason::Exited(7));
     assert_eq!(supervisor.sh("kill -9 $$").reason, ExitReason::Signalled(9));
-    assert_eq!(
-        supervisor.sh("kill -SEGV $$").reason,
-        ExitReason::Signalled(11)
-    );
+    assert_eq!(supervisor.sh("kill -SEGV $$").reason, ExitReason::Signalled(11));
     let finished = supervisor.sh("i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done");
     assert_eq!(finished.reason, ExitReason::Exited(0));
     assert!(
@@ -116,9 +113,7 @@ fn concurrent_tasks_of_different_workers_have_different_pids() {
     let mut pids = std::collections::BTreeSet::new();
     for (world, slot) in worlds.iter().flat_map(|world| [(world, 0), (world, 1)]) {
         let mut supervisor = world.supervisor(slot);
-        supervisor.start(&sh(
-            "sleep 1000 & echo $PPID $$ $! > new; mv new pids; wait",
-        ));
+        supervisor.start(&sh("sleep 1000 & echo $PPID $$ $! > new; mv new pids; wait"));
         supervisors.push(supervisor);
         let file = world.sandbox(slot).join("pids");
         wait_for_file(&file);
@@ -164,25 +159,14 @@ fn stream_tail_is_returned_and_long_stream_is_stored() {
     let world = World::new("streams");
     let mut supervisor = world.supervisor(0);
     let finished = supervisor.sh("echo out; echo err >&2");
-    assert_eq!(
-        (text(&finished.stdout), text(&finished.stderr)),
-        ("out\n", "err\n")
-    );
+    assert_eq!((text(&finished.stdout), text(&finished.stderr)), ("out\n", "err\n"));
     assert_eq!((finished.stdout.file, finished.stderr.file), (None, None));
     let finished = supervisor.sh("seq 100000; echo short >&2");
     let full_output: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
     assert_eq!(finished.stdout.bytes, full_output.len() as u64);
+    assert_eq!(finished.stdout.tail, full_output.as_bytes()[full_output.len() - TAIL_BYTES_MAX..]);
     assert_eq!(
-        finished.stdout.tail,
-        full_output.as_bytes()[full_output.len() - TAIL_BYTES_MAX..]
-    );
-    assert_eq!(
-        world.contents(
-            finished
-                .stdout
-                .file
-                .expect("long stdout is saved in the store")
-        ),
+        world.contents(finished.stdout.file.expect("long stdout is saved in the store")),
         full_output.as_bytes()
     );
     assert_eq!(text(&finished.stderr), "short\n");
@@ -227,22 +211,14 @@ fn recall_affects_only_queued_runs() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    wait_until("the first task is running", || {
-        world.sandbox(0).join("here").exists()
-    });
+    wait_until("the first task is running", || world.sandbox(0).join("here").exists());
     // A recall takes a run back from the queue. Run 1 has started, 2 is queued, and 9 is unknown.
     for run in [1, 2, 9] {
         supervisor.send(&ToSupervisor::Recall { run_id: run });
     }
     let recalled = supervisor.receive_result();
-    assert_eq!(
-        (recalled.run_id, recalled.reason),
-        (2, ExitReason::Recalled)
-    );
-    supervisor.send(&ToSupervisor::Cancel {
-        run_id: 1,
-        grace_max: Span::ZERO,
-    });
+    assert_eq!((recalled.run_id, recalled.reason), (2, ExitReason::Recalled));
+    supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
     let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.receive_result().run_id).collect();
     assert_eq!(remaining_ids, [1, 3]);
     world.close();
@@ -258,10 +234,7 @@ fn result_is_not_delayed_by_following_long_run() {
         supervisor.start(&run);
     }
     assert_eq!(supervisor.receive_result().reason, ExitReason::Exited(1));
-    supervisor.send(&ToSupervisor::Cancel {
-        run_id: 2,
-        grace_max: Span::ZERO,
-    });
+    supervisor.send(&ToSupervisor::Cancel { run_id: 2, grace_max: Span::ZERO });
     assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
     world.close();
 }
@@ -275,15 +248,10 @@ fn cancel_affects_running_and_queued_runs() {
         run.run_id = number;
         supervisor.start(&run);
     }
-    wait_until("the first task is running", || {
-        world.sandbox(0).join("here").exists()
-    });
+    wait_until("the first task is running", || world.sandbox(0).join("here").exists());
     // Run 9 is unknown, 2 is queued, and 1 has started.
     for run in [9, 2, 1] {
-        supervisor.send(&ToSupervisor::Cancel {
-            run_id: run,
-            grace_max: Span::ZERO,
-        });
+        supervisor.send(&ToSupervisor::Cancel { run_id: run, grace_max: Span::ZERO });
     }
     let results: Vec<_> = (0..3)
         .map(|_| supervisor.receive_result())
@@ -291,11 +259,7 @@ fn cancel_affects_running_and_queued_runs() {
         .collect();
     assert_eq!(
         results,
-        [
-            (2, ExitReason::Cancelled),
-            (1, ExitReason::Cancelled),
-            (3, ExitReason::Exited(3))
-        ]
+        [(2, ExitReason::Cancelled), (1, ExitReason::Cancelled), (3, ExitReason::Exited(3))]
     );
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
@@ -330,10 +294,7 @@ fn failure_on_full_disk_is_reported_as_no_space() {
     // full.
     let marker_path = world.store.root().join("disk-was-full");
     let finished = supervisor.sh(&format!("touch {}; exit 1", marker_path.display()));
-    assert!(
-        matches!(finished.reason, ExitReason::NoSpace | ExitReason::DiskFull),
-        "{finished:?}"
-    );
+    assert!(matches!(finished.reason, ExitReason::NoSpace | ExitReason::DiskFull), "{finished:?}");
     drop(supervisor);
     world.close();
 }

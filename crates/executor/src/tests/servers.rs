@@ -36,9 +36,8 @@ fn call(argv: &[&str]) -> RunSpec {
 
 /// Returns the server's PID and the output of a call.
 fn pid_and_output(finished: &FinishedRun) -> (i32, &str) {
-    let (pid, rest) = text(&finished.stdout)
-        .split_once(' ')
-        .expect("the output starts with the server's PID");
+    let (pid, rest) =
+        text(&finished.stdout).split_once(' ').expect("the output starts with the server's PID");
     (pid.parse().expect("a number"), rest)
 }
 
@@ -60,16 +59,11 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
         (pid, ""),
         "the same server handles the second call in an empty sandbox"
     );
-    let mut third = with_outputs(
-        call(&["open('out', 'w').write(words[1]); code = 5", "text"]),
-        &["out"],
-    );
+    let mut third =
+        with_outputs(call(&["open('out', 'w').write(words[1]); code = 5", "text"]), &["out"]);
     third.run_id = 3;
     let third = supervisor.run(&third);
-    assert_eq!(
-        (&third.reason, pid_and_output(&third).0),
-        (&ExitReason::Exited(5), pid)
-    );
+    assert_eq!((&third.reason, pid_and_output(&third).0), (&ExitReason::Exited(5), pid));
     assert_eq!(world.contents(third.outputs[0].file.digest), b"text");
     world.close();
 }
@@ -93,10 +87,8 @@ fn long_call_is_not_truncated() {
     let world = World::new("long");
     let mut supervisor = world.supervisor(0);
     let long_argument = "x".repeat(120_000);
-    let finished = supervisor.run(&call(&[
-        "os.write(1, str(len(words[1])).encode())",
-        &long_argument,
-    ]));
+    let finished =
+        supervisor.run(&call(&["os.write(1, str(len(words[1])).encode())", &long_argument]));
     assert_eq!(pid_and_output(&finished).1, "120000");
     world.close();
 }
@@ -110,16 +102,10 @@ fn server_without_valid_answer_fails_call_and_is_replaced() {
         ("os._exit(9)", ExitReason::Exited(9)),
         ("os.kill(os.getpid(), 9)", ExitReason::Signalled(9)),
         ("os.kill(os.getpid(), 11)", ExitReason::Signalled(11)),
-        (
-            "link.close(); os.close(0); time.sleep(60)",
-            ExitReason::Exited(EXIT_CODE_UNANSWERED),
-        ),
+        ("link.close(); os.close(0); time.sleep(60)", ExitReason::Exited(EXIT_CODE_UNANSWERED)),
         // An answer with the wrong call number, and then an answer of nine junk bytes.
         ("number += 1", ExitReason::Exited(EXIT_CODE_UNANSWERED)),
-        (
-            "link.sendall(b'x' * 9)",
-            ExitReason::Exited(EXIT_CODE_UNANSWERED),
-        ),
+        ("link.sendall(b'x' * 9)", ExitReason::Exited(EXIT_CODE_UNANSWERED)),
     ] {
         let old_pid = pid_and_output(&supervisor.run(&call(&["pass"]))).0;
         assert_eq!(supervisor.run(&call(&[crash])).reason, reason, "{crash}");
@@ -146,11 +132,7 @@ fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
         assert_eq!(find_marked_processes(&marker), [0; 0], "{script}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
-        assert_ne!(
-            pid_and_output(&first).0,
-            pid_and_output(&next).0,
-            "{script}"
-        );
+        assert_ne!(pid_and_output(&first).0, pid_and_output(&next).0, "{script}");
     }
     world.close();
 }
@@ -163,18 +145,12 @@ fn a_server_ends_before_another_program_runs() {
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), marker.clone()));
     supervisor.run(&run);
-    assert_eq!(
-        find_marked_processes(&marker).len(),
-        1,
-        "the server stays alive"
-    );
+    assert_eq!(find_marked_processes(&marker).len(), 1, "the server stays alive");
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
     assert_eq!(find_marked_processes(&marker), [0; 0]);
     supervisor.run(&run);
     // A run with a different environment gets a new server.
-    let other = supervisor.run(&call(&[
-        "os.write(1, os.environ.get('MARK', 'none').encode())",
-    ]));
+    let other = supervisor.run(&call(&["os.write(1, os.environ.get('MARK', 'none').encode())"]));
     assert_eq!(pid_and_output(&other).1, "none");
     assert_eq!(find_marked_processes(&marker), [0; 0]);
     world.close();
@@ -190,10 +166,7 @@ fn cancellation_and_limits_apply_to_calls() {
     supervisor.start(&run);
     let started_file = world.sandbox(0).join("begun");
     wait_until("the call has started", || started_file.exists());
-    supervisor.send(&ToSupervisor::Cancel {
-        run_id: 1,
-        grace_max: Span::ZERO,
-    });
+    supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
     assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
     assert_eq!(find_marked_processes(&marker), [0; 0]);
     run.wall_max = Some(Span::millis(300));
@@ -202,20 +175,10 @@ fn cancellation_and_limits_apply_to_calls() {
     run.stream_bytes_max = 1_000;
     assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
     let finished = supervisor.run(&call(&["os.write(1, b'y' * 5000)"]));
-    assert!(
-        finished.stdout.file.is_some(),
-        "long stdout is saved in the store"
-    );
+    assert!(finished.stdout.file.is_some(), "long stdout is saved in the store");
     let finished = supervisor.run(&call(&["os.write(1, b'z')"]));
-    assert_eq!(
-        pid_and_output(&finished).1,
-        "z",
-        "the next call starts with an empty stdout"
-    );
-    assert_eq!(
-        supervisor.run(&call(&["pass"])).reason,
-        ExitReason::Exited(0)
-    );
+    assert_eq!(pid_and_output(&finished).1, "z", "the next call starts with an empty stdout");
+    assert_eq!(supervisor.run(&call(&["pass"])).reason, ExitReason::Exited(0));
     world.close();
 }
 

@@ -38,10 +38,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
         &world,
         &[
             ("activate", "PATH=$0/bin:$PATH; ACTIVE=yes; export ACTIVE"),
-            (
-                "tool",
-                "#!/usr/bin/env outer\necho $ACTIVE $1 $(ls -A | wc -l)",
-            ),
+            ("tool", "#!/usr/bin/env outer\necho $ACTIVE $1 $(ls -A | wc -l)"),
             // Imitate a conda-pack archive, whose `conda-unpack` is run by its own `python`.
             ("python", "#!/bin/sh\nexec sh \"$@\""),
             ("conda-unpack", "echo here >> \"${0%/*}/../relocated\""),
@@ -59,10 +56,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
             "the environment is active and the sandbox is empty"
         );
     }
-    let environment_dir = world
-        .root
-        .join("software")
-        .join(input.file.digest.to_string());
+    let environment_dir = world.root.join("software").join(input.file.digest.to_string());
     let relocation_log =
         fs::read_to_string(environment_dir.join("relocated")).expect("conda-unpack has run");
     assert_eq!(relocation_log, "here\n", "conda-unpack runs only once");
@@ -115,16 +109,9 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     // `PATH` should be `$VIRTUAL_ENV/bin:/usr/bin:/bin`. The task prints it without the leading
     // `$VIRTUAL_ENV`.
     let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
-    run.software = Some(pack_environment(
-        &world,
-        &[("activate", activate), ("../pyvenv.cfg", "")],
-    ));
+    run.software = Some(pack_environment(&world, &[("activate", activate), ("../pyvenv.cfg", "")]));
     let finished = world.supervisor(0).run(&run);
-    assert_eq!(
-        text(&finished.stdout),
-        "/bin:/usr/bin:/bin\n",
-        "{finished:?}"
-    );
+    assert_eq!(text(&finished.stdout), "/bin:/usr/bin:/bin\n", "{finished:?}");
     world.close();
 }
 
@@ -136,22 +123,14 @@ fn concurrent_slots_share_new_environments() {
     // again.
     let runs = (0..7).map(|version| {
         let mut run = exec(&["tool"]);
-        run.software = Some(pack_environment(
-            &world,
-            &[("tool", &format!("exit {version}"))],
-        ));
+        run.software = Some(pack_environment(&world, &[("tool", &format!("exit {version}"))]));
         (version, run)
     });
     let runs: Vec<_> = runs.collect();
     for (version, run) in runs.iter().cycle().take(21) {
-        supervisors
-            .iter_mut()
-            .for_each(|supervisor| supervisor.start(run));
+        supervisors.iter_mut().for_each(|supervisor| supervisor.start(run));
         for supervisor in &mut supervisors {
-            assert_eq!(
-                supervisor.receive_result().reason,
-                ExitReason::Exited(*version)
-            );
+            assert_eq!(supervisor.receive_result().reason, ExitReason::Exited(*version));
         }
     }
     world.close();
@@ -161,11 +140,7 @@ fn concurrent_slots_share_new_environments() {
 fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
     let world = World::new("software-shared");
     let mut run = exec(&["true"]);
-    let digest = run
-        .software
-        .insert(pack_environment(&world, &[]))
-        .file
-        .digest;
+    let digest = run.software.insert(pack_environment(&world, &[])).file.digest;
     fs::create_dir(world.root.join("software")).expect("a directory");
     let lock = world.root.join(format!("software/{digest}.lock"));
     let lock = fs::File::create(lock).expect("a file");
@@ -176,10 +151,7 @@ fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
 
 #[test]
 fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
-    let cancel = ToSupervisor::Cancel {
-        run_id: 1,
-        grace_max: Span::ZERO,
-    };
+    let cancel = ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO };
     for interruption in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
         let mark = unique_marker("software-death");
@@ -199,9 +171,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
         let mut unpacker = world.supervisor(0);
         let unpacker_pid = world.supervisors()[0];
         unpacker.start(&run);
-        wait_until("conda-unpack runs", || {
-            !find_marked_processes(&mark).is_empty()
-        });
+        wait_until("conda-unpack runs", || !find_marked_processes(&mark).is_empty());
         // A second slot waits for the unpacker. First check that this wait can be cancelled.
         let mut waiter = world.supervisor(1);
         // Add an input, whose appearance in the sandbox shows that the run has started to wait.
@@ -223,14 +193,8 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             }
         }
 
-        assert_eq!(
-            waiter.receive_result().reason,
-            ExitReason::Exited(3),
-            "{interruption}"
-        );
-        wait_until("conda-unpack is dead", || {
-            find_marked_processes(&mark).is_empty()
-        });
+        assert_eq!(waiter.receive_result().reason, ExitReason::Exited(3), "{interruption}");
+        wait_until("conda-unpack is dead", || find_marked_processes(&mark).is_empty());
         world.close();
     }
 }

@@ -43,38 +43,24 @@ fn cached_tree_behaves_like_freshly_unpacked_directory() {
         let mut rng = Rng::new(7);
         for _ in 0..60 {
             let change = *rng.pick(&CHANGES);
-            let mut run = with_outputs(
-                sh(&format!("{LISTING}; {change}")),
-                &["data/*/*", "data/l*e"],
-            );
+            let mut run =
+                with_outputs(sh(&format!("{LISTING}; {change}")), &["data/*/*", "data/l*e"]);
             (run.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
             // Declare either both outputs or none, at random.
             run.outputs.truncate(rng.below(2) as usize * 2);
-            let with_padding = |padding| RunSpec {
-                inputs: directory_inputs(&world, padding),
-                ..run.clone()
-            };
+            let with_padding =
+                |padding| RunSpec { inputs: directory_inputs(&world, padding), ..run.clone() };
 
             let expected = uncached_slot.run(&with_padding(0));
             let actual = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
 
             let summarize = |finished: &FinishedRun| {
-                let files = finished
-                    .outputs
-                    .iter()
-                    .map(|output| (output.name.clone(), output.file.bytes));
+                let files =
+                    finished.outputs.iter().map(|output| (output.name.clone(), output.file.bytes));
                 let files = Vec::from_iter(files);
-                (
-                    finished.reason.clone(),
-                    text(&finished.stdout).to_owned(),
-                    files,
-                )
+                (finished.reason.clone(), text(&finished.stdout).to_owned(), files)
             };
-            assert_eq!(
-                summarize(&actual),
-                summarize(&expected),
-                "{confinement:?}: {change}"
-            );
+            assert_eq!(summarize(&actual), summarize(&expected), "{confinement:?}: {change}");
         }
         world.close();
     }
@@ -98,17 +84,9 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
             muster_testkit::skip("layer", "no overlay can be mounted here");
         }
         // Each slot sees the same copy in both of its runs.
-        assert_eq!(
-            [&stdout[0], &stdout[1]],
-            [&stdout[2], &stdout[3]],
-            "{confinement:?}"
-        );
+        assert_eq!([&stdout[0], &stdout[1]], [&stdout[2], &stdout[3]], "{confinement:?}");
         // The two slots share a copy if and only if there is an overlay.
-        assert_eq!(
-            stdout[0] == stdout[1],
-            has_overlay,
-            "{confinement:?}: {stdout:?}"
-        );
+        assert_eq!(stdout[0] == stdout[1], has_overlay, "{confinement:?}: {stdout:?}");
         for supervisor in &mut supervisors {
             supervisor.send(&ToSupervisor::DropIdleCopies);
             // Run a task, to make sure that the supervisor has processed the request.
@@ -145,13 +123,8 @@ fn only_added_data_counts_towards_disk_quota() {
             [ExitReason::Exited(0), ExitReason::Exited(0)],
             "{confinement:?}"
         );
-        let exceeds_disk_quota = matches!(
-            after_large_write,
-            ExitReason::Exhausted {
-                resource: Resource::Disk,
-                ..
-            }
-        );
+        let exceeds_disk_quota =
+            matches!(after_large_write, ExitReason::Exhausted { resource: Resource::Disk, .. });
         assert!(exceeds_disk_quota, "{confinement:?}: {after_large_write:?}");
         world.close();
     }
@@ -163,10 +136,7 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
         let world = World::confined(&format!("trees-touched-{confinement:?}"), confinement);
         let mut supervisor = world.supervisor(0);
         for seconds in [1_500_000_000, 1_600_000_000] {
-            let attributes = FileAttributes {
-                mode: 0o644,
-                modified_ns: seconds * 1_000_000_000,
-            };
+            let attributes = FileAttributes { mode: 0o644, modified_ns: seconds * 1_000_000_000 };
             let mut run = sh("stat -c '%s %Y' sample");
             run.inputs = directory_inputs(&world, TREE_PADDING);
             run.inputs.push(InputFile {
@@ -185,10 +155,7 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
 /// Returns the two inputs that make up the directory `data`: the file `data/large`, and an archive
 /// of everything else. The archive has `padding` zero bytes appended.
 fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
-    let attributes = |mode| FileAttributes {
-        mode,
-        modified_ns: 1_500_000_000_123_456_789,
-    };
+    let attributes = |mode| FileAttributes { mode, modified_ns: 1_500_000_000_123_456_789 };
     let mut tar_data = ArchiveWriter::new(Vec::new());
     for name in ["./", "a", "b"] {
         let result = tar_data.add_directory(name.as_bytes(), attributes(0o750));
@@ -198,20 +165,13 @@ fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
         let name = format!("{}/f{}", ["a", "b"][number / 4], number % 4);
         let contents = name.repeat(3_000);
         let bytes = contents.len() as u64;
-        let result = tar_data.add_file(
-            name.as_bytes(),
-            attributes(0o644),
-            bytes,
-            contents.as_bytes(),
-        );
+        let result =
+            tar_data.add_file(name.as_bytes(), attributes(0o644), bytes, contents.as_bytes());
         result.expect("writing to a Vec succeeds");
     }
     (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("writing to a Vec succeeds");
-    let tar_data = [
-        tar_data.finish().expect("writing to a Vec succeeds"),
-        vec![0; padding],
-    ]
-    .concat();
+    let tar_data =
+        [tar_data.finish().expect("writing to a Vec succeeds"), vec![0; padding]].concat();
     let large = InputFile {
         kind: InputKind::File(attributes(0o640)),
         ..world.input("data/large", &"0123456789".repeat(110_000))

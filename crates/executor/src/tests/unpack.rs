@@ -25,9 +25,7 @@ impl RawArchive {
         header.set_size(contents.len() as u64);
         header.set_mode(0o6755);
         header.set_cksum();
-        self.0
-            .append(&header, contents)
-            .expect("writing to a Vec succeeds");
+        self.0.append(&header, contents).expect("writing to a Vec succeeds");
         self
     }
 
@@ -47,9 +45,7 @@ impl RawArchive {
 fn gzipped(bytes: &[u8]) -> Vec<u8> {
     let mut packed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(Cursor::new(bytes), flate2::Compression::best());
-    encoder
-        .read_to_end(&mut packed)
-        .expect("writing to a Vec succeeds");
+    encoder.read_to_end(&mut packed).expect("writing to a Vec succeeds");
     packed
 }
 
@@ -58,11 +54,7 @@ pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
     let mut writer = world.store.writer(contents.len() as u64).expect("a writer");
     writer.write_all(contents).expect("the archive is written");
     let (digest, bytes) = writer.finish(None).expect("the archive is written");
-    InputFile {
-        name: rel_path(name),
-        file: FileRef { digest, bytes },
-        kind: InputKind::Archive,
-    }
+    InputFile { name: rel_path(name), file: FileRef { digest, bytes }, kind: InputKind::Archive }
 }
 
 #[test]
@@ -72,12 +64,7 @@ fn an_archive_is_unpacked_into_its_directory() {
     let contents = RawArchive::new()
         .entry("./", EntryType::Directory, "", b"")
         .entry("bin/", EntryType::Directory, "", b"")
-        .entry(
-            "bin/tool",
-            EntryType::Regular,
-            "",
-            b"#!/bin/sh\necho tool\n",
-        )
+        .entry("bin/tool", EntryType::Regular, "", b"#!/bin/sh\necho tool\n")
         .file("deep/er/data", "data")
         .symlink("bin/also", "tool")
         .symlink("deep/up", "../bin/tool")
@@ -90,17 +77,9 @@ fn an_archive_is_unpacked_into_its_directory() {
     let expected = "tool\ntool\ntool\nnewerdataown";
     for contents in [contents.clone(), gzipped(&contents)] {
         let mut run = sh(script);
-        run.inputs = vec![
-            archive(&world, "dir", &contents),
-            world.input("dir/own", "own"),
-        ];
+        run.inputs = vec![archive(&world, "dir", &contents), world.input("dir/own", "own")];
         let finished = supervisor.run(&run);
-        assert_eq!(
-            finished.reason,
-            ExitReason::Exited(0),
-            "{}",
-            text(&finished.stderr)
-        );
+        assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
         assert_eq!(text(&finished.stdout), expected);
     }
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
@@ -126,22 +105,10 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
         run.inputs = vec![archive(&world, "dir", &contents)];
         let reason = supervisor.run(&run).reason;
         let name = rel_path("dir");
-        assert_eq!(
-            reason,
-            ExitReason::BadArchive { name, fault },
-            "{description}"
-        );
-        assert_eq!(
-            supervisor.sh("ls -A").stdout,
-            CapturedStream::default(),
-            "{description}"
-        );
+        assert_eq!(reason, ExitReason::BadArchive { name, fault }, "{description}");
+        assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default(), "{description}");
         let protected = fs::read_to_string(world.root.join("protected"));
-        assert_eq!(
-            protected.expect("the file still exists"),
-            "protected",
-            "{description}"
-        );
+        assert_eq!(protected.expect("the file still exists"), "protected", "{description}");
     }
     world.close();
 }
@@ -155,8 +122,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
     fs::write(outside.join("file"), "protected").expect("a file");
     let list_outside = || {
         let mut find = Command::new("find");
-        find.arg(&outside)
-            .args(["-printf", "%p %m %n %s %T@ %C@\n"]);
+        find.arg(&outside).args(["-printf", "%p %m %n %s %T@ %C@\n"]);
         String::from_utf8(find.output().expect("find").stdout).expect("text")
     };
     let before = list_outside();
@@ -184,10 +150,7 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
             (directory(links(), "d/"), escape_fault),
             (directory(links(), "d/sub/"), escape_fault),
             (hard_link("d/file"), escape_fault),
-            (
-                directory(links(), "x/").symlink("x", &target),
-                Some(ArchiveFault::Malformed),
-            ),
+            (directory(links(), "x/").symlink("x", &target), Some(ArchiveFault::Malformed)),
         ];
         for (number, (builder, fault)) in cases.into_iter().enumerate() {
             // Enter the unpacked archive, which is `e` or the environment at the front of `PATH`.
@@ -209,31 +172,17 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
                 name: rel_path("e"),
                 fault,
             });
-            assert_eq!(
-                supervisor.run(&run).reason,
-                expected,
-                "{is_software} {number}"
-            );
+            assert_eq!(supervisor.run(&run).reason, expected, "{is_software} {number}");
             assert_eq!(list_outside(), before, "{is_software} {number}");
         }
     }
     // A second input must not be written through the first archive's link either.
-    let link = archive(
-        &world,
-        "e",
-        &RawArchive::new().symlink("d", "../../../../o").finish(),
-    );
+    let link = archive(&world, "e", &RawArchive::new().symlink("d", "../../../../o").finish());
     let second_archive = RawArchive::new().file("file", "x").finish();
-    for input in [
-        archive(&world, "e/d", &second_archive),
-        world.input("e/d/file", "x"),
-    ] {
+    for input in [archive(&world, "e/d", &second_archive), world.input("e/d/file", "x")] {
         let mut run = sh("true");
         run.inputs = vec![link.clone(), input];
-        assert!(matches!(
-            supervisor.run(&run).reason,
-            ExitReason::BadArchive { .. }
-        ));
+        assert!(matches!(supervisor.run(&run).reason, ExitReason::BadArchive { .. }));
         assert_eq!(list_outside(), before);
     }
     world.close();
@@ -243,18 +192,9 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
 fn escaping_name_cases() -> Vec<(&'static str, Vec<u8>)> {
     let long = "x/".repeat(3_000);
     vec![
-        (
-            "climbs",
-            RawArchive::new().file("../protected", "x").finish(),
-        ),
-        (
-            "climbs late",
-            RawArchive::new().file("a/../../protected", "x").finish(),
-        ),
-        (
-            "is absolute",
-            RawArchive::new().file("/etc/x", "x").finish(),
-        ),
+        ("climbs", RawArchive::new().file("../protected", "x").finish()),
+        ("climbs late", RawArchive::new().file("a/../../protected", "x").finish()),
+        ("is absolute", RawArchive::new().file("/etc/x", "x").finish()),
         (
             // The name is 6000 bytes long.
             "a name of no end",
@@ -270,10 +210,7 @@ fn escaping_name_cases() -> Vec<(&'static str, Vec<u8>)> {
                 .file("a", "x")
                 .finish(),
         ),
-        (
-            "a directory where a file is",
-            RawArchive::new().file("d", "x").file("d/f", "x").finish(),
-        ),
+        ("a directory where a file is", RawArchive::new().file("d", "x").file("d/f", "x").finish()),
     ]
 }
 
@@ -282,11 +219,7 @@ fn escaping_link_cases() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         (
             "writes through a link",
-            RawArchive::new()
-                .symlink("l", ".")
-                .symlink("m", "l")
-                .file("m/a", "x")
-                .finish(),
+            RawArchive::new().symlink("l", ".").symlink("m", "l").file("m/a", "x").finish(),
         ),
         (
             "makes a directory through a link",
@@ -297,9 +230,7 @@ fn escaping_link_cases() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "hard-links outside",
-            RawArchive::new()
-                .entry("h", EntryType::Link, "../../../protected", b"")
-                .finish(),
+            RawArchive::new().entry("h", EntryType::Link, "../../../protected", b"").finish(),
         ),
         (
             "hard-links through a link",
@@ -334,12 +265,7 @@ fn unsupported_entry_cases() -> Vec<(&'static str, Vec<u8>)> {
 fn malformed_cases() -> Vec<(&'static str, Vec<u8>)> {
     let valid_archive = RawArchive::new().file("a", "a").finish();
     vec![
-        (
-            "hard-links nothing",
-            RawArchive::new()
-                .entry("h", EntryType::Link, "none", b"")
-                .finish(),
-        ),
+        ("hard-links nothing", RawArchive::new().entry("h", EntryType::Link, "none", b"").finish()),
         (
             // The extended header is too long.
             "an extension of no end",
@@ -354,10 +280,7 @@ fn malformed_cases() -> Vec<(&'static str, Vec<u8>)> {
         ("noise", vec![0xa5; 4_096]),
         ("gzipped noise", gzipped(&[0xa5; 4_096])),
         ("gzip cut short", gzipped(&valid_archive)[..20].to_vec()),
-        (
-            "a file where a directory is",
-            RawArchive::new().file("d/f", "x").file("d", "x").finish(),
-        ),
+        ("a file where a directory is", RawArchive::new().file("d/f", "x").file("d", "x").finish()),
     ]
 }
 
@@ -365,12 +288,9 @@ fn malformed_cases() -> Vec<(&'static str, Vec<u8>)> {
 fn archive_counts_towards_file_limit_but_not_disk_quota() {
     let world = World::new("unpack-bombs");
     let mut supervisor = world.supervisor(0);
-    let large = RawArchive::new()
-        .entry("zeros", EntryType::Regular, "", &vec![0; 8 << 20])
-        .finish();
-    let many = (0..600).fold(RawArchive::new(), |builder, n| {
-        builder.file(&format!("f{n}"), "")
-    });
+    let large =
+        RawArchive::new().entry("zeros", EntryType::Regular, "", &vec![0; 8 << 20]).finish();
+    let many = (0..600).fold(RawArchive::new(), |builder, n| builder.file(&format!("f{n}"), ""));
     // A header that claims an enormous file, with no contents after it.
     let mut huge_size_header = Header::new_gnu();
     huge_size_header.as_mut_bytes()[..3].copy_from_slice(b"lie");
@@ -387,18 +307,13 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     };
     // The 8 MiB of input do not count against the quota of 1 MiB.
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
-    let (many_files_result, huge_size_result) = (
-        run_with_archive(&many.finish()),
-        run_with_archive(huge_size_header.as_bytes()),
-    );
+    let (many_files_result, huge_size_result) =
+        (run_with_archive(&many.finish()), run_with_archive(huge_size_header.as_bytes()));
     let resource = Resource::Files;
     assert!(
         matches!(many_files_result, ExitReason::Exhausted { resource: found, .. } if found == resource)
     );
-    assert!(
-        matches!(huge_size_result, ExitReason::BadArchive { .. }),
-        "{huge_size_result:?}"
-    );
+    assert!(matches!(huge_size_result, ExitReason::BadArchive { .. }), "{huge_size_result:?}");
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
@@ -409,11 +324,7 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
 fn a_corrupt_archive_is_detected() {
     let world = World::new("unpack-rot");
     let mut supervisor = world.supervisor(0);
-    let input = archive(
-        &world,
-        "dir",
-        &RawArchive::new().file("a", "right").finish(),
-    );
+    let input = archive(&world, "dir", &RawArchive::new().file("a", "right").finish());
     let path = world.store.path(input.file.digest);
     let mut bytes = fs::read(&path).expect("the file still exists");
     // Change the first byte of the file's contents, which follow the 512-byte header.
@@ -422,10 +333,7 @@ fn a_corrupt_archive_is_detected() {
     fs::write(&path, bytes).expect("the archive is written");
     let mut run = sh("cat dir/a");
     run.inputs = vec![input.clone()];
-    assert!(matches!(
-        supervisor.run(&run).reason,
-        ExitReason::StagingFailed { .. }
-    ));
+    assert!(matches!(supervisor.run(&run).reason, ExitReason::StagingFailed { .. }));
     assert_eq!(world.store.contains(input.file.digest), None);
     world.close();
 }

@@ -83,9 +83,8 @@ pub fn run(args: &CatalogArgs) -> Result<(), CommandError> {
 async fn measure(args: &CatalogArgs) -> Result<CatalogResults, CommandError> {
     let scratch = command_scratch(Cleanup::Remove)?;
     let replicas = EmbeddedCatalog::start(&scratch.path().join("catalog"), args.replicas).await?;
-    let clients: Vec<CatalogClient> = (0..args.clients)
-        .map(|n| client(&replicas, n))
-        .collect::<Result<_, _>>()?;
+    let clients: Vec<CatalogClient> =
+        (0..args.clients).map(|n| client(&replicas, n)).collect::<Result<_, _>>()?;
     let first_client = clients.first().ok_or_else(|| {
         muster_node::runtime::SystemError(std::io::Error::other("the benchmark needs a client"))
     })?;
@@ -97,26 +96,16 @@ async fn measure(args: &CatalogArgs) -> Result<CatalogResults, CommandError> {
         measure_throughput(clock, &clients, args.depth, args.projects, register).await?;
     let projects = args.projects;
     let look_up_registered = move |client, n: u32| look_up(client, n % projects);
-    let lookups_per_s = measure_throughput(
-        clock,
-        &clients,
-        args.depth,
-        args.lookups,
-        look_up_registered,
-    )
-    .await?;
-    let registration_ms = measure_latency(clock, async |n| {
-        register(first_client.clone(), projects + n).await
-    })
-    .await?;
+    let lookups_per_s =
+        measure_throughput(clock, &clients, args.depth, args.lookups, look_up_registered).await?;
+    let registration_ms =
+        measure_latency(clock, async |n| register(first_client.clone(), projects + n).await)
+            .await?;
     let lookup_ms =
         measure_latency(clock, async |n| look_up(first_client.clone(), n).await).await?;
     let mut listed = 0;
     let list_ms = measure_latency(clock, async |_| {
-        let filter = Filter {
-            kind: KeyKind::Project,
-            names: Pattern::Glob("bench-*7".to_owned()),
-        };
+        let filter = Filter { kind: KeyKind::Project, names: Pattern::Glob("bench-*7".to_owned()) };
         let list = first_client.list(&filter, Freshness::Linearizable, REQUEST_TIMEOUT);
         listed = list.await?.0.len();
         Ok(())
@@ -153,10 +142,7 @@ fn client(replicas: &EmbeddedCatalog, n: u32) -> Result<CatalogClient, CommandEr
 }
 
 fn key(n: u32) -> Key {
-    Key {
-        kind: KeyKind::Project,
-        name: format!("bench-{n}"),
-    }
+    Key { kind: KeyKind::Project, name: format!("bench-{n}") }
 }
 
 async fn register(client: CatalogClient, n: u32) -> Result<(), CommandError> {
@@ -167,19 +153,13 @@ async fn register(client: CatalogClient, n: u32) -> Result<(), CommandError> {
         version: "bench".to_owned(),
         ..Project::default()
     });
-    let command = CatalogCommand::Register {
-        key: key(n),
-        value,
-        lease: Span::secs(3_600),
-    };
+    let command = CatalogCommand::Register { key: key(n), value, lease: Span::secs(3_600) };
     client.command(command, REQUEST_TIMEOUT).await?;
     Ok(())
 }
 
 async fn look_up(client: CatalogClient, n: u32) -> Result<(), CommandError> {
-    client
-        .get(key(n), Freshness::Linearizable, REQUEST_TIMEOUT)
-        .await?;
+    client.get(key(n), Freshness::Linearizable, REQUEST_TIMEOUT).await?;
     Ok(())
 }
 

@@ -37,12 +37,7 @@ pub struct DispatchArgs {
     #[arg(long)]
     null: bool,
     /// Program that each task runs
-    #[arg(
-        long,
-        value_name = "PATH",
-        default_value = "/bin/true",
-        conflicts_with = "null"
-    )]
+    #[arg(long, value_name = "PATH", default_value = "/bin/true", conflicts_with = "null")]
     program: PathBuf,
     /// Number of workers
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -97,15 +92,9 @@ pub fn run(args: &DispatchArgs) -> Result<(), CommandError> {
 async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> {
     let host_cores =
         thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
-    let cores = args
-        .cores
-        .unwrap_or_else(|| (host_cores / args.workers.max(1)).max(1));
+    let cores = args.cores.unwrap_or_else(|| (host_cores / args.workers.max(1)).max(1));
     let clock = Clock::start();
-    let baseline_runs = if args.null {
-        0
-    } else {
-        args.tasks.clamp(2, 4_000)
-    };
+    let baseline_runs = if args.null { 0 } else { args.tasks.clamp(2, 4_000) };
     let measure_half_baseline = || measure_baseline(clock, &args.program, baseline_runs / 2);
     let first_half_seconds = measure_half_baseline()?;
     let scratch = command_scratch(Cleanup::Remove)?;
@@ -121,11 +110,8 @@ async fn dispatch(args: &DispatchArgs) -> Result<DispatchResults, CommandError> 
     let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
     let idle_ms = measure_idle_latency(clock, client).await?;
-    let command = if args.null {
-        Command::Noop
-    } else {
-        Command::Exec(program_argv(&args.program)?)
-    };
+    let command =
+        if args.null { Command::Noop } else { Command::Exec(program_argv(&args.program)?) };
     let cpu_before = cpu_time::by_role();
     let (seconds, failed) = run_burst(clock, client, &template(command), args.tasks).await?;
     let mut processor_us = cpu_time::by_role();
@@ -159,30 +145,16 @@ fn print(results: &DispatchResults, json: bool) {
     if json {
         return println!("{}", serde_json::json!(results));
     }
-    let DispatchResults {
-        tasks,
-        seconds,
-        tasks_per_s,
-        idle_ms,
-        ..
-    } = results;
+    let DispatchResults { tasks, seconds, tasks_per_s, idle_ms, .. } = results;
     println!("{tasks} tasks in {seconds:.2} s: {tasks_per_s:.0} tasks/s");
     if let (Some(limit), Some(ratio)) = (results.spawn_limit_per_s, results.ratio) {
         println!("bare loop on two threads: {limit:.0} tasks/s; ratio {ratio:.2}");
     }
-    println!(
-        "one idle no-op task: median {:.2} ms, p99 {:.2} ms",
-        idle_ms.median, idle_ms.p99
-    );
+    println!("one idle no-op task: median {:.2} ms, p99 {:.2} ms", idle_ms.median, idle_ms.p99);
     let costs = results.processor_us.iter();
-    let costs: Vec<String> = costs
-        .map(|(role, us)| format!("{role} {us:.0} us"))
-        .collect();
+    let costs: Vec<String> = costs.map(|(role, us)| format!("{role} {us:.0} us")).collect();
     println!("CPU time per task: {}", costs.join(", "));
-    println!(
-        "resident in the master: {} MiB",
-        results.master_rss_bytes >> 20
-    );
+    println!("resident in the master: {} MiB", results.master_rss_bytes >> 20);
 }
 
 /// Runs all tasks at once; returns the seconds from submit to last outcome, and the number of failures.
@@ -193,21 +165,13 @@ async fn run_burst(
     tasks: u32,
 ) -> Result<(f64, u64), CommandError> {
     let earlier_tasks = client.status().await?.tasks.submitted;
-    let (first, last) = (
-        TaskId(earlier_tasks + 1),
-        TaskId(earlier_tasks + u64::from(tasks)),
-    );
+    let (first, last) = (TaskId(earlier_tasks + 1), TaskId(earlier_tasks + u64::from(tasks)));
     let mut watch = OutcomeWatch::new(client, MasterUse::Exclusive);
     watch.add([(first, last)]);
     watch.subscribe().await?;
     let start = clock.now();
     let bodies = vec![TaskBody::default(); tasks as usize];
-    let submitted = async {
-        client
-            .submit(template, bodies)
-            .await
-            .map_err(CommandError::from)
-    };
+    let submitted = async { client.submit(template, bodies).await.map_err(CommandError::from) };
     let received = async {
         let mut failed = 0;
         while let Some(outcomes) = watch.next_outcomes().await? {
@@ -233,10 +197,7 @@ async fn measure_idle_latency(clock: Clock, client: &Client) -> Result<IdleLaten
     }
     times.sort_unstable();
     let percentile_ms = |percent: usize| times[times.len() * percent / 100] as f64 / 1e3;
-    Ok(IdleLatency {
-        median: percentile_ms(50),
-        p99: percentile_ms(99),
-    })
+    Ok(IdleLatency { median: percentile_ms(50), p99: percentile_ms(99) })
 }
 
 /// Measures the baseline: runs `program` `runs` times on two threads, without Muster. Returns the
@@ -246,26 +207,16 @@ fn measure_baseline(clock: Clock, program: &Path, runs: u32) -> Result<f64, Comm
     let remaining = AtomicU32::new(runs);
     let decrement = |remaining: u32| remaining.checked_sub(1);
     let spawn_loop = || {
-        while remaining
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
-            .is_ok()
-        {
+        while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             let mut process = Process::new(program);
-            process
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
+            process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             process.status()?;
         }
         Ok::<(), io::Error>(())
     };
     let all_succeeded = thread::scope(|scope| {
-        let threads: Vec<_> = (0..BASELINE_THREADS)
-            .map(|_| scope.spawn(spawn_loop))
-            .collect();
-        threads
-            .into_iter()
-            .all(|thread| matches!(thread.join(), Ok(Ok(()))))
+        let threads: Vec<_> = (0..BASELINE_THREADS).map(|_| scope.spawn(spawn_loop)).collect();
+        threads.into_iter().all(|thread| matches!(thread.join(), Ok(Ok(()))))
     });
     if !all_succeeded {
         return Err(FileError::new(program, io::ErrorKind::NotFound.into()).into());
@@ -274,9 +225,8 @@ fn measure_baseline(clock: Clock, program: &Path, runs: u32) -> Result<f64, Comm
 }
 
 fn program_argv(program: &Path) -> Result<Argv, FileError> {
-    let absolute = env::current_dir()
-        .map(|dir| dir.join(program))
-        .unwrap_or_else(|_| program.to_owned());
+    let absolute =
+        env::current_dir().map(|dir| dir.join(program)).unwrap_or_else(|_| program.to_owned());
     let argv = absolute.to_str().and_then(|text| Argv::new(&[text]).ok());
     argv.ok_or_else(|| FileError::new(program, io::ErrorKind::InvalidFilename.into()))
 }

@@ -58,18 +58,9 @@ pub fn run(args: &FilesArgs) -> Result<(), CommandError> {
         println!("{}", serde_json::json!(costs));
         return Ok(());
     }
-    println!(
-        "copies of 20 kB: {:.2} times as long as xargs -P2",
-        costs.small_ratio
-    );
-    println!(
-        "copies of 2 MB: {:.2} times as long as xargs -P2",
-        costs.large_ratio
-    );
-    println!(
-        "one input at {SLOTS} slots: {:.1} times its size on disk",
-        costs.disk_ratio
-    );
+    println!("copies of 20 kB: {:.2} times as long as xargs -P2", costs.small_ratio);
+    println!("copies of 2 MB: {:.2} times as long as xargs -P2", costs.large_ratio);
+    println!("one input at {SLOTS} slots: {:.1} times its size on disk", costs.disk_ratio);
     println!(
         "a further task with a directory of {} files: {:.3} s with an overlay, {:.3} s with a slot's copy",
         costs.directory_files, costs.overlay_s, costs.slot_copy_s
@@ -86,9 +77,7 @@ fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
     let disk_ratio = median_of_runs(|| disk_ratio(&commands, &address))?;
     let directory_files = 500 * percent;
     for number in 0..directory_files {
-        let path = commands
-            .work()
-            .join(format!("tree/{}/{number}", number / 500));
+        let path = commands.work().join(format!("tree/{}/{number}", number / 500));
         write_file(&path, number, 2_000)?;
     }
     Ok(FileCosts {
@@ -125,9 +114,8 @@ fn copy_ratio(commands: &BenchCommands, count: u32, bytes: usize) -> io::Result<
     let (mut xargs_times, mut muster_times) = (Vec::new(), Vec::new());
     for _ in 0..RUNS {
         xargs_times.push(time(Command::new("sh").args(["-c", command_line, "sh"]))?);
-        muster_times.push(time(
-            &mut commands.command("run -q -j 2 --output {}.o -- cp {} {}.o :::"),
-        )?);
+        muster_times
+            .push(time(&mut commands.command("run -q -j 2 --output {}.o -- cp {} {}.o :::"))?);
     }
     (names.iter()).try_for_each(|name| fs::remove_file(path_of(name)))?;
     Ok(median(muster_times) / median(xargs_times))
@@ -142,11 +130,7 @@ fn disk_ratio(commands: &BenchCommands, address: &str) -> io::Result<f64> {
     let worker = commands.start(&format!("worker {address} {options}"))?;
     let command_line =
         format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
-    timed(
-        commands
-            .command(&command_line)
-            .arg("sleep 3; head -c {} database"),
-    )?;
+    timed(commands.command(&command_line).arg("sleep 3; head -c {} database"))?;
     let bytes = disk_bytes(&state)?;
     drop(worker);
     fs::remove_dir_all(&state)?;
@@ -172,10 +156,7 @@ fn seconds_per_extra_task(
 }
 
 fn median_of_runs(mut run: impl FnMut() -> io::Result<f64>) -> io::Result<f64> {
-    (0..RUNS)
-        .map(|_| run())
-        .collect::<io::Result<_>>()
-        .map(median)
+    (0..RUNS).map(|_| run()).collect::<io::Result<_>>().map(median)
 }
 
 /// Writes a file of pseudo-random bytes, with `seed` as the seed.
@@ -197,13 +178,8 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
         };
         bytes += u64::from(seen.insert(metadata.ino())) * metadata.blocks() * 512;
         if metadata.is_dir() {
-            pending.extend(
-                path.read_dir()
-                    .into_iter()
-                    .flatten()
-                    .flatten()
-                    .map(|entry| entry.path()),
-            );
+            pending
+                .extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
         }
     }
     if seen.is_empty() {

@@ -69,15 +69,10 @@ pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
 }
 
 async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<ScaleResults, CommandError> {
-    eprintln!(
-        "muster: connecting {} workers below {foremen} foremen",
-        args.workers
-    );
+    eprintln!("muster: connecting {} workers below {foremen} foremen", args.workers);
     let mut meter = CostMeter::start(dir, foremen, args.workers).await?;
     eprintln!("muster: running tasks of {} s", args.seconds);
-    let slots_busy = meter
-        .measure_tasks(Span((args.seconds * 1e6) as u64))
-        .await?;
+    let slots_busy = meter.measure_tasks(Span((args.seconds * 1e6) as u64)).await?;
     meter.measure_bursts().await?;
     meter.measure_files().await?;
     let costs = (foremen == 0).then(|| meter.costs()).transpose()?;
@@ -121,46 +116,27 @@ fn format_results(results: &ScaleResults) -> String {
     };
     add_row("CPU time during these tasks (s)", |role| role.seconds);
     add_row("  for a new worker (us)", |role| role.handshake_us);
-    add_row("  for an idle worker in a second (us)", |role| {
-        role.connection_us
-    });
+    add_row("  for an idle worker in a second (us)", |role| role.connection_us);
     add_row("  for one of these tasks (us)", |role| role.task_us);
-    add_row("  for a task when all end at once (us)", |role| {
-        role.burst_task_us
-    });
-    add_row("  for a task of a large batch (us)", |role| {
-        role.batch_task_us
-    });
+    add_row("  for a task when all end at once (us)", |role| role.burst_task_us);
+    add_row("  for a task of a large batch (us)", |role| role.batch_task_us);
     add_row("  for a small input (us)", |role| role.file_us);
     add_row("  for a byte of a large input (ns)", |role| role.byte_ns);
-    add_row("memory for an idle worker (kB)", |role| {
-        role.idle_worker_bytes / 1e3
-    });
-    add_row("  for a busy worker (kB)", |role| {
-        role.busy_worker_bytes / 1e3
-    });
-    add_row("  for a waiting task (kB)", |role| {
-        role.waiting_task_bytes / 1e3
-    });
+    add_row("memory for an idle worker (kB)", |role| role.idle_worker_bytes / 1e3);
+    add_row("  for a busy worker (kB)", |role| role.busy_worker_bytes / 1e3);
+    add_row("  for a waiting task (kB)", |role| role.waiting_task_bytes / 1e3);
     let mut text = table.plain();
     for (event, seconds) in [
         ("their start", Some(results.connect_s)),
         ("a killed foreman's restart", results.back_after_foreman_s),
-        (
-            "a killed master's restart",
-            Some(results.back_after_master_s),
-        ),
+        ("a killed master's restart", Some(results.back_after_master_s)),
     ] {
         text.extend(
             seconds
                 .map(|seconds| format!("all workers are connected {seconds:.1} s after {event}\n")),
         );
     }
-    text.extend(
-        results
-            .costs
-            .map(|costs| format!("for a scenario: {}", costs.to_toml())),
-    );
+    text.extend(results.costs.map(|costs| format!("for a scenario: {}", costs.to_toml())));
     text + "\n"
 }
 

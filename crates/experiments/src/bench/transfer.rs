@@ -147,14 +147,9 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
         store_to_store.cpu_seconds / (bare.cpu_seconds + without_network.cpu_seconds)
     });
     let cpu_ratios: Vec<f64> = cpu_ratios.collect();
-    let dropped = args
-        .rate
-        .map(|_| median(store_to_store.iter().map(|round| round.dropped).collect()));
-    let packet_bytes = store_to_store
-        .iter()
-        .map(|round| round.packet_bytes)
-        .max()
-        .unwrap_or(0);
+    let dropped =
+        args.rate.map(|_| median(store_to_store.iter().map(|round| round.dropped).collect()));
+    let packet_bytes = store_to_store.iter().map(|round| round.packet_bytes).max().unwrap_or(0);
     let store_to_store = speed(&store_to_store, bytes);
     Ok(TransferResults {
         schema: "muster.bench.transfer/1",
@@ -170,9 +165,7 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
         one_host: (!one_host.is_empty()).then(|| speed(&one_host, bytes)),
         tcp_tls: (!tcp.is_empty()).then(|| speed(&tcp, bytes)),
         // 1 Mbit/s is 125 000 bytes per second.
-        of_rate: args
-            .rate
-            .map(|mbit| store_to_store.bytes_per_s / (mbit as f64 * 125_000.0)),
+        of_rate: args.rate.map(|mbit| store_to_store.bytes_per_s / (mbit as f64 * 125_000.0)),
     })
 }
 
@@ -209,12 +202,7 @@ fn speed(measurements: &[Measurement], bytes: u64) -> Speed {
         bytes_per_s: bytes as f64 / seconds,
         second_half_bytes_per_s: bytes as f64
             / 2.0
-            / median(
-                measurements
-                    .iter()
-                    .map(|round| round.second_half_seconds)
-                    .collect(),
-            ),
+            / median(measurements.iter().map(|round| round.second_half_seconds).collect()),
         processor_s_per_gb: cpu_seconds * 1e9 / bytes.max(1) as f64,
     }
 }
@@ -241,10 +229,7 @@ fn print(results: &TransferResults) {
     if let Some(tcp) = results.tcp_tls {
         print_speed("TCP with TLS", tcp);
     }
-    println!(
-        "store to store is {:.2} of the bare connection",
-        results.ratio
-    );
+    println!("store to store is {:.2} of the bare connection", results.ratio);
     if let Some(of_parts) = results.of_parts {
         println!(
             "and takes {of_parts:.2} of the CPU time of the bare connection plus reading, \
@@ -255,10 +240,7 @@ fn print(results: &TransferResults) {
         println!("and {:.0} % of what the path carries", of_rate * 100.0);
     }
     if let Some(dropped) = results.dropped {
-        println!(
-            "the queue has dropped {:.1} % of the packets",
-            dropped * 100.0
-        );
+        println!("the queue has dropped {:.1} % of the packets", dropped * 100.0);
     }
 }
 

@@ -69,13 +69,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
     };
     eprintln!("muster: measuring this machine");
     let host = runtime.block_on(measure_host(scratch.path(), args.rounds))?;
-    let mut table = TextTable::new([
-        Align::Left,
-        Align::Right,
-        Align::Right,
-        Align::Right,
-        Align::Right,
-    ]);
+    let mut table =
+        TextTable::new([Align::Left, Align::Right, Align::Right, Align::Right, Align::Right]);
     table.row([&"work", &"time", &"least", &"ratio", &"simulated"]);
     let is_chosen = |shape: &WorkShape| args.shape.is_empty() || args.shape.contains(shape);
     for shape in WorkShape::ALL.into_iter().filter(is_chosen) {
@@ -90,8 +85,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         // A layer is a group of tasks that are submitted together. The real run needs only the
         // tasks themselves, without the data for the simulator.
         let layers = Vec::from_iter(
-            work.iter()
-                .map(|layer| Vec::from_iter(layer.tasks.iter().map(|task| task.0.clone()))),
+            work.iter().map(|layer| Vec::from_iter(layer.tasks.iter().map(|task| task.0.clone()))),
         );
         let mut times = Vec::new();
         for _ in 0..args.rounds {
@@ -99,10 +93,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             let run = real_run::run_at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
             times.push(runtime.block_on(run)?.makespan_s);
         }
-        let (seconds, least_seconds) = (
-            median(times),
-            shape.makespan_lower_bound(link).as_secs_f64(),
-        );
+        let (seconds, least_seconds) =
+            (median(times), shape.makespan_lower_bound(link).as_secs_f64());
         let path = shape.name().to_owned();
         let simulated = predict_seconds(&work, &host, link);
         let results = WideAreaResults {
@@ -119,13 +111,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let [time, lower_bound, simulated] = [seconds, least_seconds, results.simulated_seconds]
             .map(|seconds| format!("{seconds:.2} s"));
         let ratio = format!("{:.2}", results.ratio);
-        table.row([
-            &shape.description(),
-            &time,
-            &lower_bound,
-            &ratio,
-            &simulated,
-        ]);
+        table.row([&shape.description(), &time, &lower_bound, &ratio, &simulated]);
     }
     if !args.json {
         print(&table.to_string())?;

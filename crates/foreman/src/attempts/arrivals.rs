@@ -48,8 +48,7 @@ impl SiteArrivals {
         }
         for (digest, bytes) in files {
             let file = FileRef { digest, bytes };
-            self.fetches
-                .start(result.link, file, urgency, Some(attempt), out);
+            self.fetches.start(result.link, file, urgency, Some(attempt), out);
         }
         self.results.insert(attempt, result);
         replaced
@@ -102,17 +101,13 @@ impl SiteArrivals {
     /// extended to an eighth of the first result's run time, up to `SITE_LINGER_MAX`, provided that
     /// another result is expected within that time.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
-        let first = self
-            .complete
-            .first()
-            .and_then(|attempt| self.results.get(attempt));
+        let first = self.complete.first().and_then(|attempt| self.results.get(attempt));
         let run_time = first.map_or(0, |result| result.ran.measured.wall.0);
         let delay = (run_time / 8).min(SITE_LINGER_MAX.0);
         // With `leased` tasks running, a result arrives about every `run_time / leased`.
         let is_delay_useful = counts.ready > 0 && counts.leased.saturating_mul(delay) > run_time;
         let min_delay = Span(if is_delay_useful { delay } else { 0 });
-        self.batch_delay
-            .is_over_after(now, self.complete.len(), min_delay)
+        self.batch_delay.is_over_after(now, self.complete.len(), min_delay)
             || self.complete.len() >= SPOOL_BATCH
     }
 
@@ -129,15 +124,12 @@ impl SiteArrivals {
 
     /// Removes a result if it is still complete. It may have been cancelled, or reported again.
     pub fn remove_complete(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
-        self.get(attempt)
-            .filter(|result| result.missing.is_empty())?;
+        self.get(attempt).filter(|result| result.missing.is_empty())?;
         self.remove(attempt)
     }
 
     pub fn remove(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
-        self.results
-            .remove(&attempt)
-            .inspect(|result| self.fetches.cancel(attempt, result))
+        self.results.remove(&attempt).inspect(|result| self.fetches.cancel(attempt, result))
     }
 
     /// Handles a full disk: defers the downloads of all results but one, so that this result gets
@@ -164,10 +156,8 @@ impl SiteArrivals {
     pub fn resume(&mut self, is_connected: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
         while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {
             for attempt in resumed {
-                if let Some(result) = self
-                    .results
-                    .get(attempt)
-                    .filter(|result| is_connected(result.link))
+                if let Some(result) =
+                    self.results.get(attempt).filter(|result| is_connected(result.link))
                 {
                     for file in result.ran.files() {
                         self.fetches.start(
@@ -195,10 +185,7 @@ impl SiteArrivals {
     /// Returns whether a result for any attempt at the task is arriving from `child`.
     pub fn has_task_from(&self, key: TaskKey, child: ChildId) -> bool {
         // The lowest possible number, so that the range starts at the task's first attempt.
-        let attempt_no = AttemptNo {
-            epoch: Epoch(0),
-            n: 0,
-        };
+        let attempt_no = AttemptNo { epoch: Epoch(0), n: 0 };
         let results = self.results.range(AttemptId { key, attempt_no }..);
         results
             .take_while(|(attempt, _)| attempt.key == key)

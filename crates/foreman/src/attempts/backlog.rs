@@ -27,10 +27,7 @@ pub(crate) struct BacklogReports {
 impl BacklogReports {
     /// Returns the time of the next report.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.next_report_at.map(|at| Deadline {
-            at,
-            why: "the backlog may have changed",
-        })
+        self.next_report_at.map(|at| Deadline { at, why: "the backlog may have changed" })
     }
 
     /// Sends the reports if they are due. Otherwise starts their timer if the backlog may have
@@ -55,11 +52,7 @@ impl BacklogReports {
     /// no core is free. If those tasks finish quickly, the next report says "4 free cores" again.
     /// It must be sent even though it equals the previous report.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
-        if self
-            .last_sent
-            .get(&(master, link))
-            .is_some_and(|sent| sent.free_cores > 0)
-        {
+        if self.last_sent.get(&(master, link)).is_some_and(|sent| sent.free_cores > 0) {
             self.last_sent.remove(&(master, link));
         }
     }
@@ -79,9 +72,8 @@ impl BacklogReports {
         let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
-        let cores = shapes
-            .iter()
-            .map(|shape| shape.cores_milli.saturating_mul(shape.workers.into()));
+        let cores =
+            shapes.iter().map(|shape| shape.cores_milli.saturating_mul(shape.workers.into()));
         let free_cores =
             u32::try_from(cores.fold(0, u64::saturating_add).div_ceil(1_000)).unwrap_or(u32::MAX);
         let mut waiting = leases.sched.backlog(RECALLED_MAX);
@@ -123,8 +115,7 @@ impl SiteLeases {
         let unfit_classes = frame
             .unfit_templates()
             .filter_map(|template| self.classes.get(&(frame.master, template)));
-        self.sched
-            .set_backlog(child, frame, &Vec::from_iter(unfit_classes.copied()));
+        self.sched.set_backlog(child, frame, &Vec::from_iter(unfit_classes.copied()));
     }
 }
 

@@ -27,10 +27,7 @@ pub(crate) fn move_if_host_fails(
     policy: &SitePolicy,
     run: AttemptWithResult<'_>,
 ) -> bool {
-    let AttemptWithResult {
-        attempt,
-        ran: run_result,
-    } = run;
+    let AttemptWithResult { attempt, ran: run_result } = run;
     let key = attempt.key;
     let Some(lease) = leases.by_task.get(&key) else {
         return false;
@@ -45,11 +42,7 @@ pub(crate) fn move_if_host_fails(
         ran: run_result,
         template: &task.template,
         body: &task.body,
-        scope: if may_move {
-            MoveScope::Site
-        } else {
-            MoveScope::None
-        },
+        scope: if may_move { MoveScope::Site } else { MoveScope::None },
     };
     let verdict = leases.sched.judge_host(now, key, host_run);
     if verdict == HostVerdict::Move {

@@ -28,14 +28,7 @@ pub(crate) fn note_departure(
             run_time: lease.unsaved_time(now),
         })
     };
-    job_ends.note_departure(
-        now,
-        link,
-        departure,
-        &links.children,
-        &leases.sched,
-        describe,
-    );
+    job_ends.note_departure(now, link, departure, &links.children, &leases.sched, describe);
 }
 
 /// Reports the end of a batch job to the master, if the master is connected. Dropping the report is

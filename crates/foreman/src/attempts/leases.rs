@@ -195,10 +195,7 @@ impl Lease {
     /// Describes this lease for the inventory, which tells a parent what the site still holds.
     pub fn to_held(&self, now: Time, key: TaskKey) -> HeldAttempt {
         HeldAttempt {
-            attempt: AttemptId {
-                key,
-                attempt_no: self.attempt_no,
-            },
+            attempt: AttemptId { key, attempt_no: self.attempt_no },
             resources: self.resources(),
             run_time: self.run_time(now),
             basis: match &self.task {
@@ -218,8 +215,7 @@ impl Lease {
     /// starts (`--delay`). The master waits for a start report of each paced task. An adopted lease
     /// counts as paced, because its options are unknown.
     pub fn is_paced(&self) -> bool {
-        self.assigned()
-            .is_none_or(|task| task.template.start_interval.is_some())
+        self.assigned().is_none_or(|task| task.template.start_interval.is_some())
     }
 
     pub fn resources(&self) -> Resources {
@@ -381,10 +377,7 @@ impl SiteLeases {
         let Some(lease) = self.end(cache, links, key) else {
             return;
         };
-        if let Some(link) = lease
-            .holder()
-            .and_then(|child| links.children.link_of(child))
-        {
+        if let Some(link) = lease.holder().and_then(|child| links.children.link_of(child)) {
             let attempt_no = lease.attempt_no;
             links.outbox.cancel(link, AttemptId { key, attempt_no });
         }
@@ -401,11 +394,8 @@ impl SiteLeases {
         master: MasterId,
         template_id: TemplateId,
     ) {
-        let uses_template = |lease: &Lease| {
-            lease
-                .assigned()
-                .is_some_and(|task| task.template_id == template_id)
-        };
+        let uses_template =
+            |lease: &Lease| lease.assigned().is_some_and(|task| task.template_id == template_id);
         let leases = self.by_task.iter();
         let leases = leases.filter(|(key, lease)| key.master == master && uses_template(lease));
         let mut keys: Vec<TaskKey> = leases.map(|(key, _)| *key).collect();
@@ -466,10 +456,7 @@ impl SiteLeases {
         let Some(lease) = self.end(cache, links, key) else {
             return;
         };
-        let has_started = matches!(
-            lease.stage,
-            LeaseStage::Leased { .. } | LeaseStage::Arriving
-        );
+        let has_started = matches!(lease.stage, LeaseStage::Leased { .. } | LeaseStage::Arriving);
         if lease.is_ahead() && !has_started {
             loss = Loss::Returned;
         }
@@ -480,11 +467,7 @@ impl SiteLeases {
         // Remember a started attempt in case the report never reaches the master. The exception is
         // an attempt that was merely returned to a connected parent.
         if has_started && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
-            self.unconfirmed_ends.push(UnconfirmedEnd {
-                key,
-                lease,
-                end: EarlyEnd::Lost(loss),
-            });
+            self.unconfirmed_ends.push(UnconfirmedEnd { key, lease, end: EarlyEnd::Lost(loss) });
         }
     }
 
@@ -565,9 +548,7 @@ impl SiteLeases {
     /// Asserts that each lease is in the queue for its stage. Also asserts that messages for a
     /// master go to the parent from which that master's tasks came.
     pub fn check(&self, parents: &ParentLinks, spool: &Spool) {
-        self.by_task
-            .iter()
-            .for_each(|(key, lease)| self.check_lease(*key, lease));
+        self.by_task.iter().for_each(|(key, lease)| self.check_lease(*key, lease));
         for (attempt, _) in self.arrivals.iter() {
             assert!(
                 !spool.results.contains_key(attempt),

@@ -101,10 +101,7 @@ impl Successors {
     /// orphaned.
     pub fn check(&self, by_task: &LeaseMap) {
         for &(predecessor, task) in &self.waiting {
-            let key = TaskKey {
-                task,
-                ..predecessor
-            };
+            let key = TaskKey { task, ..predecessor };
             assert!(
                 predecessors(by_task, key).contains(&predecessor),
                 "{key} has a lease that waits for {predecessor}"
@@ -158,11 +155,7 @@ pub(crate) fn await_predecessors(
             && let Some(attempt) = last_spooled_success(journal.spool(), predecessor)
         {
             let run_result = journal.spool().results[&attempt].clone();
-            let result = PredecessorResult {
-                attempt,
-                ran: &run_result,
-                source: None,
-            };
+            let result = PredecessorResult { attempt, ran: &run_result, source: None };
             apply_predecessor_result(now, leases, cache, links, key, result, out);
             // Assign no tasks to children until the journal has synced, because the predecessor's
             // result may not be durable yet.
@@ -199,11 +192,7 @@ fn apply_predecessor_result(
     result: PredecessorResult<'_>,
     out: &mut Vec<Effect>,
 ) {
-    let PredecessorResult {
-        attempt: predecessor,
-        ran: run_result,
-        source: reported_by,
-    } = result;
+    let PredecessorResult { attempt: predecessor, ran: run_result, source: reported_by } = result;
     let Some(lease) = leases.by_task.get_mut(&successor) else {
         return;
     };
@@ -223,26 +212,15 @@ fn apply_predecessor_result(
     let child_with_outputs = reported_by.filter(|_| !new_inputs.is_empty());
     cache.release_inputs(successor, &task.template, &task.body);
     let predecessor_task = predecessor.key.task;
-    task.body
-        .dependencies
-        .retain(|dependency| dependency.last != predecessor_task);
+    task.body.dependencies.retain(|dependency| dependency.last != predecessor_task);
     let progress = task.body.progress.get_or_insert_default();
     progress.made_inputs.extend(new_inputs);
     if let Some(lease_ahead) = &mut progress.lease_ahead {
         lease_ahead.follow(predecessor_task, Some((predecessor.attempt_no, run_result)));
     }
-    leases
-        .successors
-        .waiting
-        .remove(&(predecessor.key, successor.task));
-    let successors_entry = leases
-        .successors
-        .successors_by_result
-        .entry(predecessor.key);
-    successors_entry.or_default().push(AttemptId {
-        key: successor,
-        attempt_no,
-    });
+    leases.successors.waiting.remove(&(predecessor.key, successor.task));
+    let successors_entry = leases.successors.successors_by_result.entry(predecessor.key);
+    successors_entry.or_default().push(AttemptId { key: successor, attempt_no });
     leases.successors.has_used_result = true;
     // The lease was forwarded, so the child foreman starts the task. Only track it here.
     if let Some(child) = forwarded_to {
@@ -276,9 +254,7 @@ pub(crate) fn return_all_waiting(
     links: &mut SiteLinks,
 ) {
     let waiting = leases.successors.waiting.iter();
-    let keys: BTreeSet<TaskKey> = waiting
-        .map(|&(key, task)| TaskKey { task, ..key })
-        .collect();
+    let keys: BTreeSet<TaskKey> = waiting.map(|&(key, task)| TaskKey { task, ..key }).collect();
     for key in keys {
         leases.end_as_lost(cache, links, key, Loss::Returned);
     }
@@ -356,18 +332,13 @@ fn start_forwarded(
 /// master splits the ranges of a lease ahead into single tasks, so `last` is the only task.
 fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     let lease = by_task.get(&key).into_iter();
-    let tasks = lease
-        .flat_map(Lease::dependencies)
-        .map(|dependency| dependency.last);
+    let tasks = lease.flat_map(Lease::dependencies).map(|dependency| dependency.last);
     tasks.map(|task| TaskKey { task, ..key }).collect()
 }
 
 /// Returns the task's latest successful attempt in the spool.
 fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
-    let attempt = |epoch, n| AttemptId {
-        key,
-        attempt_no: AttemptNo { epoch, n },
-    };
+    let attempt = |epoch, n| AttemptId { key, attempt_no: AttemptNo { epoch, n } };
     let attempt_range = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
     let mut results = spool.results.range(attempt_range);
     let (attempt, _) = results.rfind(|(_, run_result)| run_result.result.is_ok())?;

@@ -57,10 +57,8 @@ pub(crate) fn vacate(
     key: TaskKey,
     loss: Loss,
 ) {
-    let Some(lease) = leases
-        .by_task
-        .get_mut(&key)
-        .filter(|lease| lease.stage != LeaseStage::Arriving)
+    let Some(lease) =
+        leases.by_task.get_mut(&key).filter(|lease| lease.stage != LeaseStage::Arriving)
     else {
         return;
     };
@@ -69,13 +67,7 @@ pub(crate) fn vacate(
             && leases.sched.is_capable(child, Capabilities::SNAPSHOTS);
         if let Some(link) = links.children.link_of(child).filter(|_| may_save) {
             lease.is_revoked = true;
-            links.outbox.vacate(
-                link,
-                AttemptId {
-                    key,
-                    attempt_no: lease.attempt_no,
-                },
-            );
+            links.outbox.vacate(link, AttemptId { key, attempt_no: lease.attempt_no });
             return leases.end_speculative_run(links, key);
         }
         leases.cancel_at(links, child, key);
@@ -93,9 +85,7 @@ pub(crate) fn is_worth_adopting(
     policy: &SitePolicy,
     held: &HeldAttempt,
 ) -> bool {
-    let HeldAttempt {
-        attempt, run_time, ..
-    } = *held;
+    let HeldAttempt { attempt, run_time, .. } = *held;
     // Whether the current lease is for another attempt that has made less progress and may be
     // replaced.
     let is_replaceable = |lease: &Lease| {
@@ -153,9 +143,7 @@ pub(crate) fn resolve_precedence(
 /// Returns whether the task's options allow an earlier attempt to replace a later one. The options
 /// of an adopted lease are unknown here, so this returns `true` and leaves the check to the master.
 fn may_prefer_earlier(lease: &Lease) -> bool {
-    lease
-        .assigned()
-        .is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
+    lease.assigned().is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
 }
 
 /// Tells the parent that the attempt `held` is running, so that the parent adopts or cancels it.
@@ -167,18 +155,10 @@ pub(crate) fn report_running_attempt(
 ) {
     if let Some(link) = parents.link_to(held.attempt.key.master) {
         // Mark the list as incomplete, so that the parent does not give up the unlisted attempts.
-        let frame = Inventory {
-            held: vec![held],
-            last: false,
-            settled: false,
-            ..Default::default()
-        }
-        .into();
-        out.push(Output::Send {
-            link,
-            frame,
-            gate: Gate::Durable(journal.last()),
-        });
+        let frame =
+            Inventory { held: vec![held], last: false, settled: false, ..Default::default() }
+                .into();
+        out.push(Output::Send { link, frame, gate: Gate::Durable(journal.last()) });
     }
 }
 

@@ -23,11 +23,7 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
         .by_task
         .get(&key)
         .is_some_and(|lease| !lease.pins_inputs && lease.assigned().is_some());
-    let loss = if loss == Loss::NotStaged && has_dropped_inputs {
-        Loss::Evicted
-    } else {
-        loss
-    };
+    let loss = if loss == Loss::NotStaged && has_dropped_inputs { Loss::Evicted } else { loss };
     // When this foreman aborts an attempt for being too slow, the child reports an eviction. The
     // real cause is `FastAbort`.
     let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);

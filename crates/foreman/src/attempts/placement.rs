@@ -26,9 +26,7 @@ pub(crate) fn place_tasks(
 ) {
     let mut placements = Vec::new();
     let inputs = LeasedInputs(&leases.by_task);
-    let progress = leases
-        .sched
-        .place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
+    let progress = leases.sched.place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
     if progress == PlacementProgress::BudgetSpent {
         leases.needs_tick = true;
     }
@@ -37,9 +35,7 @@ pub(crate) fn place_tasks(
         let (key, child) = (placement.key, placement.child);
         if let Some(lease) = leases.by_task.get_mut(&key) {
             lease.stage = LeaseStage::Leased { child };
-            let saved = lease
-                .assigned()
-                .map_or(Span::ZERO, |task| task.body.saved_time());
+            let saved = lease.assigned().map_or(Span::ZERO, |task| task.body.saved_time());
             lease.clock = RunClock::start(now, saved);
             // If the child cannot report starts, report the start now. Otherwise the master would
             // keep waiting before it starts the next paced task.
@@ -106,9 +102,7 @@ pub(crate) fn assign(
         usage_elsewhere: leases.sched.usage_elsewhere(master, child),
         scarce: keys.iter().filter(is_scarce).map(|key| key.task).collect(),
         master,
-        epoch: master_state
-            .map(|master_state| master_state.epoch)
-            .unwrap_or_default(),
+        epoch: master_state.map(|master_state| master_state.epoch).unwrap_or_default(),
         tasks: keys.iter().filter_map(to_assigned).collect(),
     };
     let template_of = |task: &Assigned| {
@@ -119,9 +113,7 @@ pub(crate) fn assign(
     // The assignment is held back until the journal is durable up to this log sequence number
     // (LSN).
     let gate_lsn = journal.assign_after();
-    links
-        .children
-        .assign(child, assignment, template_of, gate_lsn, out);
+    links.children.assign(child, assignment, template_of, gate_lsn, out);
 }
 
 /// Journals the child as a lessee (a child that may hold leases) before its first task is sent.

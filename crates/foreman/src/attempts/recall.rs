@@ -80,22 +80,14 @@ impl PendingRecalls {
         let mut attempts_to_return = VecDeque::from(std::mem::take(&mut self.recalled_by_parents));
         while let Some(attempt) = attempts_to_return.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
-            let Some(lease) = leases
-                .by_task
-                .get(&key)
-                .filter(|_| leases.has_lease(attempt))
-            else {
+            let Some(lease) = leases.by_task.get(&key).filter(|_| leases.has_lease(attempt)) else {
                 attempts_to_return.extend(leases.successors.take_successors(key));
                 continue;
             };
             let awaits_predecessors = !lease.dependencies().is_empty();
             // Even a task that a worker holds may lack inputs, because a task is assigned as soon
             // as its inputs begin to arrive at the site.
-            let is_fetching = || {
-                lease
-                    .assigned()
-                    .is_some_and(|task| task.awaits_input(cache))
-            };
+            let is_fetching = || lease.assigned().is_some_and(|task| task.awaits_input(cache));
             match lease.holder() {
                 // Forward the recall unchanged if the task cannot have started, or is at a foreman.
                 Some(child)

@@ -64,11 +64,7 @@ pub(crate) fn cancel_attempts(
         if leases.has_lease(attempt) {
             leases.cancel(cache, links, attempt.key);
         }
-        if leases
-            .arrivals
-            .get(attempt)
-            .is_some_and(|result| !result.ran.has_overlapped())
-        {
+        if leases.arrivals.get(attempt).is_some_and(|result| !result.ran.has_overlapped()) {
             leases.arrivals.cancel(cache, links, attempt);
         }
         if journal
@@ -142,9 +138,7 @@ pub(crate) fn return_unstarted(
     is_barred: impl Fn(MasterId, &Template) -> bool,
 ) {
     let barred = leases.by_task.iter().filter(|(key, lease)| {
-        lease
-            .assigned()
-            .is_some_and(|task| is_barred(key.master, &task.template))
+        lease.assigned().is_some_and(|task| is_barred(key.master, &task.template))
     });
     for key in BTreeSet::from_iter(barred.map(|(key, _)| *key)) {
         // Pass a time limit of zero to leave running attempts unchanged: a child only applies a new
@@ -169,15 +163,10 @@ fn return_unless_started(
         return;
     };
     lease.is_revoked = true;
-    let attempt = AttemptId {
-        key,
-        attempt_no: lease.attempt_no,
-    };
+    let attempt = AttemptId { key, attempt_no: lease.attempt_no };
     match lease.holder() {
         Some(child) => {
-            let children = [child]
-                .into_iter()
-                .chain(leases.sched.speculative_child_of(key));
+            let children = [child].into_iter().chain(leases.sched.speculative_child_of(key));
             for link in children.filter_map(|child| links.children.link_of(child)) {
                 links.outbox.revise(link, attempt, time_limit);
             }

@@ -58,9 +58,7 @@ impl Foreman {
         for mut report in frame.reports {
             // Label a nested foreman's result with that foreman's site, unless it names a site.
             if let (AttemptEnd::Ran(run_result), Some(site)) = (&mut report.end, &child_site) {
-                Arc::make_mut(run_result)
-                    .site
-                    .get_or_insert_with(|| site.as_str().into());
+                Arc::make_mut(run_result).site.get_or_insert_with(|| site.as_str().into());
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
             if let AttemptEnd::Ran(run_result) = &report.end
@@ -100,10 +98,7 @@ impl Foreman {
                             &run_result,
                         ) =>
                 {
-                    let result = SpooledResult {
-                        attempt,
-                        ran: run_result,
-                    };
+                    let result = SpooledResult { attempt, ran: run_result };
                     self.accept_without_files(now, link, child, &result, out);
                     to_spool_now.push(result);
                 }
@@ -120,10 +115,7 @@ impl Foreman {
     /// assignment.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
-        let (master, attempts) = (
-            attempt.key.master,
-            vec![(attempt.key.task, attempt.attempt_no)],
-        );
+        let (master, attempts) = (attempt.key.master, vec![(attempt.key.task, attempt.attempt_no)]);
         out.push(muster_sched::send_after(
             self.journal.assign_after(),
             link,
@@ -156,13 +148,7 @@ impl Foreman {
         child: ChildId,
         run: AttemptWithResult<'_>,
     ) -> bool {
-        let Self {
-            leases,
-            cache,
-            links,
-            policy,
-            ..
-        } = self;
+        let Self { leases, cache, links, policy, .. } = self;
         stragglers::end_other_run(leases, links, run.attempt, child);
         leases.is_leased(run.attempt, child)
             && host_faults::move_if_host_fails(now, leases, cache, policy, run)
@@ -177,29 +163,13 @@ impl Foreman {
         result: &SpooledResult,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            links,
-            ..
-        } = self;
+        let Self { leases, cache, links, .. } = self;
         let (attempt, run_result) = (result.attempt, &*result.ran);
-        note_run(
-            now,
-            &mut leases.sched,
-            &mut self.offers,
-            child,
-            attempt.key,
-            run_result,
-        );
+        note_run(now, &mut leases.sched, &mut self.offers, child, attempt.key, run_result);
         free_slot(leases, cache, attempt.key, run_result);
         links.children.mark_held(child, attempt.key);
         links.outbox.acknowledge(link, attempt);
-        let predecessor = PredecessorResult {
-            attempt,
-            ran: run_result,
-            source: Some(child),
-        };
+        let predecessor = PredecessorResult { attempt, ran: run_result, source: Some(child) };
         leases_ahead::pass_result_to_successors(now, leases, cache, links, predecessor, out);
     }
 
@@ -216,17 +186,9 @@ impl Foreman {
 
     /// Handles a loss that a child reports.
     fn accept_loss(&mut self, now: Time, child: ChildId, attempt: AttemptId, loss: Loss) {
-        let Self {
-            leases,
-            cache,
-            links,
-            policy,
-            ..
-        } = self;
+        let Self { leases, cache, links, policy, .. } = self;
         if leases.is_leased(attempt, child)
-            && !self
-                .recalls
-                .requeue_if_recalled(leases, cache, policy, child, attempt.key, loss)
+            && !self.recalls.requeue_if_recalled(leases, cache, policy, child, attempt.key, loss)
         {
             let loss = losses::cause_of_loss(leases, attempt.key, loss);
             if leases.sched.note_loss(now, attempt.key, loss) {
@@ -252,12 +214,7 @@ impl Foreman {
         run_result: Arc<RunResult>,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            links,
-            ..
-        } = self;
+        let Self { leases, cache, links, .. } = self;
         let Some(child) = links.children.child_at(link) else {
             return;
         };
@@ -276,23 +233,14 @@ impl Foreman {
             links.children.mark_held(child, attempt.key);
         }
         if leases.is_leased(attempt, child) {
-            note_run(
-                now,
-                &mut leases.sched,
-                &mut self.offers,
-                child,
-                attempt.key,
-                &run_result,
-            );
+            note_run(now, &mut leases.sched, &mut self.offers, child, attempt.key, &run_result);
             free_slot(leases, cache, attempt.key, &run_result);
             if let Some(lease) = leases.by_task.get_mut(&attempt.key) {
                 lease.stage = LeaseStage::Arriving;
             }
         }
-        let files: BTreeMap<Digest, u64> = run_result
-            .files()
-            .map(|file| (file.digest, file.bytes))
-            .collect();
+        let files: BTreeMap<Digest, u64> =
+            run_result.files().map(|file| (file.digest, file.bytes)).collect();
         let result = ArrivingResult {
             child,
             link,
@@ -310,13 +258,7 @@ impl Foreman {
     /// Spools the results whose files have arrived, acknowledges them to children and reports them
     /// to parents. A busy site first waits briefly, to collect a larger batch.
     pub(crate) fn spool_complete(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            cache,
-            links,
-            journal,
-            ..
-        } = self;
+        let Self { leases, cache, links, journal, .. } = self;
         if !leases.arrivals.has_complete() || journal.spool().results.len() >= RESULTS_HELD_MAX {
             leases.arrivals.end_delay();
             return;
@@ -338,9 +280,7 @@ impl Foreman {
             let Some(result) = leases.arrivals.remove_complete(attempt) else {
                 continue;
             };
-            leases
-                .arrivals
-                .end_arrival(&mut links.children, result.child, attempt.key);
+            leases.arrivals.end_arrival(&mut links.children, result.child, attempt.key);
             // Cancel the attempt if another child is still running it. This happens when the result
             // comes from a worker that has reconnected.
             let lease = leases.by_task.get(&attempt.key);
@@ -354,23 +294,13 @@ impl Foreman {
             // Move the cache pins, which prevent eviction, from the download to the spool. They
             // count differently: if two outputs have the same content, the download holds one pin
             // on that file, and the spool needs two.
-            run_result
-                .files()
-                .for_each(|file| cache.insert_pinned(file));
-            distinct_files
-                .iter()
-                .for_each(|file| cache.unpin(file.digest));
+            run_result.files().for_each(|file| cache.insert_pinned(file));
+            distinct_files.iter().for_each(|file| cache.unpin(file.digest));
             links.outbox.acknowledge(result.link, attempt);
-            let predecessor = PredecessorResult {
-                attempt,
-                ran: &run_result,
-                source: Some(result.child),
-            };
+            let predecessor =
+                PredecessorResult { attempt, ran: &run_result, source: Some(result.child) };
             leases_ahead::pass_result_to_successors(now, leases, cache, links, predecessor, out);
-            results.push(SpooledResult {
-                attempt,
-                ran: run_result,
-            });
+            results.push(SpooledResult { attempt, ran: run_result });
         }
         self.spool_results(results, out);
     }
@@ -392,20 +322,14 @@ impl Foreman {
         if has_resumed_any {
             // The worker must get the acknowledgement before it gets the same attempt again.
             self.journal.hold_assignments();
-            self.links
-                .outbox
-                .flush_acknowledgements(self.journal.last(), out);
+            self.links.outbox.flush_acknowledgements(self.journal.last(), out);
         }
     }
 
     /// Records results in the spool, and reports them to parents.
     pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         for batch in cut(results, SpooledResult::weight) {
-            for SpooledResult {
-                attempt,
-                ran: run_result,
-            } in &batch
-            {
+            for SpooledResult { attempt, ran: run_result } in &batch {
                 let lease = self.end_finished_lease(*attempt, run_result, out);
                 if run_result.interruption.is_some()
                     && let Some(lease) = lease
@@ -445,8 +369,7 @@ impl Foreman {
                 out,
             );
         }
-        self.leases
-            .end(&mut self.cache, &mut self.links, attempt.key)
+        self.leases.end(&mut self.cache, &mut self.links, attempt.key)
     }
 }
 
@@ -484,12 +407,7 @@ fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, run_resul
 /// spool, which also records the parent that leads to each master. The cancellation lets the child
 /// drop the results. The master later finds that the leases are gone, and retries the tasks.
 fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
-    for AttemptReport {
-        task,
-        attempt_no,
-        end,
-    } in &frame.reports
-    {
+    for AttemptReport { task, attempt_no, end } in &frame.reports {
         if let AttemptEnd::Ran(_) = end {
             let attempt = AttemptId::new(frame.master, *task, *attempt_no);
             outbox.cancel(link, attempt);

@@ -39,18 +39,9 @@ pub(crate) fn handle_stragglers(
         }
     }
     for key in stragglers.permit_requests {
-        if let Some((lease, link)) = leases
-            .by_task
-            .get(&key)
-            .zip(links.parents.link_to(key.master))
+        if let Some((lease, link)) = leases.by_task.get(&key).zip(links.parents.link_to(key.master))
         {
-            links.outbox.speculate(
-                link,
-                AttemptId {
-                    key,
-                    attempt_no: lease.attempt_no,
-                },
-            );
+            links.outbox.speculate(link, AttemptId { key, attempt_no: lease.attempt_no });
         }
     }
 }
@@ -68,10 +59,8 @@ pub(crate) fn relay_speculation(
 ) {
     for (task, attempt_no) in &frame.attempts {
         let attempt = AttemptId::new(frame.master, *task, *attempt_no);
-        let holder = leases
-            .sched
-            .child_of(attempt.key)
-            .filter(|child| leases.is_leased(attempt, *child));
+        let holder =
+            leases.sched.child_of(attempt.key).filter(|child| leases.is_leased(attempt, *child));
         let child_link = holder.and_then(|child| links.children.link_of(child));
         let parent_link = links.parents.link_to(frame.master);
         if Some(link) == parent_link && leases.has_lease(attempt) {

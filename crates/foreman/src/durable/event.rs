@@ -84,11 +84,7 @@ impl Record for SpoolEvent {
 
     fn files(&self) -> Vec<Digest> {
         if let SpoolEvent::Spooled(results) = self {
-            results
-                .iter()
-                .flat_map(|result| result.ran.files())
-                .map(|file| file.digest)
-                .collect()
+            results.iter().flat_map(|result| result.ran.files()).map(|file| file.digest).collect()
         } else if let SpoolEvent::Kept(_, files) = self {
             files.iter().map(|file| file.digest).collect()
         } else if let SpoolEvent::Reserve(_, ReserveEvent::Saved(.., saved)) = self {

@@ -15,16 +15,9 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<SpoolEvent,
         return Err(InvalidRecord::Newer { kind, schema });
     };
     let (mut results, rest): (Vec<(AttemptId, RunResult)>, _) = take(payload)?;
-    read_measurements(
-        schema.into(),
-        rest,
-        results.iter_mut().map(|(_, run_result)| run_result),
-    )?;
+    read_measurements(schema.into(), rest, results.iter_mut().map(|(_, run_result)| run_result))?;
     let results = results
         .into_iter()
-        .map(|(attempt, run_result)| SpooledResult {
-            attempt,
-            ran: run_result.into(),
-        });
+        .map(|(attempt, run_result)| SpooledResult { attempt, ran: run_result.into() });
     Ok(SpoolEvent::Spooled(results.collect()))
 }

@@ -90,16 +90,9 @@ impl StoredReserves {
 
     /// Iterates over the entries of one master.
     pub fn entries(&self, master: MasterId) -> impl Iterator<Item = (AttemptId, &ReserveEntry)> {
-        let entries = self
-            .by_master
-            .get(&master)
-            .into_iter()
-            .flat_map(|reserve| &reserve.entries);
+        let entries = self.by_master.get(&master).into_iter().flat_map(|reserve| &reserve.entries);
         entries.map(move |(task, entry)| {
-            (
-                AttemptId::new(master, *task, entry.assigned.attempt_no),
-                entry,
-            )
+            (AttemptId::new(master, *task, entry.assigned.attempt_no), entry)
         })
     }
 
@@ -120,22 +113,14 @@ impl StoredReserves {
             }
             (ReserveEvent::Dropped, _) => drop(self.by_master.remove(&master)),
             (ReserveEvent::Added(batch), Some(reserve)) => {
-                reserve
-                    .entries
-                    .extend(batch.tasks.iter().filter_map(|assigned| {
-                        let template = Arc::clone(batch.templates.get(&assigned.template)?);
-                        Some((
-                            assigned.task,
-                            ReserveEntry {
-                                assigned: assigned.clone(),
-                                template,
-                            },
-                        ))
-                    }));
+                reserve.entries.extend(batch.tasks.iter().filter_map(|assigned| {
+                    let template = Arc::clone(batch.templates.get(&assigned.template)?);
+                    Some((assigned.task, ReserveEntry { assigned: assigned.clone(), template }))
+                }));
             }
-            (ReserveEvent::Removed(tasks), Some(reserve)) => tasks
-                .iter()
-                .for_each(|task| drop(reserve.entries.remove(task))),
+            (ReserveEvent::Removed(tasks), Some(reserve)) => {
+                tasks.iter().for_each(|task| drop(reserve.entries.remove(task)))
+            }
             (ReserveEvent::Failures(counts), Some(reserve)) => {
                 reserve.failures = counts.iter().copied().collect()
             }
@@ -153,12 +138,11 @@ impl StoredReserves {
                     .or_default()
                     .push(*loss);
             }
-            (ReserveEvent::LossesReported, _) => self
-                .losses
-                .retain(|attempt, _| attempt.key.master != master),
+            (ReserveEvent::LossesReported, _) => {
+                self.losses.retain(|attempt, _| attempt.key.master != master)
+            }
             (ReserveEvent::Saved(task, attempt_no, saved), _) => {
-                self.saved
-                    .insert(AttemptId::new(master, *task, *attempt_no), saved.clone());
+                self.saved.insert(AttemptId::new(master, *task, *attempt_no), saved.clone());
             }
         }
     }
@@ -170,10 +154,7 @@ impl StoredReserves {
         for (master, reserve) in &self.by_master {
             add(*master, ReserveEvent::Contact(reserve.last_contact_ms));
             add(*master, ReserveEvent::Drained(reserve.drains.clone()));
-            add(
-                *master,
-                ReserveEvent::Failures(reserve.failures.clone().into_iter().collect()),
-            );
+            add(*master, ReserveEvent::Failures(reserve.failures.clone().into_iter().collect()));
             let entries = reserve.entries.values().cloned();
             for batch in ReserveBatch::cut(entries.map(|entry| (entry.assigned, entry.template))) {
                 add(*master, ReserveEvent::Added(batch));
@@ -185,10 +166,7 @@ impl StoredReserves {
             }
         }
         for (AttemptId { key, attempt_no }, saved) in &self.saved {
-            add(
-                key.master,
-                ReserveEvent::Saved(key.task, *attempt_no, saved.clone()),
-            );
+            add(key.master, ReserveEvent::Saved(key.task, *attempt_no, saved.clone()));
         }
         records
     }

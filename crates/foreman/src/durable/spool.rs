@@ -48,9 +48,7 @@ impl Spool {
             .flat_map(|run_result| run_result.files())
             .chain(self.reserves.saved_files())
             .map(|file| file.digest);
-        result_files
-            .chain(self.retained.keys().map(|(_, digest)| *digest))
-            .collect()
+        result_files.chain(self.retained.keys().map(|(_, digest)| *digest)).collect()
     }
 
     /// Returns the names of the projects that have results or files here. Leftovers of an old
@@ -62,11 +60,8 @@ impl Spool {
             .chain(self.reserves.saved.keys())
             .map(|attempt| attempt.key.master)
             .chain(self.retained.keys().map(|(master, _)| *master));
-        let current = masters.filter(|master| {
-            self.projects
-                .get(master)
-                .is_none_or(|project| !project.is_replaced)
-        });
+        let current = masters
+            .filter(|master| self.projects.get(master).is_none_or(|project| !project.is_replaced));
         current
             .map(|master| crate::links::projects::project_of(self, master).unwrap_or("unknown"))
             .collect()
@@ -74,11 +69,7 @@ impl Spool {
 
     /// Returns the number of tasks in `reserves`.
     pub fn reserved_count(&self) -> usize {
-        self.reserves
-            .by_master
-            .values()
-            .map(|reserve| reserve.entries.len())
-            .sum()
+        self.reserves.by_master.values().map(|reserve| reserve.entries.len()).sum()
     }
 
     /// Applies an event. This is deterministic, so replaying the journal rebuilds the same spool.
@@ -114,9 +105,7 @@ impl Spool {
                 self.lessees.remove(peer);
             }
             SpoolEvent::Kept(master, files) => {
-                let files = files
-                    .iter()
-                    .map(|file| ((*master, file.digest), file.bytes));
+                let files = files.iter().map(|file| ((*master, file.digest), file.bytes));
                 self.retained.extend(files);
             }
             SpoolEvent::Freed(master, files) => {
@@ -135,13 +124,10 @@ impl RecordedState for Spool {
         let masters = self.parent_by_master.iter();
         let master_records =
             masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
-        let results = self
-            .results
-            .iter()
-            .map(|(attempt, run_result)| SpooledResult {
-                attempt: *attempt,
-                ran: Arc::clone(run_result),
-            });
+        let results = self.results.iter().map(|(attempt, run_result)| SpooledResult {
+            attempt: *attempt,
+            ran: Arc::clone(run_result),
+        });
         let results = cut(results, SpooledResult::weight).into_iter();
         let lessees: BTreeSet<&Peer> = self.lessees.iter().collect();
         let mut retained: BTreeMap<MasterId, Vec<FileRef>> = BTreeMap::new();
@@ -163,11 +149,7 @@ impl RecordedState for Spool {
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
             .chain(retention_records)
-            .chain(
-                UsageRow::cut(self.usage.rows())
-                    .into_iter()
-                    .map(SpoolEvent::Used),
-            )
+            .chain(UsageRow::cut(self.usage.rows()).into_iter().map(SpoolEvent::Used))
             .chain(self.reserves.to_records())
             .collect()
     }

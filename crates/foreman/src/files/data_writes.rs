@@ -73,19 +73,9 @@ impl SiteWrites {
             Some(project) if peer.role != muster_proto::Role::Master => project,
             Some(_) | None => &peer.name,
         };
-        let is_local = links
-            .site
-            .as_ref()
-            .is_none_or(|own_site| *own_site == frame.place.site);
-        let child = links
-            .children
-            .link_to_site(&frame.place.site)
-            .filter(|_| !is_local);
-        let access = if is_local {
-            Access::Write(person)
-        } else {
-            Access::ProjectOnly
-        };
+        let is_local = links.site.as_ref().is_none_or(|own_site| *own_site == frame.place.site);
+        let child = links.children.link_to_site(&frame.place.site).filter(|_| !is_local);
+        let access = if is_local { Access::Write(person) } else { Access::ProjectOnly };
         let refusal = if !policy.permits(spool, frame.master, access) {
             WriteFailure::NotAllowed
         } else if !is_local && child.is_none() {
@@ -95,30 +85,15 @@ impl SiteWrites {
             let local_number = FIRST_REQUEST + self.accepted_count;
             let request = WriteRequest {
                 project: project.to_owned(),
-                frame: WriteData {
-                    ask: local_number,
-                    ..frame
-                },
+                frame: WriteData { ask: local_number, ..frame },
             };
             self.pending.insert(
                 local_number,
-                PendingWrite {
-                    parent,
-                    parent_number,
-                    child,
-                    request,
-                    pinned: None,
-                },
+                PendingWrite { parent, parent_number, child, request, pinned: None },
             );
             return Some(local_number);
         };
-        out.push(send_now(
-            parent,
-            DataWritten {
-                ask: parent_number,
-                result: Err(refusal),
-            },
-        ));
+        out.push(send_now(parent, DataWritten { ask: parent_number, result: Err(refusal) }));
         None
     }
 
@@ -130,13 +105,11 @@ impl SiteWrites {
         };
         // A request without a `write` has no file, and only checks the permissions or the storage.
         let write = pending.request.frame.write.as_deref();
-        let Some(file) = write
-            .filter(|write| write.sender_has_file)
-            .map(|write| write.version.file)
+        let Some(file) =
+            write.filter(|write| write.sender_has_file).map(|write| write.version.file)
         else {
-            let stored = write
-                .map(|write| write.version.file)
-                .filter(|file| cache.is_stored(file.digest));
+            let stored =
+                write.map(|write| write.version.file).filter(|file| cache.is_stored(file.digest));
             return pending.dispatch(cache, stored, out);
         };
         pending.pinned = Some(file.digest);
@@ -184,18 +157,12 @@ impl SiteWrites {
         answer: DataWritten,
         out: &mut Vec<Effect>,
     ) {
-        if self
-            .pending
-            .get(&answer.ask)
-            .is_some_and(|pending| pending.child == child)
+        if self.pending.get(&answer.ask).is_some_and(|pending| pending.child == child)
             && let Some(pending) = self.take(cache, answer.ask)
         {
             out.push(send_now(
                 pending.parent,
-                DataWritten {
-                    ask: pending.parent_number,
-                    ..answer
-                },
+                DataWritten { ask: pending.parent_number, ..answer },
             ));
         }
     }
@@ -204,9 +171,7 @@ impl SiteWrites {
     /// get their answers, and may decide to write a different result to the same place.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let requests = Vec::from_iter(
-            self.pending
-                .iter()
-                .map(|(number, pending)| (*number, pending.parent, pending.child)),
+            self.pending.iter().map(|(number, pending)| (*number, pending.parent, pending.child)),
         );
         for (number, parent, child) in requests {
             if parent == link {
@@ -225,19 +190,8 @@ impl SiteWrites {
         failure: WriteFailure,
         out: &mut Vec<Effect>,
     ) {
-        if let Some(PendingWrite {
-            parent,
-            parent_number,
-            ..
-        }) = self.take(cache, number)
-        {
-            out.push(send_now(
-                parent,
-                DataWritten {
-                    ask: parent_number,
-                    result: Err(failure),
-                },
-            ));
+        if let Some(PendingWrite { parent, parent_number, .. }) = self.take(cache, number) {
+            out.push(send_now(parent, DataWritten { ask: parent_number, result: Err(failure) }));
         }
     }
 

@@ -62,12 +62,7 @@ impl Foreman {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            links,
-            ..
-        } = self;
+        let Self { leases, cache, links, .. } = self;
         let is_disk_full = result == FetchResult::DiskFull;
         if is_disk_full {
             self.disk.note_waiting_input(digest);
@@ -77,9 +72,7 @@ impl Foreman {
             FetchCompletion::Stored(tasks) => {
                 let bytes = cache.bytes_of(digest).unwrap_or_default();
                 leases.admission.raise_limit(cache.bytes_needed(), bytes);
-                tasks
-                    .into_iter()
-                    .for_each(|key| inputs::note_input_arrived(leases, cache, key));
+                tasks.into_iter().for_each(|key| inputs::note_input_arrived(leases, cache, key));
             }
             FetchCompletion::Retry(streamed_to) => {
                 inputs::wait_for_input_again(leases, streamed_to);
@@ -98,11 +91,7 @@ impl Foreman {
                             .reserves
                             .saved_files()
                             .any(|file| file.digest == digest);
-                    let result = if is_conclusive {
-                        result
-                    } else {
-                        FetchResult::Failed
-                    };
+                    let result = if is_conclusive { result } else { FetchResult::Failed };
                     inputs::fail_input(
                         leases,
                         cache,
@@ -131,12 +120,7 @@ impl Foreman {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            journal,
-            ..
-        } = self;
+        let Self { leases, cache, journal, .. } = self;
         match leases.arrivals.finish_fetch(link, digest, result, out) {
             ResultFetchEnd::Stored(file, waiting_attempts) => {
                 for attempt in waiting_attempts {
@@ -148,8 +132,7 @@ impl Foreman {
                 // file (protect it from eviction) only while answering such requests, so that the
                 // cache can evict it afterwards if nothing needs it.
                 cache.insert_pinned(file);
-                self.data_requests
-                    .finish_fetch(cache, journal, link, digest, Ok(file), out);
+                self.data_requests.finish_fetch(cache, journal, link, digest, Ok(file), out);
                 cache.unpin(digest);
             }
 

@@ -115,9 +115,7 @@ impl DiskPressure {
         out: &mut Vec<Effect>,
     ) {
         if self.is_full() {
-            leases
-                .arrivals
-                .resume(|link| children.child_at(link).is_some(), out);
+            leases.arrivals.resume(|link| children.child_at(link).is_some(), out);
             self.has_waiting_results = leases.arrivals.fetches.lacks_space();
             self.waiting_inputs
                 .retain(|digest| cache.is_pinned(*digest) && !cache.is_stored(*digest));
@@ -140,17 +138,9 @@ impl DiskPressure {
         out: &mut Vec<Effect>,
     ) {
         let evicts_all = std::mem::take(&mut self.is_clean_requested) || self.is_full();
-        let evicted = if evicts_all {
-            cache.evict_all()
-        } else {
-            cache.evict()
-        };
+        let evicted = if evicts_all { cache.evict_all() } else { cache.evict() };
         let gate = Gate::Durable(journal.last());
-        out.extend(
-            evicted
-                .into_iter()
-                .map(|digest| Output::Forget { digest, gate }),
-        );
+        out.extend(evicted.into_iter().map(|digest| Output::Forget { digest, gate }));
     }
 }
 
@@ -206,21 +196,18 @@ fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
 /// download one of the remaining results.
 fn free_space_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     let space = cache.space();
-    let sizes = leases
-        .arrivals
-        .iter()
-        .filter(|(_, result)| !result.missing.is_empty())
-        .map(|(attempt, result)| {
+    let sizes = leases.arrivals.iter().filter(|(_, result)| !result.missing.is_empty()).map(
+        |(attempt, result)| {
             (
                 *attempt,
                 BTreeSet::from_iter(result.ran.files())
                     .iter()
                     .fold(0, |sum, file| file.bytes.saturating_add(sum)),
             )
-        });
-    let too_large: Vec<(AttemptId, u64)> = sizes
-        .filter(|(_, bytes)| space.is_too_small_for(*bytes))
-        .collect();
+        },
+    );
+    let too_large: Vec<(AttemptId, u64)> =
+        sizes.filter(|(_, bytes)| space.is_too_small_for(*bytes)).collect();
     for (attempt, bytes) in too_large {
         leases.arrivals.cancel(cache, links, attempt);
         if leases.has_lease(attempt) {
@@ -236,10 +223,7 @@ fn free_space_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut
     for key in
         leases_of_connected_parents(&leases.by_task, &links.parents, |lease| lease.pins_inputs)
     {
-        if matches!(
-            leases.by_task[&key].stage,
-            LeaseStage::Staging { .. } | LeaseStage::Ready
-        ) {
+        if matches!(leases.by_task[&key].stage, LeaseStage::Staging { .. } | LeaseStage::Ready) {
             leases.park(cache, key);
         } else {
             leases.unpin_inputs(cache, key);
@@ -256,11 +240,8 @@ pub(crate) fn end_stall(
     links: &mut SiteLinks,
     spool: &Spool,
 ) {
-    let bytes_of = |lease: &Lease| {
-        lease
-            .assigned()
-            .map_or(0, |task| input_bytes(&task.template, &task.body))
-    };
+    let bytes_of =
+        |lease: &Lease| lease.assigned().map_or(0, |task| input_bytes(&task.template, &task.body));
     // Unpin the inputs that workers have already downloaded. Workers do not report this, so
     // estimate it from the elapsed time. If the estimate is wrong, the worker gives the lease back.
     let worker_has_inputs = |lease: &Lease| {

@@ -67,15 +67,9 @@ pub(crate) fn send_retained(
     let belongs_to_peer = |(master, _): &(MasterId, Digest)| {
         peer.role == Role::Master && parents.is_route_to(link, *master)
     };
-    for retained in cut(
-        journal
-            .spool()
-            .retained
-            .keys()
-            .copied()
-            .filter(belongs_to_peer),
-        |_| RETAINED_ENTRY_BYTES,
-    ) {
+    for retained in cut(journal.spool().retained.keys().copied().filter(belongs_to_peer), |_| {
+        RETAINED_ENTRY_BYTES
+    }) {
         let frame = Inventory {
             held: Vec::new(),
             last: false,
@@ -117,14 +111,8 @@ pub(crate) fn free_outputs_of(
     master: MasterId,
     out: &mut Vec<Effect>,
 ) {
-    let retained_keys = journal
-        .spool()
-        .retained
-        .keys()
-        .filter(|(owner, _)| *owner == master);
-    for freed in cut(retained_keys.map(|(_, digest)| *digest), |_| {
-        RETAINED_ENTRY_BYTES
-    }) {
+    let retained_keys = journal.spool().retained.keys().filter(|(owner, _)| *owner == master);
+    for freed in cut(retained_keys.map(|(_, digest)| *digest), |_| RETAINED_ENTRY_BYTES) {
         free_retained(cache, journal, master, freed, out);
     }
 }

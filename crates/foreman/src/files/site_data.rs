@@ -101,14 +101,7 @@ fn send_found(
     out: &mut Vec<Effect>,
 ) {
     let request_number = request.request_number;
-    out.push(send_after(
-        journal.last(),
-        request.link,
-        FoundData {
-            ask: request_number,
-            found,
-        },
-    ));
+    out.push(send_after(journal.last(), request.link, FoundData { ask: request_number, found }));
 }
 
 impl ForwardedRequests {
@@ -116,13 +109,8 @@ impl ForwardedRequests {
         &mut self,
         predicate: impl Fn(&ForwardedRequest) -> bool,
     ) -> Vec<DataRequest> {
-        let matching = self
-            .pending
-            .values()
-            .filter(|forwarded| predicate(forwarded));
-        let matching = matching
-            .map(|forwarded| forwarded.request.clone())
-            .collect();
+        let matching = self.pending.values().filter(|forwarded| predicate(forwarded));
+        let matching = matching.map(|forwarded| forwarded.request.clone()).collect();
         self.pending.retain(|_, forwarded| !predicate(forwarded));
         matching
     }
@@ -141,16 +129,9 @@ impl ForwardedRequests {
         let Some(master) = find.master.filter(|_| links.parents.contains(link)) else {
             return;
         };
-        let request = DataRequest {
-            link,
-            request_number: find.ask,
-            master,
-            path: find.path.clone(),
-        };
-        let is_local = links
-            .site
-            .as_ref()
-            .is_none_or(|own_site| *own_site == find.site);
+        let request =
+            DataRequest { link, request_number: find.ask, master, path: find.path.clone() };
+        let is_local = links.site.as_ref().is_none_or(|own_site| *own_site == find.site);
         let access = match &find.person {
             Some(person) if is_local => Access::Read(Some(person)),
             Some(_) | None => Access::ProjectOnly,
@@ -166,21 +147,8 @@ impl ForwardedRequests {
         };
         self.forwarded_count += 1;
         let forwarded_number = FIRST_REQUEST + self.forwarded_count;
-        self.pending.insert(
-            forwarded_number,
-            ForwardedRequest {
-                request,
-                child,
-                digest: None,
-            },
-        );
-        out.push(send_now(
-            child,
-            FindData {
-                ask: forwarded_number,
-                ..find
-            },
-        ));
+        self.pending.insert(forwarded_number, ForwardedRequest { request, child, digest: None });
+        out.push(send_now(child, FindData { ask: forwarded_number, ..find }));
     }
 
     /// Handles a child foreman's reply: fetches the file if it was found, and relays the error
@@ -224,10 +192,7 @@ impl ForwardedRequests {
             out.push(send_after(
                 journal.last(),
                 link,
-                RetainFiles {
-                    master: request.master,
-                    files,
-                },
+                RetainFiles { master: request.master, files },
             ));
         }
     }

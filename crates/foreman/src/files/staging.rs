@@ -48,16 +48,11 @@ pub(crate) fn admit_parked(
         // Fetch no new inputs while results wait for space. Results have priority, because they
         // soon move on to the parent, and downloading them frees the workers' disks.
         if disk.has_refused_results()
-            && leases
-                .admission
-                .first()
-                .is_some_and(|key| missing_bytes(key) > 0)
+            && leases.admission.first().is_some_and(|key| missing_bytes(key) > 0)
         {
             return;
         }
-        let admitted = leases
-            .admission
-            .admit_next(cache.bytes_needed(), missing_bytes);
+        let admitted = leases.admission.admit_next(cache.bytes_needed(), missing_bytes);
         let Some(key) = admitted else { return };
         stage(leases, cache, parents, key, out);
     }
@@ -96,9 +91,6 @@ pub(crate) fn park_all_but_first(
     let is_staging = |lease: &Lease| matches!(lease.stage, LeaseStage::Staging { .. });
     let staging = leases.by_task.iter().filter(|(_, lease)| is_staging(lease));
     let staging: BTreeSet<TaskKey> = staging.map(|(key, _)| *key).collect();
-    staging
-        .into_iter()
-        .skip(1)
-        .for_each(|key| leases.park(cache, key));
+    staging.into_iter().skip(1).for_each(|key| leases.park(cache, key));
     leases.admission.limit(cache.bytes_needed());
 }

@@ -25,10 +25,7 @@ impl Foreman {
             return out.push(Output::Close { link, code });
         }
         let is_foreman = peer.role == Role::Foreman;
-        let child = self
-            .links
-            .children
-            .connect(link, peer.clone(), &mut self.leases.sched);
+        let child = self.links.children.connect(link, peer.clone(), &mut self.leases.sched);
         self.note_activity(|table| table.connect(link, child, peer));
         self.offers.set_connected(child, true);
         if is_foreman {
@@ -45,9 +42,7 @@ impl Foreman {
             lease.map_or(Span::ZERO, |lease| lease.unsaved_time(now))
         };
         if let Some(child) =
-            self.links
-                .children
-                .disconnect(now, link, &mut self.leases.sched, unsaved_time_of)
+            self.links.children.disconnect(now, link, &mut self.leases.sched, unsaved_time_of)
         {
             self.offers.set_connected(child, false);
         }
@@ -61,9 +56,7 @@ impl Foreman {
 
     /// Records how long a worker will run before it exits.
     pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span) {
-        self.links
-            .children
-            .set_time_left(now, link, time_left, &mut self.leases.sched);
+        self.links.children.set_time_left(now, link, time_left, &mut self.leases.sched);
         self.note_activity(|table| table.set_exit_time(link, now + time_left));
     }
 
@@ -74,8 +67,7 @@ impl Foreman {
         if self.links.children.child_at(link).is_none() {
             self.job_ends.apply_pool_report(&frame);
         }
-        self.pools
-            .set_reported(link, frame, &self.links.children, &mut self.leases.sched);
+        self.pools.set_reported(link, frame, &self.links.children, &mut self.leases.sched);
     }
 
     /// Reconciles the attempts that a child lists with the attempts that it should hold.
@@ -86,14 +78,7 @@ impl Foreman {
         inventory: &Inventory,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            links,
-            journal,
-            policy,
-            ..
-        } = self;
+        let Self { leases, cache, links, journal, policy, .. } = self;
         let Some(child) = links.children.child_at(link) else {
             return;
         };
@@ -134,19 +119,15 @@ impl Foreman {
         if !inventory.last {
             return;
         }
-        let missing = links
-            .children
-            .finish_inventory(child, inventory.settled, &mut leases.sched);
+        let missing = links.children.finish_inventory(child, inventory.settled, &mut leases.sched);
         for key in missing {
             losses::give_up_held(leases, cache, links, key, child, Loss::Forgotten);
         }
         // Stop waiting for this child once its inventory is `settled`, that is, final. A child
         // foreman sends an unsettled inventory while it still waits for its own children.
         if inventory.settled
-            && let (Some(awaited), Some(peer)) = (
-                self.awaited_inventories.as_mut(),
-                links.children.peer_of(child),
-            )
+            && let (Some(awaited), Some(peer)) =
+                (self.awaited_inventories.as_mut(), links.children.peer_of(child))
         {
             awaited.remove(peer);
         }
@@ -154,12 +135,7 @@ impl Foreman {
 
     /// Abandons the leases of children whose grace period has ended.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            links,
-            journal,
-            ..
-        } = self;
+        let Self { leases, links, journal, .. } = self;
         for expired in links.children.expire(now, &mut leases.sched) {
             if expired.is_removed {
                 site_rules::forget_offer(
@@ -197,10 +173,7 @@ impl Foreman {
     /// Ends the recovery after a restart, once every child has sent its inventory or timed out.
     /// Then sends each parent the site's final inventory.
     pub(crate) fn finish_restart(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Some(awaited) = self
-            .awaited_inventories
-            .take_if(|awaited| awaited.is_over(now))
-        else {
+        let Some(awaited) = self.awaited_inventories.take_if(|awaited| awaited.is_over(now)) else {
             return;
         };
         for peer in awaited.absent(&self.links.children) {
@@ -221,8 +194,7 @@ impl Foreman {
             return;
         };
         self.note_activity(|table| table.set_offer(link, &offer));
-        self.job_ends
-            .note_offer(now, link, &offer, &self.links.children);
+        self.job_ends.note_offer(now, link, &offer, &self.links.children);
         // An empty offer announces that the child is leaving.
         if offer.shapes.is_empty() {
             self.note_departure(now, link, Departure::Announced);
@@ -240,8 +212,7 @@ impl Foreman {
                 &offer,
             );
         }
-        self.pools
-            .add_sample(link, &offer, &self.links.children, &self.leases.sched);
+        self.pools.add_sample(link, &offer, &self.links.children, &self.leases.sched);
         self.offers.set_untrimmed_offer(child, link, offer);
         if self.policy.rules.cores_milli_max.is_some() {
             site_rules::limit_offers(

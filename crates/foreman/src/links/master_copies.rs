@@ -30,11 +30,7 @@ pub(crate) struct MasterCopies {
 
 impl MasterCopies {
     pub fn new(now: Time) -> Self {
-        Self {
-            started: now,
-            known_since: BTreeMap::new(),
-            raising_epoch: BTreeSet::new(),
-        }
+        Self { started: now, known_since: BTreeMap::new(), raising_epoch: BTreeSet::new() }
     }
 
     pub fn disconnect(&mut self, link: LinkId) {
@@ -84,20 +80,13 @@ impl MasterCopies {
             return out.push(Output::Close { link, code });
         }
         self.known_since.insert(announced.master, now);
-        journal.record(
-            SpoolEvent::Process(announced.master, announced.epoch, announced.process),
-            out,
-        );
+        journal
+            .record(SpoolEvent::Process(announced.master, announced.epoch, announced.process), out);
         // A reserve is a set of tasks that the site may start without the master. If there is one,
         // send no assignments until the new epoch is durable. Otherwise a worker could get a task
         // with epoch 5, the foreman could crash and recover with epoch 4, and the worker would
         // reject the reserve's tasks as stale.
-        if journal
-            .spool()
-            .reserves
-            .by_master
-            .contains_key(&announced.master)
-        {
+        if journal.spool().reserves.by_master.contains_key(&announced.master) {
             journal.hold_assignments();
         }
     }

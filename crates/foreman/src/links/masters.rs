@@ -43,9 +43,7 @@ pub(crate) fn add_template(
     template: Arc<Template>,
 ) {
     let master_state = links.masters.entry(master).or_default();
-    let previous = master_state
-        .templates
-        .insert(template_id, Arc::clone(&template));
+    let previous = master_state.templates.insert(template_id, Arc::clone(&template));
     if previous.is_none_or(|previous| previous == template) {
         return;
     }
@@ -71,9 +69,7 @@ pub(crate) fn retire_templates(
         }
         leases.release_class(retire.master, *template);
         for child_link in links.children.retire_template(retire.master, *template) {
-            links
-                .outbox
-                .retire_template(child_link, retire.master, *template);
+            links.outbox.retire_template(child_link, retire.master, *template);
         }
     }
 }
@@ -89,10 +85,7 @@ pub(crate) fn set_drains(
     out: &mut Vec<Effect>,
 ) {
     let master = drains.master;
-    let is_routed_elsewhere = links
-        .parents
-        .link_to(master)
-        .is_some_and(|route| route != link);
+    let is_routed_elsewhere = links.parents.link_to(master).is_some_and(|route| route != link);
     if !links.parents.contains(link) || is_routed_elsewhere {
         return;
     }
@@ -113,9 +106,6 @@ pub(crate) fn note_changed_drains(leases: &mut SiteLeases, parents: &mut ParentL
 
 /// Sends the drains of all masters to a child foreman that has just connected.
 pub(crate) fn send_drains(links: &SiteLinks, link: LinkId, out: &mut Vec<Effect>) {
-    let drains = links
-        .masters
-        .values()
-        .filter_map(|master_state| master_state.drains.clone());
+    let drains = links.masters.values().filter_map(|master_state| master_state.drains.clone());
     out.extend(drains.map(|drains| send_now(link, drains)));
 }

@@ -117,10 +117,7 @@ impl ChildOffers {
 
     fn have_all_children_stalled(&self) -> bool {
         !self.stalled_children.is_empty()
-            && self
-                .children
-                .values()
-                .all(|child| child.is_stalled || !child.is_connected)
+            && self.children.values().all(|child| child.is_stalled || !child.is_connected)
     }
 
     /// Returns each child's untrimmed offer.
@@ -160,9 +157,7 @@ impl ChildOffers {
             .filter(|child| child.is_connected && !child.is_quarantined && !child.is_withheld);
         for (worker, extra_count) in offering.flat_map(|child| &child.counted) {
             let count = sum.entry(worker).or_default();
-            *count = count
-                .saturating_add(*extra_count)
-                .min(WORKERS_PER_SHAPE_MAX);
+            *count = count.saturating_add(*extra_count).min(WORKERS_PER_SHAPE_MAX);
         }
         // Reverse the order, so that truncation keeps the largest workers.
         sum.into_iter()
@@ -189,10 +184,8 @@ impl ChildOffers {
     /// Returns the optional protocol features that both this foreman and at least one connected
     /// child support.
     fn capabilities(&self) -> Capabilities {
-        let offering = self
-            .children
-            .values()
-            .filter(|child| child.is_connected && !child.shapes.is_empty());
+        let offering =
+            self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());
         let mut child_capabilities = offering.map(|child| child.capabilities);
         let supported = Capabilities::ALL.within(child_capabilities.clone().collect());
         // `LEASES_AHEAD` lets a parent lease a task before its predecessors finish. Advertise it
@@ -223,13 +216,9 @@ impl ChildOffers {
 
     fn update_child(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {
         let offer = self.children.entry(child).or_default();
-        update_sum(&mut self.workers_by_shape, offer, |sum, workers| {
-            sum - workers
-        });
+        update_sum(&mut self.workers_by_shape, offer, |sum, workers| sum - workers);
         change(offer);
-        update_sum(&mut self.workers_by_shape, offer, |sum, workers| {
-            sum + workers
-        });
+        update_sum(&mut self.workers_by_shape, offer, |sum, workers| sum + workers);
         if offer.is_connected && offer.is_stalled {
             self.stalled_children.insert(child);
         } else {
@@ -254,10 +243,7 @@ impl ChildOffers {
             }
         }
         let clamp_count = |count: u64| count.min(u64::from(WORKERS_PER_SHAPE_MAX)) as u32;
-        shapes
-            .into_iter()
-            .map(|(shape, count)| (shape, clamp_count(count)))
-            .collect()
+        shapes.into_iter().map(|(shape, count)| (shape, clamp_count(count))).collect()
     }
 
     /// Ends the quarantines that have expired, and offers the resources of those children again.
@@ -304,11 +290,7 @@ impl ChildOffers {
             processor_level: self.processor_level(),
             capabilities: self.capabilities(),
             featured: self.featured(),
-            counted: if self.have_all_children_stalled() {
-                Vec::new()
-            } else {
-                self.counted()
-            },
+            counted: if self.have_all_children_stalled() { Vec::new() } else { self.counted() },
             sites: links.sites_below(),
             protection: links.children.protection(),
             is_disk_full,

@@ -51,14 +51,9 @@ impl ParentLinks {
     /// Adds the link to a parent, and routes `masters` through it.
     pub fn connect(&mut self, link: LinkId, peer: &Peer, masters: impl Iterator<Item = MasterId>) {
         self.peer_by_link.insert(link, peer.clone());
-        let parent = Parent {
-            link,
-            last_offer: None,
-            demand: Vec::new(),
-        };
+        let parent = Parent { link, last_offer: None, demand: Vec::new() };
         self.connected.insert(peer.clone(), parent);
-        self.link_by_master
-            .extend(masters.map(|master| (master, link)));
+        self.link_by_master.extend(masters.map(|master| (master, link)));
         self.request_update();
     }
 
@@ -110,16 +105,12 @@ impl ParentLinks {
 
     /// Returns each connected parent with its latest link.
     pub fn connected(&self) -> impl Iterator<Item = (&Peer, LinkId)> {
-        self.connected
-            .iter()
-            .map(|(peer, parent)| (peer, parent.link))
+        self.connected.iter().map(|(peer, parent)| (peer, parent.link))
     }
 
     /// Returns each master that can be reached, with the link to it.
     pub fn routes(&self) -> impl Iterator<Item = (MasterId, LinkId)> {
-        self.link_by_master
-            .iter()
-            .map(|(master, link)| (*master, *link))
+        self.link_by_master.iter().map(|(master, link)| (*master, *link))
     }
 
     /// Stores a parent's waiting tasks, for which this site may start workers.

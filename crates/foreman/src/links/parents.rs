@@ -30,15 +30,9 @@ impl Foreman {
         peer: Peer,
         out: &mut Vec<Effect>,
     ) {
-        let routed_masters = self
-            .journal
-            .spool()
-            .parent_by_master
-            .iter()
-            .filter(|(_, parent)| **parent == peer);
-        self.links
-            .parents
-            .connect(link, &peer, routed_masters.map(|(master, _)| *master));
+        let routed_masters =
+            self.journal.spool().parent_by_master.iter().filter(|(_, parent)| **parent == peer);
+        self.links.parents.connect(link, &peer, routed_masters.map(|(master, _)| *master));
         self.hand_over_reserves(link, out);
         self.leases.may_have_stranded |= !self.reserves.is_empty();
         if let Some(activity) = &mut self.activity {
@@ -108,14 +102,7 @@ impl Foreman {
         assign: Assign,
         out: &mut Vec<Effect>,
     ) {
-        let Assign {
-            master,
-            epoch,
-            templates,
-            tasks,
-            scarce,
-            usage_elsewhere,
-        } = assign;
+        let Assign { master, epoch, templates, tasks, scarce, usage_elsewhere } = assign;
         if !self.accept_master(link, master, epoch, out) {
             return;
         }
@@ -135,9 +122,7 @@ impl Foreman {
                 template,
             );
         }
-        self.leases
-            .sched
-            .set_usage_elsewhere(master, usage_elsewhere);
+        self.leases.sched.set_usage_elsewhere(master, usage_elsewhere);
         self.backlog.note_assignment(master, link);
         for task in tasks {
             // Skip an attempt that the site has already run from the reserve. The master sent this
@@ -167,10 +152,7 @@ impl Foreman {
             _ if self.links.parents.is_route_to(link, master) => None,
             Some(peer) => Some(peer.clone()),
             None => {
-                out.push(Output::Close {
-                    link,
-                    code: CloseCode::WrongRole,
-                });
+                out.push(Output::Close { link, code: CloseCode::WrongRole });
                 return false;
             }
         };
@@ -183,10 +165,8 @@ impl Foreman {
             // Drop the reserve, because the new parent was never told what it contains.
             self.drop_reserve(master, out);
             self.links.parents.set_route(master, &peer);
-            self.journal
-                .record(SpoolEvent::Met(master, peer.clone()), out);
-            self.policy
-                .set_weight(&mut self.leases.sched, self.journal.spool(), master);
+            self.journal.record(SpoolEvent::Met(master, peer.clone()), out);
+            self.policy.set_weight(&mut self.leases.sched, self.journal.spool(), master);
             projects::forward_project(&self.links.children, self.journal.spool(), master, out);
             // Hold assignments until the new route (the `Met` record) is durable. Otherwise the
             // foreman would not know this master after a crash, and would refuse its results.
@@ -208,20 +188,8 @@ impl Foreman {
         is_scarce: bool,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            cache,
-            links,
-            journal,
-            policy,
-            ..
-        } = self;
-        let Assigned {
-            task,
-            attempt_no,
-            template: template_id,
-            body,
-        } = assigned;
+        let Self { leases, cache, links, journal, policy, .. } = self;
+        let Assigned { task, attempt_no, template: template_id, body } = assigned;
         let key = TaskKey { master, task };
         match long_runs::resolve_precedence(
             now,
@@ -242,13 +210,7 @@ impl Foreman {
             master_state.and_then(|master_state| master_state.templates.get(&template_id).cloned());
         let has_predecessors = !body.dependencies.is_empty();
         // A refused task that still has unfinished predecessors is reported as returned, not lost.
-        let refusal = |loss| {
-            AttemptEnd::Lost(if has_predecessors {
-                Loss::Returned
-            } else {
-                loss
-            })
-        };
+        let refusal = |loss| AttemptEnd::Lost(if has_predecessors { Loss::Returned } else { loss });
         let Some(template) = template else {
             return links.report(key, attempt_no, refusal(Loss::Forgotten));
         };
@@ -261,15 +223,8 @@ impl Foreman {
         // How often the task has already been moved away from a suspect host.
         let moves = body.progress.as_ref().map_or(0, |progress| progress.moves);
         leases.sched.note_moves(key, moves);
-        let assigned_task = AssignedTask {
-            is_scarce,
-            template_id,
-            template,
-            body,
-        };
-        leases
-            .by_task
-            .insert(key, Lease::new(attempt_no, assigned_task));
+        let assigned_task = AssignedTask { is_scarce, template_id, template, body };
+        leases.by_task.insert(key, Lease::new(attempt_no, assigned_task));
         if has_predecessors {
             leases_ahead::await_predecessors(now, leases, cache, links, journal, key, out);
         } else {
@@ -284,12 +239,7 @@ impl Foreman {
         announced: ProjectInfo,
         out: &mut Vec<Effect>,
     ) {
-        let Self {
-            leases,
-            links,
-            journal,
-            ..
-        } = self;
+        let Self { leases, links, journal, .. } = self;
         let Some(parent) = links.parents.peer_at(link) else {
             return;
         };
@@ -303,8 +253,7 @@ impl Foreman {
                     retention::free_outputs_of(&mut self.cache, journal, master, out);
                 }
                 journal.record(SpoolEvent::Project(project), out);
-                self.policy
-                    .set_weight(&mut leases.sched, journal.spool(), master);
+                self.policy.set_weight(&mut leases.sched, journal.spool(), master);
                 projects::forward_project(&links.children, journal.spool(), master, out);
             }
         }

@@ -28,12 +28,7 @@ pub(crate) fn replaced_projects(
             && (known.owner.is_none() || known.owner == project.owner)
     };
     let replaced = known_projects(spool).into_iter().filter(is_replaced);
-    replaced
-        .map(|known| ProjectInfo {
-            is_replaced: true,
-            ..known
-        })
-        .collect()
+    replaced.map(|known| ProjectInfo { is_replaced: true, ..known }).collect()
 }
 
 /// Sends a master's project information to the child foremen.
@@ -51,57 +46,36 @@ pub(crate) fn forward_project(
 
 /// Sends all known projects to a child foreman that has just connected.
 pub(crate) fn send_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) {
-    out.extend(
-        known_projects(spool)
-            .into_iter()
-            .map(|project| send_now(link, project)),
-    );
+    out.extend(known_projects(spool).into_iter().map(|project| send_now(link, project)));
 }
 
 /// Returns the name of a master's project. Returns `None` if the parent is an older foreman
 /// (protocol version 8), which does not relay the name.
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     let announced_name = spool.projects.get(&master).map(|project| &project.name);
-    let parent = spool
-        .parent_by_master
-        .get(&master)
-        .filter(|peer| peer.role == Role::Master);
-    announced_name
-        .or(parent.map(|peer| &peer.name))
-        .map(String::as_str)
+    let parent = spool.parent_by_master.get(&master).filter(|peer| peer.role == Role::Master);
+    announced_name.or(parent.map(|peer| &peer.name)).map(String::as_str)
 }
 
 /// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
 /// the project is unknown.
 pub(crate) fn charged_project(spool: &Spool, master: MasterId) -> &str {
-    let parent = spool
-        .parent_by_master
-        .get(&master)
-        .map(|peer| peer.name.as_str());
+    let parent = spool.parent_by_master.get(&master).map(|peer| peer.name.as_str());
     project_of(spool, master).or(parent).unwrap_or_default()
 }
 
 fn project_info(spool: &Spool, master: MasterId) -> Option<ProjectInfo> {
     spool.projects.get(&master).cloned().or_else(|| {
         let name = project_of(spool, master)?.to_owned();
-        Some(ProjectInfo {
-            master,
-            name,
-            owner: None,
-            is_replaced: false,
-        })
+        Some(ProjectInfo { master, name, owner: None, is_replaced: false })
     })
 }
 
 fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
-    let unannounced = spool
-        .parent_by_master
-        .keys()
-        .filter(|master| !spool.projects.contains_key(master));
+    let unannounced =
+        spool.parent_by_master.keys().filter(|master| !spool.projects.contains_key(master));
     let masters = spool.projects.keys().chain(unannounced);
-    masters
-        .filter_map(|master| project_info(spool, *master))
-        .collect()
+    masters.filter_map(|master| project_info(spool, *master)).collect()
 }
 
 /// If any task is queued, evicts the leases of replaced projects: all waiting leases, and as many
@@ -118,13 +92,8 @@ pub(crate) fn evict_replaced_projects(
     if !leases.may_have_replaced_project || leases.sched.counts().ready == 0 {
         return;
     }
-    let is_replaced = |master| {
-        journal
-            .spool()
-            .projects
-            .get(&master)
-            .is_some_and(|project| project.is_replaced)
-    };
+    let is_replaced =
+        |master| journal.spool().projects.get(&master).is_some_and(|project| project.is_replaced);
     let replaced_leases = leases
         .by_task
         .iter()

@@ -46,11 +46,7 @@ impl SiteLinks {
             self.parents.note_refusal(key.master);
         }
         if let Some(link) = self.parents.link_to(key.master) {
-            let report = AttemptReport {
-                task: key.task,
-                attempt_no,
-                end,
-            };
+            let report = AttemptReport { task: key.task, attempt_no, end };
             self.outbox.report(link, key.master, report);
         }
     }

@@ -130,18 +130,12 @@ impl SitePolicy {
     /// Returns whether the rules allow an access by the project of `master`. All checks of people
     /// and projects are made here.
     pub fn permits(&self, spool: &Spool, master: MasterId, access: Access<'_>) -> bool {
-        let rule = self
-            .rules
-            .projects
-            .as_ref()
-            .zip(projects::project_of(spool, master));
+        let rule = self.rules.projects.as_ref().zip(projects::project_of(spool, master));
         rule.is_none_or(|(projects, name)| (projects.allows)(name)) && self.permits_person(access)
     }
 
     fn permits_person(&self, access: Access<'_>) -> bool {
-        let SiteRules {
-            people, writers, ..
-        } = &self.rules;
+        let SiteRules { people, writers, .. } = &self.rules;
         match access {
             Access::Run(person) | Access::Read(person) => people.allow_person(person),
             Access::Write(person) => people.allow_person(person) && writers.allow_person(person),
@@ -163,18 +157,13 @@ impl SitePolicy {
 
     pub fn has_budget(&self, spool: &Spool, master: MasterId, person: Option<&str>) -> bool {
         !self.spent_budgets.iter().any(|budget| {
-            budget.covers(
-                projects::charged_project(spool, master),
-                person.unwrap_or(OWNER),
-            )
+            budget.covers(projects::charged_project(spool, master), person.unwrap_or(OWNER))
         })
     }
 
     /// Returns whether a site-wide budget is used up.
     pub fn is_site_budget_spent(&self) -> bool {
-        self.spent_budgets
-            .iter()
-            .any(|budget| budget.project.is_none() && budget.person.is_none())
+        self.spent_budgets.iter().any(|budget| budget.project.is_none() && budget.person.is_none())
     }
 
     /// Returns whether the site may start tasks.
@@ -272,27 +261,16 @@ pub(crate) fn limit_offers(
     policy: &SitePolicy,
 ) {
     let mut millicores_left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
-    for UntrimmedOffer {
-        child,
-        link,
-        mut offer,
-    } in offers.untrimmed_offers()
-    {
+    for UntrimmedOffer { child, link, mut offer } in offers.untrimmed_offers() {
         offer.shapes = trim_shapes(&offer.shapes, &mut millicores_left);
         // Workers with user-defined resources are listed in both `shapes` and `counted`, so trim
         // `counted` too. Cap each entry's cores at those of the largest worker left in `shapes`, or
         // drop all entries if no worker is left.
-        let largest_cores_milli = offer
-            .shapes
-            .iter()
-            .map(|(shape, _)| shape.cores_milli)
-            .max();
+        let largest_cores_milli = offer.shapes.iter().map(|(shape, _)| shape.cores_milli).max();
         offer.counted.retain(|_| largest_cores_milli.is_some());
         for (worker, _) in &mut offer.counted {
-            worker.shape.cores_milli = worker
-                .shape
-                .cores_milli
-                .min(largest_cores_milli.unwrap_or(0));
+            worker.shape.cores_milli =
+                worker.shape.cores_milli.min(largest_cores_milli.unwrap_or(0));
         }
         set_offer(offers, sched, links, pools, child, link, &offer);
     }
@@ -320,9 +298,8 @@ fn trim_shapes(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(R
     let mut trimmed: BTreeMap<Resources, u32> = BTreeMap::new();
     for (shape, workers) in shapes {
         let cores = u64::from(shape.cores_milli).max(1);
-        let whole_workers = u32::try_from(*millicores_left / cores)
-            .unwrap_or(u32::MAX)
-            .min(*workers);
+        let whole_workers =
+            u32::try_from(*millicores_left / cores).unwrap_or(u32::MAX).min(*workers);
         *millicores_left -= u64::from(whole_workers) * cores;
         if whole_workers > 0 {
             *trimmed.entry(*shape).or_default() += whole_workers;
@@ -330,10 +307,7 @@ fn trim_shapes(shapes: &[(Resources, u32)], millicores_left: &mut u64) -> Vec<(R
         // Offer the remainder as one worker with fewer cores.
         if whole_workers < *workers && *millicores_left > 0 {
             let cores_milli = u32::try_from(*millicores_left).unwrap_or(u32::MAX);
-            let partial_worker = Resources {
-                cores_milli,
-                ..*shape
-            };
+            let partial_worker = Resources { cores_milli, ..*shape };
             *trimmed.entry(partial_worker).or_default() += 1;
             *millicores_left = 0;
         }
@@ -356,10 +330,7 @@ mod tests {
         // Of 10 cores, the first offer (one 4-core worker) takes 4. The second (three such workers)
         // is cut to the other 6, and the third gets nothing.
         let mut millicores_left = 10_000;
-        assert_eq!(
-            trim_shapes(&[(shape(4), 1)], &mut millicores_left),
-            [(shape(4), 1)]
-        );
+        assert_eq!(trim_shapes(&[(shape(4), 1)], &mut millicores_left), [(shape(4), 1)]);
         assert_eq!(
             trim_shapes(&[(shape(4), 3)], &mut millicores_left),
             [(shape(2), 1), (shape(4), 1)]

@@ -46,10 +46,7 @@ impl Foreman {
         let Some(stored) = spool.reserves.by_master.get(&master) else {
             return true;
         };
-        let is_replaced = spool
-            .projects
-            .get(&master)
-            .is_some_and(|project| project.is_replaced);
+        let is_replaced = spool.projects.get(&master).is_some_and(|project| project.is_replaced);
         let has_entries = !stored.entries.is_empty();
         let mut since_contact =
             Span::millis(wall.ms_at(now).saturating_sub(stored.last_contact_ms));
@@ -62,11 +59,8 @@ impl Foreman {
         if has_entries {
             self.reserves.schedule_check(
                 now,
-                now + (if is_connected {
-                    CONTACT_INTERVAL
-                } else {
-                    RESERVE_LIFETIME
-                } - since_contact),
+                now + (if is_connected { CONTACT_INTERVAL } else { RESERVE_LIFETIME }
+                    - since_contact),
             );
         }
         is_replaced || !is_connected && since_contact >= RESERVE_LIFETIME
@@ -107,9 +101,7 @@ impl Foreman {
                 let master_state = self.links.masters.entry(master).or_default();
                 master_state.epoch = master_state.epoch.max(*epoch);
             }
-            self.leases
-                .sched
-                .set_drains(master, &stored.drains, self.config.wall);
+            self.leases.sched.set_drains(master, &stored.drains, self.config.wall);
             // Fair sharing normally counts what each submitter uses at other sites. Clear those
             // numbers, because they cannot be updated without the master.
             self.leases.sched.set_usage_elsewhere(master, Vec::new());
@@ -119,25 +111,18 @@ impl Foreman {
             let mut tasks_by_submitter = BTreeMap::new();
             let sort_keys = stored.entries.iter().map(|(task, entry)| {
                 let priority = Reverse(entry.template.policy.priority);
-                let round: &mut u64 = tasks_by_submitter
-                    .entry((priority, &entry.template.submitter))
-                    .or_default();
+                let round: &mut u64 =
+                    tasks_by_submitter.entry((priority, &entry.template.submitter)).or_default();
                 *round += 1;
                 (priority, *round, *task)
             });
-            reserve.pending = BTreeSet::from_iter(sort_keys)
-                .into_iter()
-                .rev()
-                .map(|(.., task)| task)
-                .collect();
+            reserve.pending =
+                BTreeSet::from_iter(sort_keys).into_iter().rev().map(|(.., task)| task).collect();
         }
         // `pending` is in reverse order, so the next tasks are at its end.
-        let batch = reserve.pending.split_off(
-            reserve
-                .pending
-                .len()
-                .saturating_sub(PLACEMENTS_PER_CALL_MAX),
-        );
+        let batch = reserve
+            .pending
+            .split_off(reserve.pending.len().saturating_sub(PLACEMENTS_PER_CALL_MAX));
         self.leases.needs_tick |= !reserve.pending.is_empty();
         for task in batch.into_iter().rev() {
             self.lease_entry(master, task, out);
@@ -150,10 +135,7 @@ impl Foreman {
         let Some(entry) = entries_with_inputs(&self.cache, spool.reserves.entry(key)).next() else {
             return;
         };
-        let attempt = AttemptId {
-            key,
-            attempt_no: entry.assigned.attempt_no,
-        };
+        let attempt = AttemptId { key, attempt_no: entry.assigned.attempt_no };
         let loss_count = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
         if loss_count > SITE_RESTARTS_MAX
             || self.is_under_way(attempt)
@@ -168,16 +150,8 @@ impl Foreman {
             body: entry.assigned.body.clone(),
             is_scarce: false,
         };
-        self.leases
-            .by_task
-            .insert(key, Lease::new(attempt.attempt_no, assigned_task));
-        staging::stage(
-            &mut self.leases,
-            &mut self.cache,
-            &self.links.parents,
-            key,
-            out,
-        );
+        self.leases.by_task.insert(key, Lease::new(attempt.attempt_no, assigned_task));
+        staging::stage(&mut self.leases, &mut self.cache, &self.links.parents, key, out);
     }
 
     /// Returns whether the site has a lease for the attempt's task, or a result for the attempt.
@@ -196,25 +170,15 @@ impl Foreman {
     /// There is one exception when the master has reconnected: an attempt that was lost or
     /// interrupted at this site keeps its lease, which the master then takes over.
     pub(super) fn deactivate(&mut self, master: MasterId) {
-        let Some(reserve) = self
-            .reserves
-            .by_master
-            .get_mut(&master)
-            .filter(|reserve| reserve.is_active)
+        let Some(reserve) =
+            self.reserves.by_master.get_mut(&master).filter(|reserve| reserve.is_active)
         else {
             return;
         };
         (reserve.is_active, reserve.pending) = (false, Vec::new());
-        let Self {
-            leases,
-            cache,
-            links,
-            ..
-        } = self;
-        let (stored, is_connected) = (
-            &self.journal.spool().reserves,
-            links.parents.link_to(master).is_some(),
-        );
+        let Self { leases, cache, links, .. } = self;
+        let (stored, is_connected) =
+            (&self.journal.spool().reserves, links.parents.link_to(master).is_some());
         for (attempt, _) in stored.entries(master) {
             let is_waiting = leases.by_task.get(&attempt.key).is_some_and(|lease| {
                 lease.attempt_no == attempt.attempt_no

@@ -44,11 +44,7 @@ impl Foreman {
             return;
         };
         let is_connected = self.links.parents.link_to(key.master).is_some();
-        let has_retries = task
-            .body
-            .progress
-            .as_ref()
-            .map_or(0, |progress| progress.failures)
+        let has_retries = task.body.progress.as_ref().map_or(0, |progress| progress.failures)
             < task.template.policy.retries;
         if let Some(limit) = task.template.failure_limit
             && !(is_connected && has_retries)

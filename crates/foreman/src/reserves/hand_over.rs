@@ -16,16 +16,10 @@ impl Foreman {
     /// runs were lost and which tasks never started. The caller then sends the results and the
     /// leases.
     pub(crate) fn hand_over_reserves(&mut self, link: LinkId, out: &mut Vec<Effect>) {
-        let routes = self
-            .links
-            .parents
-            .routes()
-            .filter(|(_, route)| *route == link);
+        let routes = self.links.parents.routes().filter(|(_, route)| *route == link);
         for master in Vec::from_iter(routes.map(|(master, _)| master)) {
             self.deactivate(master);
-            self.leases
-                .unconfirmed_ends
-                .retain(|end| end.key.master != master);
+            self.leases.unconfirmed_ends.retain(|end| end.key.master != master);
             if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
                 reserve.inputs.resume();
             }
@@ -35,11 +29,7 @@ impl Foreman {
                 .entries(master)
                 .map(|(attempt, _)| attempt)
                 .partition(|attempt| stored.has_run(*attempt) || self.is_under_way(*attempt));
-            self.remove_entries(
-                master,
-                used.iter().map(|attempt| attempt.key.task).collect(),
-                out,
-            );
+            self.remove_entries(master, used.iter().map(|attempt| attempt.key.task).collect(), out);
             self.report_losses(link, master, out);
             // After a restart, do not report tasks as unstarted until all workers have listed their
             // attempts, because any of the tasks may turn out to be running.
@@ -50,10 +40,7 @@ impl Foreman {
                     out.push(send_after(
                         self.journal.last(),
                         link,
-                        Inventory {
-                            reserved,
-                            ..Inventory::default()
-                        },
+                        Inventory { reserved, ..Inventory::default() },
                     ));
                 }
             }
@@ -77,10 +64,7 @@ impl Foreman {
             out.push(send_after(
                 self.journal.last(),
                 link,
-                Inventory {
-                    lost,
-                    ..Inventory::default()
-                },
+                Inventory { lost, ..Inventory::default() },
             ));
         }
     }

@@ -56,9 +56,7 @@ impl Foreman {
         if self.reserves.is_empty() {
             return;
         }
-        let Self {
-            reserves, cache, ..
-        } = self;
+        let Self { reserves, cache, .. } = self;
         let is_disk_short = self.disk.is_full() || cache.exceeds_disk_limit();
         let lacks_space = is_disk_short || self.journal.spool().results.len() >= RESULTS_HELD_MAX;
         self.leases.needs_tick |=
@@ -86,9 +84,7 @@ impl Foreman {
                 check_times.extend([inputs.paused_until, inputs.kept_until]);
             }
         }
-        check_times
-            .into_iter()
-            .for_each(|at| reserves.schedule_check(now, at));
+        check_times.into_iter().for_each(|at| reserves.schedule_check(now, at));
     }
 }
 
@@ -100,20 +96,10 @@ pub(super) fn entries_with_inputs<'a>(
     // Remembers whether each template's files are stored, so that they are checked only once.
     let mut by_template = BTreeMap::new();
     entries.into_iter().filter(move |entry| {
-        let has_template_files = || {
-            entry
-                .template
-                .files()
-                .all(|input| cache.is_stored(input.file.digest))
-        };
-        *by_template
-            .entry(entry.assigned.template)
-            .or_insert_with(has_template_files)
-            && entry
-                .assigned
-                .body
-                .files()
-                .all(|input| cache.is_stored(input.file.digest))
+        let has_template_files =
+            || entry.template.files().all(|input| cache.is_stored(input.file.digest));
+        *by_template.entry(entry.assigned.template).or_insert_with(has_template_files)
+            && entry.assigned.body.files().all(|input| cache.is_stored(input.file.digest))
     })
 }
 
@@ -123,14 +109,9 @@ impl ReserveInputs {
         let entry_count = self.entries_per_template.entry(task.template).or_default();
         *entry_count += 1;
         // Only the first entry that uses a template adds the template's files.
-        let template_files = (*entry_count == 1)
-            .then_some(template)
-            .into_iter()
-            .flat_map(Template::files);
-        for file in template_files
-            .chain(task.body.files())
-            .map(|input| input.file)
-        {
+        let template_files =
+            (*entry_count == 1).then_some(template).into_iter().flat_map(Template::files);
+        for file in template_files.chain(task.body.files()).map(|input| input.file) {
             let (_, ref_count) = self.files.entry(file.digest).or_insert_with(|| {
                 self.last_number += 1;
                 let queued = QueuedFile {
@@ -153,22 +134,15 @@ impl ReserveInputs {
 
     /// Undoes [`ReserveInputs::add`].
     pub fn remove(&mut self, cache: &mut Cache, entry: &ReserveEntry) {
-        let entry_count = self
-            .entries_per_template
-            .remove(&entry.assigned.template)
-            .unwrap_or(0);
+        let entry_count = self.entries_per_template.remove(&entry.assigned.template).unwrap_or(0);
         if entry_count > 1 {
-            self.entries_per_template
-                .insert(entry.assigned.template, entry_count - 1);
+            self.entries_per_template.insert(entry.assigned.template, entry_count - 1);
         }
         // Only the last entry that uses a template removes the template's files.
-        let template_files = (entry_count == 1)
-            .then_some(&*entry.template)
-            .into_iter()
-            .flat_map(Template::files);
-        for digest in template_files
-            .chain(entry.assigned.body.files())
-            .map(|input| input.file.digest)
+        let template_files =
+            (entry_count == 1).then_some(&*entry.template).into_iter().flat_map(Template::files);
+        for digest in
+            template_files.chain(entry.assigned.body.files()).map(|input| input.file.digest)
         {
             let Some((queued, ref_count)) = self.files.get_mut(&digest) else {
                 continue;
@@ -187,9 +161,7 @@ impl ReserveInputs {
 
     /// Unpins all files.
     pub fn unpin_all(self, cache: &mut Cache) {
-        self.pinned
-            .iter()
-            .for_each(|queued| cache.unpin_as_oldest(queued.file.digest));
+        self.pinned.iter().for_each(|queued| cache.unpin_as_oldest(queued.file.digest));
     }
 
     /// Lets downloads start again immediately after a reconnect.

@@ -39,11 +39,7 @@ pub(crate) fn is_kept_at_site(
     let is_suitable = || {
         lease.assigned().is_none_or(|task| {
             task.template.suits_reserve()
-                && task
-                    .body
-                    .progress
-                    .as_ref()
-                    .is_none_or(|progress| !progress.is_counted)
+                && task.body.progress.as_ref().is_none_or(|progress| !progress.is_counted)
         })
     };
     spool.reserves.by_master.contains_key(&key.master)
@@ -59,10 +55,7 @@ impl Foreman {
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for UnconfirmedEnd { key, lease, end } in std::mem::take(&mut self.leases.unconfirmed_ends)
         {
-            let attempt = AttemptId {
-                key,
-                attempt_no: lease.attempt_no,
-            };
+            let attempt = AttemptId { key, attempt_no: lease.attempt_no };
             let spooled = self.journal.spool().results.get(&attempt).cloned();
             // An interrupted run's result leaves the spool when the master acknowledges it.
             let is_confirmed = end == EarlyEnd::Interrupted && spooled.is_none();
@@ -79,24 +72,18 @@ impl Foreman {
             }
             if self.links.parents.link_to(key.master).is_some() {
                 // The master may still confirm the report, so keep waiting.
-                self.leases
-                    .unconfirmed_ends
-                    .push(UnconfirmedEnd { key, lease, end });
+                self.leases.unconfirmed_ends.push(UnconfirmedEnd { key, lease, end });
             } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
                 if let EarlyEnd::Lost(loss) = end {
                     self.restart(key.master, entry, Some(loss), out);
                 } else if let Some(run_result) = spooled
                     && self.requeue_with_checkpoint(
-                        &SpooledResult {
-                            attempt,
-                            ran: run_result,
-                        },
+                        &SpooledResult { attempt, ran: run_result },
                         entry,
                         out,
                     )
                 {
-                    self.journal
-                        .record(SpoolEvent::Released(vec![attempt]), out);
+                    self.journal.record(SpoolEvent::Released(vec![attempt]), out);
                 }
             }
         }
@@ -105,11 +92,9 @@ impl Foreman {
     /// Stops tracking the lost runs that were reported to `master`. Called for each `Reserve`
     /// frame, because the master answers every loss report with such a frame.
     pub(super) fn confirm_losses(&mut self, master: MasterId) {
-        self.leases
-            .unconfirmed_ends
-            .retain(|UnconfirmedEnd { key, end, .. }| {
-                key.master != master || *end == EarlyEnd::Interrupted
-            });
+        self.leases.unconfirmed_ends.retain(|UnconfirmedEnd { key, end, .. }| {
+            key.master != master || *end == EarlyEnd::Interrupted
+        });
     }
 
     /// Resumes the interrupted tasks whose masters are disconnected. Returns the remaining results,
@@ -125,9 +110,7 @@ impl Foreman {
                     .entry_to_restart(result.attempt, self.leases.by_task.get(&result.attempt.key));
                 !entry.is_some_and(|entry| self.requeue_with_checkpoint(result, entry, out))
             });
-            results
-                .iter_mut()
-                .for_each(|result| self.merge_saved(result));
+            results.iter_mut().for_each(|result| self.merge_saved(result));
         }
         results
     }
@@ -143,11 +126,7 @@ impl Foreman {
             let finished = attempts.filter(|attempt| {
                 attempt.key.master == master && self.entry_of(*attempt).is_some()
             });
-            self.remove_entries(
-                master,
-                finished.map(|attempt| attempt.key.task).collect(),
-                out,
-            );
+            self.remove_entries(master, finished.map(|attempt| attempt.key.task).collect(), out);
         }
     }
 
@@ -213,12 +192,7 @@ impl Foreman {
         {
             return false;
         }
-        let entry_checkpoint = entry
-            .assigned
-            .body
-            .checkpoint()
-            .cloned()
-            .unwrap_or_default();
+        let entry_checkpoint = entry.assigned.body.checkpoint().cloned().unwrap_or_default();
         let (gained_time, interval) = (
             saved_time(run_result) - entry_checkpoint.run_time,
             entry.template.checkpoint_interval,
@@ -228,19 +202,10 @@ impl Foreman {
         let is_planned = entry_checkpoint.is_periodic_stop(interval, run_result)
             || gained_time > Span::ZERO
                 && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
-        entry
-            .assigned
-            .body
-            .progress
-            .get_or_insert_default()
-            .checkpoint = Some(entry_checkpoint.after_interruption(interval, run_result));
+        entry.assigned.body.progress.get_or_insert_default().checkpoint =
+            Some(entry_checkpoint.after_interruption(interval, run_result));
         self.end_finished_lease(attempt, run_result, out);
-        self.restart(
-            key.master,
-            entry,
-            (!is_planned).then_some(Loss::Evicted),
-            out,
-        );
+        self.restart(key.master, entry, (!is_planned).then_some(Loss::Evicted), out);
         // Of this run and the old `SavedRun`, keep the one with more progress, and unpin the files
         // of the other.
         let mut superseded_run = Some(Arc::clone(run_result));
@@ -252,10 +217,7 @@ impl Foreman {
             let unreported_time =
                 old_saved_run.map_or(gained_time, |old| old.unreported_time + gained_time);
             superseded_run = old_saved_run.map(|old| Arc::clone(&old.ran));
-            let new_saved_run = SavedRun {
-                ran: Arc::clone(run_result),
-                unreported_time,
-            };
+            let new_saved_run = SavedRun { ran: Arc::clone(run_result), unreported_time };
             self.record_reserve(
                 key.master,
                 ReserveEvent::Saved(key.task, attempt.attempt_no, new_saved_run),
@@ -284,10 +246,7 @@ impl Foreman {
         } else if saved_time(&result.ran) < saved_time(&saved.ran) {
             std::mem::swap(&mut result.ran, &mut saved.ran);
         }
-        saved
-            .ran
-            .files()
-            .for_each(|file| self.cache.unpin(file.digest));
+        saved.ran.files().for_each(|file| self.cache.unpin(file.digest));
     }
 
     /// Returns a reserve entry for the attempt, or `None` if the site may not restart it on its
@@ -329,12 +288,7 @@ impl Foreman {
         loss: Option<Loss>,
         out: &mut Vec<Effect>,
     ) {
-        let Assigned {
-            task,
-            attempt_no,
-            template,
-            ..
-        } = entry.assigned;
+        let Assigned { task, attempt_no, template, .. } = entry.assigned;
         if let Some(loss) = loss {
             self.record_reserve(master, ReserveEvent::Lost(task, attempt_no, loss), out);
         }
@@ -352,7 +306,5 @@ impl Foreman {
 
 /// Returns the run time saved in a run's checkpoint, or zero if it has none.
 fn saved_time(run_result: &RunResult) -> Span {
-    run_result
-        .checkpoint()
-        .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+    run_result.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

@@ -61,13 +61,11 @@ impl ActivityReporter {
     /// loads (guarantee F6).
     pub fn report(&mut self, leases: &SiteLeases, links: &SiteLinks, out: &mut Vec<Effect>) {
         let sites = self.site_activities(leases, links);
-        self.last_sent
-            .retain(|link, _| links.parents.contains(*link));
+        self.last_sent.retain(|link, _| links.parents.contains(*link));
         for link in links.parents.links() {
             let (mut sites, mut loads_left) = (sites.clone(), LOADS_MAX);
             for site in &mut sites {
-                site.loads
-                    .retain(|(master, _)| links.parents.is_route_to(link, *master));
+                site.loads.retain(|(master, _)| links.parents.is_route_to(link, *master));
                 site.loads.truncate(loads_left);
                 loads_left -= site.loads.len();
             }
@@ -115,18 +113,12 @@ impl ActivityReporter {
     ) -> KnownWorkers {
         let mut workers = self.table.workers(now, master, after, &leases.sched);
         if after.is_none() {
-            let master_leases = leases
-                .by_task
-                .iter()
-                .filter(|(key, _)| Some(key.master) == master);
+            let master_leases = leases.by_task.iter().filter(|(key, _)| Some(key.master) == master);
             let phases = master_leases.filter_map(|(key, lease)| {
                 Some((key.task, phase_at_foreman(&links.children, lease)?))
             });
             workers.page.tasks_at_sites = phases.collect();
-            workers
-                .page
-                .tasks_at_sites
-                .sort_unstable_by_key(|(task, _)| *task);
+            workers.page.tasks_at_sites.sort_unstable_by_key(|(task, _)| *task);
         }
         workers
     }
@@ -136,20 +128,14 @@ impl ActivityReporter {
 /// or `Staging` while its files are transferred.
 fn phase_at_foreman(children: &ChildRegistry, lease: &Lease) -> Option<Phase> {
     if let LeaseStage::Leased { child } = lease.stage {
-        children
-            .link_of(child)
-            .is_none()
-            .then_some(Phase::Unreachable)
+        children.link_of(child).is_none().then_some(Phase::Unreachable)
     } else {
         is_staging(lease).then_some(Phase::Staging)
     }
 }
 
 fn is_staging(lease: &Lease) -> bool {
-    matches!(
-        lease.stage,
-        LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Arriving
-    )
+    matches!(lease.stage, LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Arriving)
 }
 
 /// The maximum number of loads in one frame.

@@ -73,20 +73,10 @@ fn pool_notes(
     policy: &SitePolicy,
     foreman_name: &str,
 ) -> Vec<PoolNote> {
-    let kind = NoteKind::SubmitterExcluded {
-        foreman: foreman_name.to_owned(),
-    };
-    let excluded = parents
-        .demand()
-        .filter(|tasks| !policy.serves_waiting(tasks));
+    let kind = NoteKind::SubmitterExcluded { foreman: foreman_name.to_owned() };
+    let excluded = parents.demand().filter(|tasks| !policy.serves_waiting(tasks));
     let excluded = excluded.map(|tasks| PoolNote::new(Some(tasks), kind.clone()));
-    pools
-        .notes()
-        .iter()
-        .cloned()
-        .chain(excluded)
-        .take(POOL_NOTES_MAX)
-        .collect()
+    pools.notes().iter().cloned().chain(excluded).take(POOL_NOTES_MAX).collect()
 }
 
 /// Stores a parent's waiting tasks. If that changes the result of `pool_notes`, schedules an update

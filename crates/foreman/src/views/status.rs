@@ -28,10 +28,8 @@ pub struct SiteCapacity {
 impl Foreman {
     /// Returns the site's capacity. Costs O(connected children).
     pub fn capacity(&self) -> SiteCapacity {
-        let mut capacity = SiteCapacity {
-            masters: self.links.masters.len(),
-            ..SiteCapacity::default()
-        };
+        let mut capacity =
+            SiteCapacity { masters: self.links.masters.len(), ..SiteCapacity::default() };
         for child in self.links.children.connected() {
             capacity.children += 1;
             capacity.slots += self.leases.sched.slot_count(child.id);
@@ -43,11 +41,9 @@ impl Foreman {
     pub(crate) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let task = read.task;
         let child_link = match read.master {
-            Some(master) if self.links.parents.is_route_to(link, master) => link_to_task(
-                &self.leases.by_task,
-                &self.links.children,
-                TaskKey { master, task },
-            ),
+            Some(master) if self.links.parents.is_route_to(link, master) => {
+                link_to_task(&self.leases.by_task, &self.links.children, TaskKey { master, task })
+            }
             // Refuse any other sender. Users must ask the master, and a parent may see only the
             // tasks that it has assigned.
             Some(_) | None => Err(OutputUnavailable::Unknown),
@@ -87,21 +83,13 @@ impl Foreman {
         let is_visible = |master| {
             !self.links.parents.contains(link) || self.links.parents.is_route_to(link, master)
         };
-        let parents = self
-            .links
-            .parents
-            .connected()
-            .map(|(peer, _)| parent_link_status(peer));
+        let parents = self.links.parents.connected().map(|(peer, _)| parent_link_status(peer));
         let activity = self.activity.as_ref();
         // The first note appears while a restarted foreman waits for its children to reconnect.
         let notes = (self.awaited_inventories.as_ref())
             .map(|awaited| NoteKind::Restarted(awaited.to_restart_status(now)))
             .into_iter()
-            .chain(
-                self.activity
-                    .iter()
-                    .flat_map(|activity| activity.table.stall_notes(now)),
-            )
+            .chain(self.activity.iter().flat_map(|activity| activity.table.stall_notes(now)))
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.notes())
             .chain(self.budget_warnings(now, link))
@@ -110,10 +98,7 @@ impl Foreman {
                 (self.leases.sched.site_drained_names())
                     .map(|name| NoteKind::Drained { name: name.clone() }),
             )
-            .chain(site_rules::share_notes(
-                &self.leases.sched,
-                self.journal.spool(),
-            ))
+            .chain(site_rules::share_notes(&self.leases.sched, self.journal.spool()))
             .chain(self.links.children.notes(now, &self.leases.sched))
             .chain(host_notes(now, &self.leases.sched, is_visible))
             .chain(activity.and_then(|activity| activity.table.copies_note()))
@@ -125,11 +110,7 @@ impl Foreman {
             tasks: Box::new(tasks),
             losses,
             links: parents
-                .chain(
-                    self.links
-                        .children
-                        .link_statuses(&self.leases.sched, |_| true),
-                )
+                .chain(self.links.children.link_statuses(&self.leases.sched, |_| true))
                 .collect(),
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
@@ -157,13 +138,7 @@ impl Foreman {
             (inspect.question, &self.activity)
         else {
             let answer = Answer::Unavailable;
-            return out.push(send_now(
-                link,
-                InspectReply {
-                    ask: request_id,
-                    answer,
-                },
-            ));
+            return out.push(send_now(link, InspectReply { ask: request_id, answer }));
         };
         // A parent may see only the tasks that it has assigned.
         let master = master.filter(|master| self.links.parents.is_route_to(link, *master));
@@ -173,10 +148,7 @@ impl Foreman {
         self.queries.ask_workers(
             now,
             link,
-            Inspect {
-                ask: request_id,
-                question,
-            },
+            Inspect { ask: request_id, question },
             known_workers,
             &self.links.children,
             out,

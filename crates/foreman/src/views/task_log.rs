@@ -50,12 +50,7 @@ pub(crate) fn log_task(
     out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
         ended_ms: 0,
         site: String::new(),
-        person: task
-            .template
-            .submitter
-            .as_deref()
-            .unwrap_or(OWNER)
-            .to_owned(),
+        person: task.template.submitter.as_deref().unwrap_or(OWNER).to_owned(),
         project: projects::charged_project(spool, attempt.key.master).to_owned(),
         task: attempt.key.task,
         host: run_result.worker.clone(),

@@ -35,28 +35,14 @@ fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(faulty)).assigned, [first(1)]);
-    assert_eq!(
-        summarize(&harness.take_frames(healthy)).assigned,
-        [first(2)]
-    );
+    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(2)]);
     harness.take_frames(master);
     harness.lose(faulty, first(1), Loss::HostFault);
     let frames = harness.take_frames(master);
-    assert_eq!(
-        summarize(&frames).lost,
-        [],
-        "no loss is reported to the master"
-    );
-    assert_eq!(
-        last_offered_cores(&frames),
-        Some(1),
-        "the site's offer excludes the faulty worker"
-    );
+    assert_eq!(summarize(&frames).lost, [], "no loss is reported to the master");
+    assert_eq!(last_offered_cores(&frames), Some(1), "the site's offer excludes the faulty worker");
     harness.finish(healthy, first(2), &[]);
-    assert_eq!(
-        summarize(&harness.take_frames(healthy)).assigned,
-        [first(1)]
-    );
+    assert_eq!(summarize(&harness.take_frames(healthy)).assigned, [first(1)]);
     // The faulty worker is paused for 1 s. After that, the site offers its core again.
     harness.advance(Span::secs(1));
     assert_eq!(last_offered_cores(&harness.take_frames(master)), Some(2));
@@ -74,24 +60,16 @@ fn a_site_without_another_worker_returns_its_tasks() {
         harness.take_frames(master);
         harness.lose(faulty, first(1), loss);
         let frames = harness.take_frames(master);
-        assert_eq!(
-            summarize(&frames).lost,
-            [(first(1), loss), (first(2), Loss::Evicted)]
-        );
+        assert_eq!(summarize(&frames).lost, [(first(1), loss), (first(2), Loss::Evicted)]);
         assert_eq!(last_offered_cores(&frames), Some(0));
         let user = harness.connect(&peer(Role::User, "u1"), Relation::User);
         harness.receive(user, Status {});
         harness.tick();
         let frames = harness.take_frames(user);
-        let Some(Frame::StatusReply(status)) = frames.last() else {
-            panic!("{frames:?}")
-        };
+        let Some(Frame::StatusReply(status)) = frames.last() else { panic!("{frames:?}") };
         let note = String::from_iter(status.notes.iter().map(ToString::to_string));
         assert!(note.contains("w1 gets its next task in 1"), "{note}");
-        assert!(
-            note.contains(muster_proto::text::explanation_text::describe_loss(loss)),
-            "{note}"
-        );
+        assert!(note.contains(muster_proto::text::explanation_text::describe_loss(loss)), "{note}");
     }
 }
 
@@ -112,10 +90,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
     harness.advance(WORKER_GRACE);
     let mut lost = summarize(&harness.take_frames(master)).lost;
     lost.sort_unstable();
-    assert_eq!(
-        lost,
-        [(first(1), Loss::LinkLost), (first(2), Loss::Evicted)]
-    );
+    assert_eq!(lost, [(first(1), Loss::LinkLost), (first(2), Loss::Evicted)]);
     // The site runs tasks again once a new worker connects.
     let new_worker = harness.add_worker("w2", 4);
     harness.assign(master, MASTER, 1, &[first(3)], &[]);
@@ -136,8 +111,5 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             reserve: None,
         },
     );
-    assert_eq!(
-        summarize(&harness.take_frames(new_worker)).assigned,
-        [first(3)]
-    );
+    assert_eq!(summarize(&harness.take_frames(new_worker)).assigned, [first(3)]);
 }

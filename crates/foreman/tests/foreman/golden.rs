@@ -50,10 +50,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         "9-project.1",
         "11-used.1",
     ];
-    names
-        .into_iter()
-        .zip(std::iter::successors(Some(first_sample), next_sample))
-        .collect()
+    names.into_iter().zip(std::iter::successors(Some(first_sample), next_sample)).collect()
 }
 
 /// Returns samples of kind 10, which records the tasks that a site may start without its master.
@@ -70,10 +67,7 @@ fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
         ("10-added.9", ReserveEvent::Added(added)),
         ("10-removed.9", ReserveEvent::Removed(vec![task])),
         ("10-drained.9", ReserveEvent::Drained(Vec::new())),
-        (
-            "10-lost.9",
-            ReserveEvent::Lost(task, number, muster_proto::outcome::Loss::Evicted),
-        ),
+        ("10-lost.9", ReserveEvent::Lost(task, number, muster_proto::outcome::Loss::Evicted)),
         ("10-losses-reported.9", ReserveEvent::LossesReported),
         ("10-saved.9", ReserveEvent::Saved(task, number, saved)),
     ]
@@ -81,57 +75,29 @@ fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
 }
 
 fn attempt(task: u64, n: u32) -> AttemptId {
-    let key = TaskKey {
-        master: MASTER,
-        task: TaskId(task),
-    };
-    AttemptId {
-        key,
-        attempt_no: attempt_no(1, n),
-    }
+    let key = TaskKey { master: MASTER, task: TaskId(task) };
+    AttemptId { key, attempt_no: attempt_no(1, n) }
 }
 
 fn spooled() -> SpoolEvent {
-    let result = |n, ran| SpooledResult {
-        attempt: attempt(n, 1),
-        ran,
-    };
+    let result = |n, ran| SpooledResult { attempt: attempt(n, 1), ran };
     let mut with_file = ran(Ok(()), &[7]);
     Arc::make_mut(&mut with_file).outputs[0].name = RelPath::new("file7").expect("a good path");
-    SpoolEvent::Spooled(vec![
-        result(1, with_file),
-        result(2, ran(Err(Failure::Signal(9)), &[])),
-    ])
+    SpoolEvent::Spooled(vec![result(1, with_file), result(2, ran(Err(Failure::Signal(9)), &[]))])
 }
 
 /// The encoding that earlier releases wrote must not change.
 #[test]
 fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
-    let failure = Failure::Exhausted {
-        resource: Resource::Memory,
-        measured: 300,
-        limit: 200,
-    };
-    let key = TaskKey {
-        master: MASTER,
-        task: TaskId(1),
-    };
-    let attempt = AttemptId {
-        key,
-        attempt_no: attempt_no(1, 1),
-    };
+    let failure = Failure::Exhausted { resource: Resource::Memory, measured: 300, limit: 200 };
+    let key = TaskKey { master: MASTER, task: TaskId(1) };
+    let attempt = AttemptId { key, attempt_no: attempt_no(1, 1) };
     let ran = ran(Err(failure), &[]);
     let mut records = samples();
     records.extend(reserve_samples());
-    records.push((
-        "2-spooled.6",
-        SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
-    ));
+    records.push(("2-spooled.6", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
     let ran = ran_with_measurements();
-    records.push((
-        "2-spooled.7",
-        SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
-    ));
+    records.push(("2-spooled.7", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
     // 9 is the newest schema number.
     assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

@@ -118,12 +118,7 @@ impl Harness {
                     frame.encode(&mut Vec::new());
                     self.sent.push((link, frame, gate));
                 }
-                Output::Fetch {
-                    link,
-                    digest,
-                    urgency,
-                    ..
-                } => {
+                Output::Fetch { link, digest, urgency, .. } => {
                     self.fetches.push((link, digest));
                     self.urgencies.insert(digest, urgency);
                 }
@@ -171,43 +166,29 @@ impl Harness {
     /// Takes the frames that were sent on a link. Each comes with the number of the journal record
     /// that must be on disk before the frame may leave, or `Lsn(0)` if it need not wait.
     pub fn take_gated_frames(&mut self, link: LinkId) -> Vec<(Frame, Lsn)> {
-        let (on_link, rest) = std::mem::take(&mut self.sent)
-            .into_iter()
-            .partition(|(to, ..)| *to == link);
+        let (on_link, rest) =
+            std::mem::take(&mut self.sent).into_iter().partition(|(to, ..)| *to == link);
         self.sent = rest;
         let on_link: Vec<(LinkId, Frame, Gate)> = on_link;
         let gate_lsn = |gate| match gate {
             Gate::Now => Lsn(0),
             Gate::Durable(lsn) => lsn,
         };
-        on_link
-            .into_iter()
-            .map(|(_, frame, gate)| (frame, gate_lsn(gate)))
-            .collect()
+        on_link.into_iter().map(|(_, frame, gate)| (frame, gate_lsn(gate))).collect()
     }
 
     pub fn take_frames(&mut self, link: LinkId) -> Vec<Frame> {
-        self.take_gated_frames(link)
-            .into_iter()
-            .map(|(frame, _)| frame)
-            .collect()
+        self.take_gated_frames(link).into_iter().map(|(frame, _)| frame).collect()
     }
 
     pub fn receive(&mut self, link: LinkId, frame: impl Into<Frame>) {
-        self.input(Input::Frame {
-            link,
-            frame: frame.into(),
-        });
+        self.input(Input::Frame { link, frame: frame.into() });
     }
 
     pub fn connect(&mut self, identity: &Peer, relation: Relation) -> LinkId {
         self.link_count += 1;
         let link = LinkId(self.link_count);
-        self.input(Input::LinkUp {
-            link,
-            peer: identity.clone(),
-            relation,
-        });
+        self.input(Input::LinkUp { link, peer: identity.clone(), relation });
         link
     }
 
@@ -247,10 +228,8 @@ impl Harness {
         attempts: &[TaskAttempt],
         files: &[u8],
     ) {
-        let body = TaskBody {
-            inputs: files.iter().map(|n| input(*n)).collect(),
-            ..TaskBody::default()
-        };
+        let body =
+            TaskBody { inputs: files.iter().map(|n| input(*n)).collect(), ..TaskBody::default() };
         // Derive the id from the priority, so that templates with different priorities get
         // different ids.
         let template_id = TemplateId(1_u32.wrapping_add_signed(self.template.policy.priority));
@@ -278,12 +257,10 @@ impl Harness {
 
     /// Opens, closes or stops the site.
     pub fn set_state(&mut self, state: SiteState) {
-        self.input(Input::Local(muster_foreman::ForemanInput::Rules(
-            SiteRules {
-                state,
-                ..SiteRules::default()
-            },
-        )));
+        self.input(Input::Local(muster_foreman::ForemanInput::Rules(SiteRules {
+            state,
+            ..SiteRules::default()
+        })));
         self.tick();
     }
 
@@ -293,24 +270,12 @@ impl Harness {
     }
 
     pub fn acknowledge(&mut self, link: LinkId, master: MasterId, attempts: &[TaskAttempt]) {
-        self.receive(
-            link,
-            Ack {
-                master,
-                attempts: attempts.to_vec(),
-            },
-        );
+        self.receive(link, Ack { master, attempts: attempts.to_vec() });
         self.tick();
     }
 
     pub fn cancel(&mut self, link: LinkId, master: MasterId, attempts: &[TaskAttempt]) {
-        self.receive(
-            link,
-            Cancel {
-                master,
-                attempts: attempts.to_vec(),
-            },
-        );
+        self.receive(link, Cancel { master, attempts: attempts.to_vec() });
         self.tick();
     }
 
@@ -328,18 +293,12 @@ impl Harness {
 
     /// Tells the foreman that a large file has begun to arrive.
     pub fn start_streaming(&mut self, file: u8) {
-        self.input(Input::Arriving {
-            digest: digest(file),
-        });
+        self.input(Input::Arriving { digest: digest(file) });
         self.tick();
     }
 
     pub fn finish_fetch(&mut self, link: LinkId, file: u8, end: FetchResult) {
-        self.input(Input::Fetched {
-            link,
-            digest: digest(file),
-            end,
-        });
+        self.input(Input::Fetched { link, digest: digest(file), end });
         self.tick();
     }
 }

@@ -28,13 +28,7 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
             template: template_id,
             body: TaskBody::default(),
         });
-        let templates = vec![(
-            template_id,
-            Arc::new(Template {
-                category,
-                ..template()
-            }),
-        )];
+        let templates = vec![(template_id, Arc::new(Template { category, ..template() }))];
         harness.receive(
             parent,
             Assign {
@@ -57,10 +51,7 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
                 current_category.clone_from(&template.category);
             }
             runs.extend(
-                assign
-                    .tasks
-                    .iter()
-                    .map(|assigned| format!("{} {current_category}", assigned.task)),
+                assign.tasks.iter().map(|assigned| format!("{} {current_category}", assigned.task)),
             );
         }
     }
@@ -74,11 +65,8 @@ fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
     // asks process 2 to raise its epoch to 9000 + `TAKE_OVER_EPOCHS`. Otherwise it closes the link.
     for (age_s, is_takeover_newer) in [(Some(5), true), (Some(20), false), (None, false)] {
         let mut harness = Harness::new();
-        let process = |epoch, process| MasterProcess {
-            master: MASTER,
-            epoch: Epoch(epoch),
-            process,
-        };
+        let process =
+            |epoch, process| MasterProcess { master: MASTER, epoch: Epoch(epoch), process };
         harness.advance(Span::secs(100));
         let link = harness.connect_parent("m");
         harness.receive(link, process(9_000, 1));
@@ -94,16 +82,8 @@ fn only_a_more_recent_takeover_is_asked_to_raise_its_epoch() {
             },
         );
         harness.receive(link, process(5_000, 2));
-        let raise = Frame::from(RaiseEpoch {
-            epoch: Epoch(10_000),
-        });
-        assert_eq!(
-            harness.take_frames(link).contains(&raise),
-            is_takeover_newer
-        );
-        assert_eq!(
-            harness.closed.contains(&(link, CloseCode::OtherCopy)),
-            !is_takeover_newer
-        );
+        let raise = Frame::from(RaiseEpoch { epoch: Epoch(10_000) });
+        assert_eq!(harness.take_frames(link).contains(&raise), is_takeover_newer);
+        assert_eq!(harness.closed.contains(&(link, CloseCode::OtherCopy)), !is_takeover_newer);
     }
 }

@@ -29,17 +29,9 @@ fn successor(task: u64) -> Assigned {
         ..TaskBody::default()
     };
     let (task, attempt_no) = first(task);
-    body.progress.get_or_insert_default().lease_ahead = Some(LeaseAhead {
-        attempt_no,
-        awaited: vec![predecessor],
-        basis: Basis::default(),
-    });
-    Assigned {
-        task,
-        attempt_no,
-        template: TemplateId(1),
-        body,
-    }
+    body.progress.get_or_insert_default().lease_ahead =
+        Some(LeaseAhead { attempt_no, awaited: vec![predecessor], basis: Basis::default() });
+    Assigned { task, attempt_no, template: TemplateId(1), body }
 }
 
 fn lease_ahead(harness: &mut Harness, master: LinkId, tasks: &[u64]) {
@@ -82,18 +74,10 @@ fn successor_starts_without_the_master_once_its_predecessor_is_durable() {
         _ => None,
     });
     let (tasks, gate) = assigned.expect("the successor is assigned");
-    assert_eq!(
-        gate,
-        harness.lsn(),
-        "the assignment waits until the result is durable"
-    );
-    let [Assigned { task, body, .. }] = &tasks[..] else {
-        panic!("{tasks:?}")
-    };
+    assert_eq!(gate, harness.lsn(), "the assignment waits until the result is durable");
+    let [Assigned { task, body, .. }] = &tasks[..] else { panic!("{tasks:?}") };
     assert_eq!(*task, TaskId(2));
-    let inputs = body
-        .files()
-        .map(|input| (input.name.as_str(), input.file.digest));
+    let inputs = body.files().map(|input| (input.name.as_str(), input.file.digest));
     assert_eq!(Vec::from_iter(inputs), [("in", digest(9))]);
     // The basis identifies the result of task 1 that task 2 was started from.
     let mut expected = successor(2).body.lease_ahead().cloned().expect("a lease");
@@ -119,10 +103,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         harness.finish(workers[producer], held[producer], &[9]);
         harness.finish_fetch(workers[producer], 9, FetchResult::Stored);
 
-        assert_eq!(
-            harness.take_summary(workers[producer]).assigned,
-            [first(successor_id)]
-        );
+        assert_eq!(harness.take_summary(workers[producer]).assigned, [first(successor_id)]);
     }
 }
 
@@ -147,10 +128,8 @@ fn lease_ahead_starts_at_once_if_its_predecessor_has_finished() {
 #[test]
 fn successors_are_returned_unless_their_predecessor_succeeds_with_their_input() {
     // Task 1 either fails, or succeeds without writing `out9`.
-    let ends = [
-        AttemptEnd::Ran(ran(Err(Failure::Exit(1)), &[])),
-        AttemptEnd::Ran(ran(Ok(()), &[])),
-    ];
+    let ends =
+        [AttemptEnd::Ran(ran(Err(Failure::Exit(1)), &[])), AttemptEnd::Ran(ran(Ok(()), &[]))];
     for end in ends {
         let (mut harness, master, worker) = site_with_chain();
 
@@ -170,10 +149,7 @@ fn a_recalled_or_cancelled_lease_never_starts() {
 
         if is_recalled {
             let attempts = vec![first(2)];
-            let recall = Recall {
-                master: MASTER,
-                attempts,
-            };
+            let recall = Recall { master: MASTER, attempts };
             harness.receive(master, recall);
             harness.tick();
         } else {
@@ -199,10 +175,7 @@ fn child_foreman_gets_the_successors_of_its_tasks() {
 
     lease_ahead(&mut harness, master, &[2, 3]);
 
-    assert_eq!(
-        harness.take_summary(child_foreman).assigned,
-        [1, 2, 3].map(first)
-    );
+    assert_eq!(harness.take_summary(child_foreman).assigned, [1, 2, 3].map(first));
     harness.finish(child_foreman, first(1), &[9]);
     harness.finish_fetch(child_foreman, 9, FetchResult::Stored);
     assert_eq!(

@@ -32,10 +32,7 @@ fn a_vacated_attempt_goes_to_no_other_worker() {
     harness.lose(worker, first(1), Loss::HostFault);
 
     assert_eq!(harness.take_summary(other).assigned, []);
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(1), Loss::HostFault)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(1), Loss::HostFault)]);
 }
 
 #[test]
@@ -71,10 +68,7 @@ fn new_attempt_replaces_a_short_run_but_not_a_long_run() {
         let master_frames = harness.take_summary(master);
         assert_eq!(master_frames.lost, [(evicted, Loss::Evicted)]);
         assert_eq!(master_frames.held == [first(1)], evicted == second_attempt);
-        assert_eq!(
-            harness.take_summary(worker).cancelled.is_empty(),
-            evicted == second_attempt
-        );
+        assert_eq!(harness.take_summary(worker).cancelled.is_empty(), evicted == second_attempt);
     }
 }
 
@@ -91,8 +85,5 @@ fn site_with_running_task() -> (Harness, LinkId, LinkId) {
 }
 
 fn vacate_frame() -> Vacate {
-    Vacate {
-        master: MASTER,
-        attempts: vec![first(1)],
-    }
+    Vacate { master: MASTER, attempts: vec![first(1)] }
 }

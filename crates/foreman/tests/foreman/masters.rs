@@ -22,10 +22,7 @@ fn each_master_learns_of_its_own_tasks_only() {
     let worker = harness.add_worker("w1", 2);
     harness.assign(master_a, MASTER, 1, &[first(1)], &[]);
     harness.assign(master_b, OTHER, 1, &[first(1)], &[]);
-    assert_eq!(
-        summarize(&harness.take_frames(worker)).assigned,
-        [first(1), first(1)]
-    );
+    assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(1), first(1)]);
     harness.finish(worker, first(1), &[]);
     assert_eq!(summarize(&harness.take_frames(master_a)).ran, [first(1)]);
     assert_eq!(summarize(&harness.take_frames(master_b)).ran, []);
@@ -34,11 +31,8 @@ fn each_master_learns_of_its_own_tasks_only() {
         harness.disconnect(link);
         let link = harness.connect_parent(name);
         let summary = summarize(&harness.take_frames(link));
-        let (ran, held) = if name == "m1" {
-            (vec![first(1)], vec![])
-        } else {
-            (vec![], vec![first(1)])
-        };
+        let (ran, held) =
+            if name == "m1" { (vec![first(1)], vec![]) } else { (vec![], vec![first(1)]) };
         assert_eq!((summary.ran, summary.held), (ran, held), "{name}");
     }
 }
@@ -58,10 +52,7 @@ fn shared_input_is_fetched_from_the_remaining_master() {
     harness.disconnect(master_a);
     assert_eq!(harness.fetches[1..], [(master_b, digest(9))]);
     harness.finish_fetch(master_b, 9, FetchResult::Stored);
-    assert_eq!(
-        summarize(&harness.take_frames(worker)).assigned,
-        [first(1), first(1)]
-    );
+    assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(1), first(1)]);
 }
 
 #[test]
@@ -75,11 +66,7 @@ fn a_master_cannot_change_the_tasks_of_another() {
     // Master B sends messages with master A's id.
     harness.acknowledge(master_b, MASTER, &[first(1)]);
     harness.cancel(master_b, MASTER, &[first(1), first(2)]);
-    assert_eq!(
-        harness.foreman.spool().results.len(),
-        1,
-        "the result waits for its own master"
-    );
+    assert_eq!(harness.foreman.spool().results.len(), 1, "the result waits for its own master");
     assert_eq!(
         summarize(&harness.take_frames(worker)).cancelled,
         [],
@@ -110,29 +97,16 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     // Master B cannot read the output, whichever master it names.
     for master in [Some(MASTER), Some(OTHER), None] {
         harness.receive(master_b, read_request(7, master));
-        assert_eq!(
-            harness.take_frames(master_b),
-            read_reply(7, Err(OutputUnavailable::Unknown))
-        );
+        assert_eq!(harness.take_frames(master_b), read_reply(7, Err(OutputUnavailable::Unknown)));
     }
     harness.receive(master_a, read_request(7, Some(MASTER)));
     let Some(Frame::ReadOutput(forwarded)) = harness.take_frames(worker).pop() else {
         panic!("the request was not forwarded to the worker")
     };
-    let chunk = OutputChunk {
-        attempt_no: first(1).1,
-        at: 0,
-        bytes: b"step 1".to_vec(),
-    };
+    let chunk = OutputChunk { attempt_no: first(1).1, at: 0, bytes: b"step 1".to_vec() };
     let ReadOutput { ask, .. } = forwarded;
     let seen = Ok(chunk);
-    harness.receive(
-        worker,
-        ReadOutputReply {
-            ask,
-            seen: seen.clone(),
-        },
-    );
+    harness.receive(worker, ReadOutputReply { ask, seen: seen.clone() });
     assert_eq!(harness.take_frames(master_a), read_reply(7, seen));
     assert_eq!(harness.take_frames(master_b), []);
 
@@ -141,9 +115,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     harness.disconnect(worker);
     assert_eq!(
         harness.take_frames(master_a).pop(),
-        read_reply(8, Err(OutputUnavailable::Waiting))
-            .into_iter()
-            .next()
+        read_reply(8, Err(OutputUnavailable::Waiting)).into_iter().next()
     );
 }
 
@@ -170,10 +142,7 @@ fn a_child_foreman_cannot_assign_tasks() {
     );
     harness.cancel(child, MASTER, &[first(1)]);
     // The assignment and the cancellation each close the link. The acknowledgement is just ignored.
-    assert_eq!(
-        harness.closed,
-        [(child, CloseCode::WrongRole), (child, CloseCode::WrongRole)]
-    );
+    assert_eq!(harness.closed, [(child, CloseCode::WrongRole), (child, CloseCode::WrongRole)]);
 }
 
 #[test]
@@ -208,14 +177,8 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
         "the task keeps the master's attempt number"
     );
     harness.finish(child, (TaskId(1), attempt_no(3, 1)), &[]);
-    assert_eq!(
-        summarize(&harness.take_frames(parent)).ran,
-        [(TaskId(1), attempt_no(3, 1))]
-    );
-    assert_eq!(
-        summarize(&harness.take_frames(child)).acked,
-        [(TaskId(1), attempt_no(3, 1))]
-    );
+    assert_eq!(summarize(&harness.take_frames(parent)).ran, [(TaskId(1), attempt_no(3, 1))]);
+    assert_eq!(summarize(&harness.take_frames(child)).acked, [(TaskId(1), attempt_no(3, 1))]);
     harness.acknowledge(parent, MASTER, &[(TaskId(1), attempt_no(3, 1))]);
     assert!(harness.foreman.is_idle());
 }
@@ -230,15 +193,9 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
     harness.take_frames(master);
     let other_worker = harness.add_worker("w2", 1);
     // w2 claims to have started and lost the attempt that w1 holds.
-    let started = Started {
-        master: MASTER,
-        attempts: vec![first(1)],
-    };
+    let started = Started { master: MASTER, attempts: vec![first(1)] };
     harness.receive(other_worker, started);
-    harness.receive(
-        other_worker,
-        reports(first(1), AttemptEnd::Lost(Loss::Evicted)),
-    );
+    harness.receive(other_worker, reports(first(1), AttemptEnd::Lost(Loss::Evicted)));
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
     harness.finish(worker, first(1), &[]);

@@ -39,10 +39,7 @@ fn task_goes_back_to_the_master_after_a_host_fault() {
 
     harness.lose(worker, first(1), Loss::HostFault);
 
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(1), Loss::HostFault)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(1), Loss::HostFault)]);
 }
 
 #[test]
@@ -55,20 +52,14 @@ fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
     assert_eq!(harness.take_summary(other).assigned, []);
     // The loss becomes `Evicted`, because `NotServed` would say that the whole site refuses the
     // task.
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(1), Loss::Evicted)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(1), Loss::Evicted)]);
 }
 
 /// Returns a foreman whose worker has started a `--delay` task, and the links to its master and
 /// that worker.
 fn site_with_started_task() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
-    (
-        harness.template.start_interval,
-        harness.template.speculation,
-    ) = (Some(Span::secs(2)), true);
+    (harness.template.start_interval, harness.template.speculation) = (Some(Span::secs(2)), true);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.receive(worker, started_frame());
@@ -77,26 +68,15 @@ fn site_with_started_task() -> (Harness, LinkId, LinkId) {
 }
 
 fn permit_speculative_run(harness: &mut Harness, master: LinkId) {
-    harness.receive(
-        master,
-        Speculate {
-            master: MASTER,
-            attempts: vec![first(1)],
-        },
-    );
+    harness.receive(master, Speculate { master: MASTER, attempts: vec![first(1)] });
     harness.tick();
 }
 
 fn was_start_reported(harness: &mut Harness, master: LinkId) -> bool {
     harness.tick();
-    harness
-        .take_frames(master)
-        .contains(&Frame::from(started_frame()))
+    harness.take_frames(master).contains(&Frame::from(started_frame()))
 }
 
 fn started_frame() -> Started {
-    Started {
-        master: MASTER,
-        attempts: vec![first(1)],
-    }
+    Started { master: MASTER, attempts: vec![first(1)] }
 }

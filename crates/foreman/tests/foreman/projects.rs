@@ -24,10 +24,7 @@ fn replaced_project_yields_only_needed_slots_and_keeps_its_results() {
     harness.assign(new_link, NEW_MASTER, 1, &[first(9)], &[]);
 
     let worker_frames = harness.take_summary(worker);
-    assert_eq!(
-        (worker_frames.cancelled, worker_frames.assigned),
-        (vec![first(3)], vec![first(9)])
-    );
+    assert_eq!((worker_frames.cancelled, worker_frames.assigned), (vec![first(3)], vec![first(9)]));
     // When the old master returns, it still gets the result of task 1.
     harness.disconnect(new_link);
     let old_link = connect_project(&mut harness, MASTER, "ada");
@@ -61,10 +58,7 @@ fn a_site_below_a_foreman_refuses_a_banned_project() {
 
     harness.assign(parent, MASTER, 1, &[first(1)], &[]);
 
-    assert_eq!(
-        harness.take_summary(parent).lost,
-        [(first(1), Loss::NotServed)]
-    );
+    assert_eq!(harness.take_summary(parent).lost, [(first(1), Loss::NotServed)]);
     assert_eq!(harness.take_summary(worker).assigned, []);
 }
 
@@ -76,11 +70,7 @@ fn projects_are_sent_to_a_child_foreman_after_a_restart() {
 
     let child = harness.connect(&peer(Role::Foreman, "lower"), Relation::Child);
 
-    assert!(
-        harness
-            .take_frames(child)
-            .contains(&Frame::from(project(MASTER, "ada")))
-    );
+    assert!(harness.take_frames(child).contains(&Frame::from(project(MASTER, "ada"))));
 }
 
 /// Returns a two-slot site whose master has disconnected, and the link to its worker. Task 1 has

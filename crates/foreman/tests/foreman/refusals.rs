@@ -60,19 +60,10 @@ fn m14_a_recall_returns_no_task_that_can_start_in_the_same_turn() {
     // The worker gains a second core, so task 2 can start when the master asks for it back.
     harness.receive(worker, offer(2));
 
-    harness.receive(
-        master,
-        Recall {
-            master: MASTER,
-            attempts: vec![first(2), first(3)],
-        },
-    );
+    harness.receive(master, Recall { master: MASTER, attempts: vec![first(2), first(3)] });
     harness.tick();
 
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(3), Loss::Evicted)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(3), Loss::Evicted)]);
 }
 
 #[test]
@@ -82,10 +73,7 @@ fn closed_site_returns_a_late_assignment() {
 
     harness.assign(master, MASTER, 1, &[first(2)], &[]);
 
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(2), Loss::Evicted)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(2), Loss::Evicted)]);
 }
 
 #[test]
@@ -96,13 +84,8 @@ fn closed_site_ignores_straggler_deadlines() {
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
     harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
     (1..=10).for_each(|task| harness.finish(worker, first(task), &[]));
-    harness.receive(
-        worker,
-        muster_proto::wire::Started {
-            master: MASTER,
-            attempts: vec![first(11)],
-        },
-    );
+    harness
+        .receive(worker, muster_proto::wire::Started { master: MASTER, attempts: vec![first(11)] });
 
     harness.set_state(SiteState::Closed);
     harness.advance(Span::secs(600));
@@ -115,43 +98,21 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
     let (mut harness, master, worker) = site_with_tasks(1);
     harness.add_worker("w2", 1);
     // w2 is drained (gets no new tasks) and w1 refuses the task, so no worker can run it.
-    let windows = vec![DrainWindow {
-        name: "w2".to_owned(),
-        begins_ms: 0,
-        ends_ms: 60_000,
-    }];
-    harness.receive(
-        master,
-        Drains {
-            master: MASTER,
-            change: DrainChange::All,
-            windows,
-        },
-    );
+    let windows = vec![DrainWindow { name: "w2".to_owned(), begins_ms: 0, ends_ms: 60_000 }];
+    harness.receive(master, Drains { master: MASTER, change: DrainChange::All, windows });
 
     harness.lose(worker, first(1), Loss::NotServed);
 
-    assert_eq!(
-        harness.take_summary(master).lost,
-        [(first(1), Loss::NotServed)]
-    );
+    assert_eq!(harness.take_summary(master).lost, [(first(1), Loss::NotServed)]);
 
     // End the drain by replacing all drain windows with an empty list.
-    harness.receive(
-        master,
-        Drains {
-            master: MASTER,
-            change: DrainChange::All,
-            windows: Vec::new(),
-        },
-    );
+    harness
+        .receive(master, Drains { master: MASTER, change: DrainChange::All, windows: Vec::new() });
     harness.tick();
 
     let frames = harness.take_frames(master);
     assert!(
-        frames
-            .iter()
-            .any(|frame| matches!(frame, muster_proto::wire::Frame::Offer(_))),
+        frames.iter().any(|frame| matches!(frame, muster_proto::wire::Frame::Offer(_))),
         "{frames:?}"
     );
 }
@@ -160,13 +121,7 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
 fn site_with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
-    harness.assign(
-        master,
-        MASTER,
-        1,
-        &Vec::from_iter((1..=count).map(first)),
-        &[],
-    );
+    harness.assign(master, MASTER, 1, &Vec::from_iter((1..=count).map(first)), &[]);
     harness.take_frames(master);
     (harness, master, worker)
 }

@@ -23,13 +23,7 @@ use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports, summari
 fn reserve_runs_only_while_the_master_is_disconnected() {
     let (mut harness, master, worker) = site();
     add_to_reserve(&mut harness, master, &[1, 2, 3, 4], &[]);
-    harness.receive(
-        master,
-        Reserve {
-            withdrawn: vec![TaskId(1)],
-            ..empty_reserve_frame()
-        },
-    );
+    harness.receive(master, Reserve { withdrawn: vec![TaskId(1)], ..empty_reserve_frame() });
     harness.advance(Span::secs(60));
     assert_eq!(harness.take_summary(worker).assigned, []);
 
@@ -39,10 +33,7 @@ fn reserve_runs_only_while_the_master_is_disconnected() {
     let master = harness.connect_parent("m1");
     let frames = harness.take_frames(master);
     assert_eq!(summarize(&frames).held, [first(2)]);
-    assert_eq!(
-        inventory(&frames).reserved,
-        [attempt(first(3)), attempt(first(4))]
-    );
+    assert_eq!(inventory(&frames).reserved, [attempt(first(3)), attempt(first(4))]);
     harness.finish(worker, first(2), &[]);
     assert_eq!(harness.take_summary(worker).assigned, []);
 }
@@ -153,17 +144,11 @@ fn unconfirmed_loss_is_restarted_when_the_master_disconnects() {
                 harness.receive(master, empty_reserve_frame());
                 harness.receive(
                     master,
-                    muster_proto::wire::Ack {
-                        master: MASTER,
-                        attempts: vec![first(1)],
-                    },
+                    muster_proto::wire::Ack { master: MASTER, attempts: vec![first(1)] },
                 );
             }
             harness.disconnect(master);
-            assert_eq!(
-                harness.take_summary(worker).assigned.is_empty(),
-                is_loss_confirmed
-            );
+            assert_eq!(harness.take_summary(worker).assigned.is_empty(), is_loss_confirmed);
         }
     }
 }
@@ -173,19 +158,8 @@ fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
     let (mut harness, master, _) = site();
     add_to_reserve(&mut harness, master, &[1, 2, 3], &[]);
     // Drain w2, so that it gets no new tasks.
-    let windows = vec![DrainWindow {
-        name: "w2".to_owned(),
-        begins_ms: 0,
-        ends_ms: u64::MAX,
-    }];
-    harness.receive(
-        master,
-        Drains {
-            master: MASTER,
-            change: DrainChange::All,
-            windows,
-        },
-    );
+    let windows = vec![DrainWindow { name: "w2".to_owned(), begins_ms: 0, ends_ms: u64::MAX }];
+    harness.receive(master, Drains { master: MASTER, change: DrainChange::All, windows });
     harness.disconnect(master);
 
     let mut harness = restart(harness);
@@ -218,11 +192,9 @@ fn a_reserve_expires_a_day_after_the_last_contact_even_across_a_restart() {
 
 #[test]
 fn a_closed_site_keeps_its_reserve_for_later_and_a_stopped_site_drops_it() {
-    for (state, runs) in [
-        (SiteState::Closed, true),
-        (SiteState::Stopped, false),
-        (SiteState::Leaving, false),
-    ] {
+    for (state, runs) in
+        [(SiteState::Closed, true), (SiteState::Stopped, false), (SiteState::Leaving, false)]
+    {
         let (mut harness, master, worker) = site();
         add_to_reserve(&mut harness, master, &[1], &[]);
         set_rules(&mut harness, state);
@@ -261,41 +233,24 @@ fn set_rules(harness: &mut Harness, state: SiteState) {
 }
 
 fn empty_reserve_frame() -> Reserve {
-    Reserve {
-        master: MASTER,
-        epoch: Epoch(1),
-        is_enabled: true,
-        ..Reserve::default()
-    }
+    Reserve { master: MASTER, epoch: Epoch(1), is_enabled: true, ..Reserve::default() }
 }
 
 fn add_to_reserve(harness: &mut Harness, master: LinkId, tasks: &[u64], files: &[u8]) {
     let added = batch(harness, tasks, files);
-    harness.receive(
-        master,
-        Reserve {
-            added,
-            ..empty_reserve_frame()
-        },
-    );
+    harness.receive(master, Reserve { added, ..empty_reserve_frame() });
     harness.tick();
 }
 
 pub fn batch(harness: &Harness, tasks: &[u64], files: &[u8]) -> ReserveBatch {
-    let body = TaskBody {
-        inputs: files.iter().copied().map(input).collect(),
-        ..TaskBody::default()
-    };
-    let tasks = tasks
-        .iter()
-        .copied()
-        .map(first)
-        .map(|(task, attempt_no)| Assigned {
-            task,
-            attempt_no,
-            template: TemplateId(1),
-            body: body.clone(),
-        });
+    let body =
+        TaskBody { inputs: files.iter().copied().map(input).collect(), ..TaskBody::default() };
+    let tasks = tasks.iter().copied().map(first).map(|(task, attempt_no)| Assigned {
+        task,
+        attempt_no,
+        template: TemplateId(1),
+        body: body.clone(),
+    });
     ReserveBatch {
         templates: [(TemplateId(1), Arc::new(harness.template.clone()))].into(),
         tasks: tasks.collect(),
@@ -304,13 +259,9 @@ pub fn batch(harness: &Harness, tasks: &[u64], files: &[u8]) -> ReserveBatch {
 
 fn interrupted(saved_seconds: u64) -> AttemptEnd {
     let mut ran = ran(Err(Failure::Cancelled), &[]);
-    let checkpoint = Checkpoint {
-        run_time: Span::secs(saved_seconds),
-        ..Checkpoint::default()
-    };
-    Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
-        checkpoint: Some(checkpoint),
-    }));
+    let checkpoint = Checkpoint { run_time: Span::secs(saved_seconds), ..Checkpoint::default() };
+    Arc::make_mut(&mut ran).interruption =
+        Some(Box::new(Interruption { checkpoint: Some(checkpoint) }));
     AttemptEnd::Ran(ran)
 }
 

@@ -43,15 +43,9 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
         shapes.reduce(|_, last| last).expect("an offer")
     };
     let (small, large) = (Resources::cores(4), Resources::cores(16));
-    assert_eq!(
-        last_offer(harness.take_frames(master)),
-        [(small, 2), (large, 1)]
-    );
+    assert_eq!(last_offer(harness.take_frames(master)), [(small, 2), (large, 1)]);
     harness.disconnect(worker);
-    assert_eq!(
-        last_offer(harness.take_frames(master)),
-        [(small, 1), (large, 1)]
-    );
+    assert_eq!(last_offer(harness.take_frames(master)), [(small, 1), (large, 1)]);
 }
 
 #[test]
@@ -87,10 +81,7 @@ fn excess_shapes_are_merged_without_losing_workers() {
         panic!("{sent:?}")
     };
     assert_eq!(offer.shapes.len(), 256);
-    assert_eq!(
-        offer.shapes.iter().map(|(_, count)| count).sum::<u32>(),
-        257
-    );
+    assert_eq!(offer.shapes.iter().map(|(_, count)| count).sum::<u32>(), 257);
     assert_eq!(
         offer.shapes[0],
         (Resources::cores(1), 2),
@@ -137,17 +128,9 @@ fn file_has_the_urgency_of_its_most_urgent_task() {
     );
     harness.disconnect(master);
     harness.connect_parent("m1");
-    assert_eq!(
-        urgencies(&harness),
-        [high, normal, high],
-        "the urgencies survive a reconnect"
-    );
+    assert_eq!(urgencies(&harness), [high, normal, high], "the urgencies survive a reconnect");
     harness.finish(worker, first(3), &[5]);
-    assert_eq!(
-        harness.urgencies[&digest(5)],
-        high,
-        "the output of an urgent task is urgent too"
-    );
+    assert_eq!(harness.urgencies[&digest(5)], high, "the output of an urgent task is urgent too");
 }
 
 #[test]
@@ -164,19 +147,12 @@ fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
         "the result is not acknowledged before its file arrives"
     );
     harness.finish_fetch(worker, 5, FetchResult::Stored);
-    assert!(matches!(
-        harness.journal.last(),
-        Some(SpoolEvent::Spooled(_))
-    ));
-    for (link, sent) in [
-        (worker, harness.take_gated_frames(worker)),
-        (master, harness.take_gated_frames(master)),
-    ] {
+    assert!(matches!(harness.journal.last(), Some(SpoolEvent::Spooled(_))));
+    for (link, sent) in
+        [(worker, harness.take_gated_frames(worker)), (master, harness.take_gated_frames(master))]
+    {
         let (frame, gate_lsn) = sent.first().expect("a frame on each link");
-        assert!(
-            matches!(frame, Frame::Ack(_) | Frame::Reports(_)),
-            "{link}: {frame:?}"
-        );
+        assert!(matches!(frame, Frame::Ack(_) | Frame::Reports(_)), "{link}: {frame:?}");
         // The frame is held back until the latest journal record, the result, is on disk.
         assert_eq!(*gate_lsn, harness.lsn());
     }
@@ -193,12 +169,8 @@ fn spooled_results_are_sent_before_the_inventory_on_every_new_link() {
     for _ in 0..2 {
         let master = harness.connect_parent("m1");
         let sent = harness.take_frames(master);
-        let reports = sent
-            .iter()
-            .position(|frame| matches!(frame, Frame::Reports(_)));
-        let inventory = sent
-            .iter()
-            .position(|frame| matches!(frame, Frame::Inventory(_)));
+        let reports = sent.iter().position(|frame| matches!(frame, Frame::Reports(_)));
+        let inventory = sent.iter().position(|frame| matches!(frame, Frame::Inventory(_)));
         assert!(reports.is_some() && reports < inventory, "{sent:?}");
         let sent = summarize(&sent);
         assert_eq!((sent.ran, sent.held), (vec![first(1)], vec![first(2)]));
@@ -219,10 +191,7 @@ fn foreman_keeps_working_without_its_master() {
     harness.take_frames(worker);
     harness.finish(worker, first(1), &[]);
     let sent = summarize(&harness.take_frames(worker));
-    assert_eq!(
-        (sent.acked, sent.assigned),
-        (vec![first(1)], vec![first(2)])
-    );
+    assert_eq!((sent.acked, sent.assigned), (vec![first(1)], vec![first(2)]));
 }
 
 #[test]
@@ -235,23 +204,15 @@ fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
     harness.tick();
     let sent = harness.take_frames(master);
     assert!(
-        sent.iter()
-            .all(|frame| !matches!(frame, Frame::Inventory(part) if part.settled)),
+        sent.iter().all(|frame| !matches!(frame, Frame::Inventory(part) if part.settled)),
         "{sent:?}"
     );
-    assert_eq!(
-        summarize(&sent).ran,
-        [first(3)],
-        "the spooled result survives the restart"
-    );
+    assert_eq!(summarize(&sent).ran, [first(3)], "the spooled result survives the restart");
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
     harness.tick();
     let sent = harness.take_frames(master);
-    assert!(
-        sent.iter()
-            .any(|frame| matches!(frame, Frame::Inventory(part) if part.settled))
-    );
+    assert!(sent.iter().any(|frame| matches!(frame, Frame::Inventory(part) if part.settled)));
     assert_eq!(
         summarize(&sent).held,
         [first(1)],
@@ -276,12 +237,8 @@ fn a_result_is_reported_before_the_settled_inventory_that_lacks_its_attempt() {
     harness.list_held(worker, &[]);
     harness.tick();
     let sent = harness.take_frames(master);
-    let reports = sent
-        .iter()
-        .position(|frame| matches!(frame, Frame::Reports(_)));
-    let inventory = sent
-        .iter()
-        .position(|frame| matches!(frame, Frame::Inventory(_)));
+    let reports = sent.iter().position(|frame| matches!(frame, Frame::Reports(_)));
+    let inventory = sent.iter().position(|frame| matches!(frame, Frame::Inventory(_)));
     assert!(reports.is_some() && reports < inventory, "{sent:?}");
 }
 
@@ -298,11 +255,7 @@ fn a_worker_that_does_not_come_back_is_awaited_until_the_timeout() {
     assert!(sent.iter().any(
         |frame| matches!(frame, Frame::Inventory(part) if part.settled && part.held.is_empty())
     ));
-    assert!(
-        harness
-            .journal
-            .contains(&SpoolEvent::Cleared(peer(Role::Worker, "w1")))
-    );
+    assert!(harness.journal.contains(&SpoolEvent::Cleared(peer(Role::Worker, "w1"))));
 }
 
 #[test]
@@ -316,11 +269,7 @@ fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
     let mut harness = harness.restart();
     let leased_records = |harness: &Harness| {
         let leased = SpoolEvent::Leased(peer(Role::Worker, "w1"));
-        harness
-            .journal
-            .iter()
-            .filter(|event| **event == leased)
-            .count()
+        harness.journal.iter().filter(|event| **event == leased).count()
     };
     // w1 was cleared when it expired, so its return with an attempt needs a new `Leased` record.
     assert_eq!(leased_records(&harness), 1);
@@ -350,10 +299,7 @@ fn the_attempt_of_a_lost_worker_is_reported_as_lost_and_not_repeated() {
     harness.disconnect(worker);
     harness.take_frames(master);
     harness.advance(WORKER_GRACE);
-    assert_eq!(
-        summarize(&harness.take_frames(master)).lost,
-        [(first(1), Loss::LinkLost)]
-    );
+    assert_eq!(summarize(&harness.take_frames(master)).lost, [(first(1), Loss::LinkLost)]);
     assert_eq!(
         summarize(&harness.take_frames(other)).assigned,
         [],
@@ -373,10 +319,7 @@ fn a_worker_that_reconnects_within_its_grace_keeps_its_leases() {
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(1)]);
     harness.advance(WORKER_GRACE);
-    assert_eq!(
-        summarize(&harness.take_frames(worker)),
-        FrameSummary::default()
-    );
+    assert_eq!(summarize(&harness.take_frames(worker)), FrameSummary::default());
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
 }
 
@@ -389,14 +332,8 @@ fn missing_attempts_of_an_inventory_are_lost_and_surplus_ones_cancelled() {
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.list_held(worker, &[first(2), first(9)]);
     harness.tick();
-    assert_eq!(
-        summarize(&harness.take_frames(worker)).cancelled,
-        [first(9)]
-    );
-    assert_eq!(
-        summarize(&harness.take_frames(master)).lost,
-        [(first(1), Loss::Forgotten)]
-    );
+    assert_eq!(summarize(&harness.take_frames(worker)).cancelled, [first(9)]);
+    assert_eq!(summarize(&harness.take_frames(master)).lost, [(first(1), Loss::Forgotten)]);
 }
 
 #[test]
@@ -418,10 +355,7 @@ fn a_task_can_be_cancelled_in_every_stage() {
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     harness.finish_fetch(master, 9, FetchResult::Stored);
     assert!(harness.foreman.is_idle());
-    assert_eq!(
-        summarize(&harness.take_frames(master)),
-        FrameSummary::default()
-    );
+    assert_eq!(summarize(&harness.take_frames(master)), FrameSummary::default());
 }
 
 #[test]
@@ -430,18 +364,12 @@ fn a_stopped_attempt_is_reported_by_the_node_that_runs_it() {
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.assign(master, MASTER, 1, &[first(3)], &[9]);
     harness.take_frames(worker);
-    let stop = Stop {
-        master: MASTER,
-        attempts: vec![first(1), first(2), first(3)],
-    };
+    let stop = Stop { master: MASTER, attempts: vec![first(1), first(2), first(3)] };
     harness.receive(master, stop);
     harness.tick();
     // Only task 1 has reached the worker. The foreman itself returns the other two.
     let attempts = vec![first(1)];
-    let forwarded = Frame::from(Stop {
-        master: MASTER,
-        attempts,
-    });
+    let forwarded = Frame::from(Stop { master: MASTER, attempts });
     assert_eq!(harness.take_frames(worker), [forwarded]);
     assert_eq!(
         summarize(&harness.take_frames(master)).lost,
@@ -457,17 +385,8 @@ fn assignments_of_an_earlier_epoch_are_ignored() {
     let newer = (TaskId(1), attempt_no(2, 1));
     harness.assign(master, MASTER, 2, &[newer], &[]);
     harness.take_frames(worker);
-    harness.assign(
-        master,
-        MASTER,
-        1,
-        &[first(2), (TaskId(1), attempt_no(1, 5))],
-        &[],
-    );
-    assert_eq!(
-        summarize(&harness.take_frames(worker)),
-        FrameSummary::default()
-    );
+    harness.assign(master, MASTER, 1, &[first(2), (TaskId(1), attempt_no(1, 5))], &[]);
+    assert_eq!(summarize(&harness.take_frames(worker)), FrameSummary::default());
 }
 
 #[test]
@@ -478,10 +397,7 @@ fn a_newer_attempt_replaces_the_one_that_runs() {
     let newer = (TaskId(1), attempt_no(1, 2));
     harness.assign(master, MASTER, 1, &[newer], &[]);
     let sent = summarize(&harness.take_frames(worker));
-    assert_eq!(
-        (sent.assigned, sent.cancelled),
-        (vec![newer], vec![first(1)])
-    );
+    assert_eq!((sent.assigned, sent.cancelled), (vec![newer], vec![first(1)]));
 }
 
 #[test]
@@ -500,10 +416,7 @@ fn an_absent_input_fails_the_attempt_and_a_failed_fetch_loses_it() {
     for _ in 0..3 {
         harness.finish_fetch(master, 9, FetchResult::Failed);
     }
-    assert_eq!(
-        summarize(&harness.take_frames(master)).lost,
-        [(first(2), Loss::NotStaged)]
-    );
+    assert_eq!(summarize(&harness.take_frames(master)).lost, [(first(2), Loss::NotStaged)]);
     assert!(harness.foreman.is_idle());
 }
 
@@ -514,18 +427,10 @@ fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
     harness.assign(master, MASTER, 1, &[first(1), first(2)], &[9]);
     assert_eq!(assigned(&mut harness), []);
     harness.start_streaming(9);
-    assert_eq!(
-        assigned(&mut harness),
-        [first(1)],
-        "task 1 is assigned while its input streams"
-    );
+    assert_eq!(assigned(&mut harness), [first(1)], "task 1 is assigned while its input streams");
     harness.finish_fetch(master, 9, FetchResult::Failed);
     harness.finish(worker, first(1), &[]);
-    assert_eq!(
-        assigned(&mut harness),
-        [],
-        "task 2 waits for the input again"
-    );
+    assert_eq!(assigned(&mut harness), [], "task 2 waits for the input again");
     harness.finish_fetch(master, 9, FetchResult::Stored);
     assert_eq!(assigned(&mut harness), [first(2)]);
 }
@@ -552,19 +457,11 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     harness.assign(master, MASTER, 2, &[first(2)], &[8]);
     harness.finish_fetch(master, 7, FetchResult::DiskFull);
     harness.finish_fetch(master, 8, FetchResult::DiskFull);
-    assert_eq!(
-        harness.deleted_files,
-        [digest(8)],
-        "the partial download of file 8 is deleted"
-    );
+    assert_eq!(harness.deleted_files, [digest(8)], "the partial download of file 8 is deleted");
     let take_fetches = |harness: &mut Harness| std::mem::take(&mut harness.fetches);
     assert_eq!(
         take_fetches(&mut harness),
-        [
-            (master, digest(7)),
-            (master, digest(8)),
-            (master, digest(7))
-        ]
+        [(master, digest(7)), (master, digest(8)), (master, digest(7))]
     );
     harness.start_streaming(7);
     assert_eq!(
@@ -636,10 +533,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     // Repeating the request must change nothing.
     send_retention(&mut harness, master, Retention::Kept);
     harness.acknowledge(master, MASTER, &[first(1)]);
-    assert!(
-        harness.foreman.is_idle(),
-        "a retained file does not keep the foreman busy"
-    );
+    assert!(harness.foreman.is_idle(), "a retained file does not keep the foreman busy");
     let mut harness = harness.restart();
     // Check the last record but one, because the acknowledgement wrote the last record.
     let [SpoolEvent::Kept(MASTER, files)] = &harness.journal[harness.journal.len() - 2..][..1]
@@ -649,11 +543,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     assert_eq!(files, &[file(107)]);
     let other_master = harness.connect_parent("m2");
     send_retention(&mut harness, other_master, Retention::Freed);
-    assert_eq!(
-        harness.foreman.spool().retained.len(),
-        1,
-        "another master cannot free the file"
-    );
+    assert_eq!(harness.foreman.spool().retained.len(), 1, "another master cannot free the file");
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w2", 1);
     harness.advance(SETTLE);
@@ -681,13 +571,7 @@ fn site_file_is_retained_for_the_requesting_master() {
     let request = harness.data_requests.pop().expect("a request");
     let found = Ok(file(3));
     harness.input(Input::Local(ForemanInput::Found(request, found)));
-    assert!(
-        harness
-            .foreman
-            .spool()
-            .retained
-            .contains_key(&(MASTER, digest(3)))
-    );
+    assert!(harness.foreman.spool().retained.contains_key(&(MASTER, digest(3))));
     let reply = harness.take_gated_frames(master).pop();
     let reply = reply.expect("a reply");
     assert_eq!(reply, (FoundData { ask: 7, found }.into(), harness.lsn()));

@@ -30,34 +30,15 @@ fn status_reports_cache_statistics() {
     harness.assign(master, MASTER, 1, &[first(3)], &[7]);
     harness.take_frames(master);
     harness.receive(master, Status {});
-    let CacheStatus {
-        files,
-        wanted,
-        hits,
-        joined,
-        fetches,
-        fetched_bytes,
-        bytes,
-        busiest,
-        ..
-    } = *take_status(&mut harness, master).cache;
+    let CacheStatus { files, wanted, hits, joined, fetches, fetched_bytes, bytes, busiest, .. } =
+        *take_status(&mut harness, master).cache;
     // Three tasks wanted the file: task 1 fetched it, task 2 joined that fetch, and task 3 found it
     // in the cache.
     assert_eq!((files, wanted, hits, joined, fetches), (1, 3, 1, 1, 1));
     assert_eq!(fetched_bytes, bytes);
-    let file_stats = FileStatistics {
-        digest: digest(7),
-        bytes,
-        wanted: 3,
-        fetches: 1,
-    };
+    let file_stats = FileStatistics { digest: digest(7), bytes, wanted: 3, fetches: 1 };
     assert_eq!(busiest, [file_stats]);
-    harness.receive(
-        master,
-        Explain {
-            subject: ExplainSubject::File(digest(7)),
-        },
-    );
+    harness.receive(master, Explain { subject: ExplainSubject::File(digest(7)) });
     harness.tick();
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("the foreman sent no explanation")
@@ -82,10 +63,7 @@ fn status_includes_child_foremen_that_reply_in_time() {
     harness.take_frames(master);
     harness.receive(master, Status {});
     for link in [responsive, silent] {
-        assert!(matches!(
-            harness.take_frames(link).pop(),
-            Some(Frame::Status(_))
-        ));
+        assert!(matches!(harness.take_frames(link).pop(), Some(Frame::Status(_))));
     }
     harness.receive(
         responsive,
@@ -98,21 +76,13 @@ fn status_includes_child_foremen_that_reply_in_time() {
     harness.tick();
     let is_reply = |frame: &Frame| matches!(frame, Frame::StatusReply(_));
     let frames = harness.take_frames(master);
-    assert!(
-        !frames.iter().any(is_reply),
-        "the reply waits for the silent foreman: {frames:?}"
-    );
+    assert!(!frames.iter().any(is_reply), "the reply waits for the silent foreman: {frames:?}");
     harness.advance(FAN_OUT_TIMEOUT);
     let StatusReply { sites, notes, .. } = take_status(&mut harness, master);
     let notes = Vec::from_iter(notes.iter().map(ToString::to_string));
-    assert!(
-        notes[0].ends_with("f3") && notes[0].starts_with("no answer from"),
-        "{notes:?}"
-    );
-    let reported_sites: Vec<_> = sites
-        .iter()
-        .map(|site| (site.peer.name.as_str(), site.rss_bytes))
-        .collect();
+    assert!(notes[0].ends_with("f3") && notes[0].starts_with("no answer from"), "{notes:?}");
+    let reported_sites: Vec<_> =
+        sites.iter().map(|site| (site.peer.name.as_str(), site.rss_bytes)).collect();
     assert_eq!(reported_sites, [("f2", 5)]);
 }
 
@@ -123,17 +93,10 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     let child = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     harness.list_held(child, &[]);
     harness.take_frames(master);
-    harness.receive(
-        master,
-        Explain {
-            subject: ExplainSubject::File(digest(7)),
-        },
-    );
+    harness.receive(master, Explain { subject: ExplainSubject::File(digest(7)) });
     harness.receive(
         child,
-        ExplainReply {
-            lines: vec![muster_proto::reason::Sentence::cut_text("here")],
-        },
+        ExplainReply { lines: vec![muster_proto::reason::Sentence::cut_text("here")] },
     );
     harness.tick();
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
@@ -142,10 +105,7 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     // The foreman's own answer comes first, and then the child's.
     assert_eq!(explanation.lines.len(), 2);
     assert_eq!(explanation.lines[0].to_string(), "not in the cache");
-    assert!(
-        explanation.lines[1].to_string().ends_with("f2: here"),
-        "{explanation:?}"
-    );
+    assert!(explanation.lines[1].to_string().ends_with("f2: here"), "{explanation:?}");
 }
 
 #[test]
@@ -168,12 +128,7 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     let Some(Frame::ExplainReply(explanation)) = harness.take_frames(master).pop() else {
         panic!("the foreman sent no explanation")
     };
-    assert!(
-        explanation.lines[0]
-            .to_string()
-            .contains("needed by 1 task now"),
-        "{explanation:?}"
-    );
+    assert!(explanation.lines[0].to_string().contains("needed by 1 task now"), "{explanation:?}");
 }
 
 #[test]

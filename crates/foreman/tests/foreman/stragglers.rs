@@ -24,10 +24,7 @@ fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
     harness.assign(master, MASTER, 1, &attempts, &[]);
     (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
     let quick = harness.add_worker("quick", 1);
-    let started = Started {
-        master: MASTER,
-        attempts: vec![first(11)],
-    };
+    let started = Started { master: MASTER, attempts: vec![first(11)] };
     harness.receive(slow, started);
     harness.advance(Span::secs(3));
     assert_eq!(summarize(&harness.take_frames(quick)).assigned, [first(11)]);
@@ -40,22 +37,14 @@ fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
 fn first_result_wins_and_the_other_run_is_cancelled() {
     for speculative_wins in [false, true] {
         let (mut harness, master, slow, quick) = site_with_speculative_run();
-        let (winner, loser) = if speculative_wins {
-            (quick, slow)
-        } else {
-            (slow, quick)
-        };
+        let (winner, loser) = if speculative_wins { (quick, slow) } else { (slow, quick) };
         // The winner reports output file 1, and the loser later reports output file 2.
         harness.finish(winner, first(11), &[1]);
         let summary = summarize(&harness.take_frames(loser));
         assert_eq!(summary.cancelled, [first(11)]);
         harness.finish(loser, first(11), &[2]);
         let summary = summarize(&harness.take_frames(loser));
-        assert_eq!(
-            summary.cancelled,
-            [first(11)],
-            "the second result is rejected"
-        );
+        assert_eq!(summary.cancelled, [first(11)], "the second result is rejected");
         harness.finish_fetch(winner, 1, FetchResult::Stored);
         let summary = summarize(&harness.take_frames(winner));
         assert_eq!(summary.acked, [first(11)]);
@@ -104,22 +93,10 @@ fn a_task_that_is_being_returned_gets_no_speculative_run() {
     (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
     let quick = harness.add_worker("quick", 1);
     let attempts = vec![first(11)];
-    harness.receive(
-        slow,
-        Started {
-            master: MASTER,
-            attempts: attempts.clone(),
-        },
-    );
+    harness.receive(slow, Started { master: MASTER, attempts: attempts.clone() });
 
     // The master asks for task 11 back before the task counts as slow.
-    harness.receive(
-        master,
-        muster_proto::wire::Vacate {
-            master: MASTER,
-            attempts,
-        },
-    );
+    harness.receive(master, muster_proto::wire::Vacate { master: MASTER, attempts });
     harness.advance(Span::secs(3));
 
     assert_eq!(harness.take_summary(quick).assigned, []);

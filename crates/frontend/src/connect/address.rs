@@ -16,22 +16,16 @@ pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
     if let Some(address) = route::resolve(text) {
         return Ok(address);
     }
-    let resolved = text
-        .to_socket_addrs()
-        .ok()
-        .and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
-    resolved
-        .inspect(|address| remember_host_name(text, *address))
-        .ok_or_else(|| match text.rsplit_once(':') {
+    let resolved =
+        text.to_socket_addrs().ok().and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
+    resolved.inspect(|address| remember_host_name(text, *address)).ok_or_else(|| {
+        match text.rsplit_once(':') {
             Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-                BadAddress::UnknownHost {
-                    host: host.to_owned(),
-                }
+                BadAddress::UnknownHost { host: host.to_owned() }
             }
-            _ => BadAddress::Form {
-                text: text.to_owned(),
-            },
-        })
+            _ => BadAddress::Form { text: text.to_owned() },
+        }
+    })
 }
 
 /// Resolves `HOST:PORT` and keeps the original text, so that the name can be resolved again later.
@@ -39,10 +33,7 @@ pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
 /// # Errors
 /// Returns the same errors as [`resolve_address`].
 pub fn given_address(text: &str) -> Result<GivenAddress, BadAddress> {
-    Ok(GivenAddress {
-        text: text.to_owned(),
-        address: resolve_address(text)?,
-    })
+    Ok(GivenAddress { text: text.to_owned(), address: resolve_address(text)? })
 }
 
 /// The reason why a string cannot be resolved to an address.

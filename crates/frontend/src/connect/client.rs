@@ -159,10 +159,7 @@ impl Client {
             let (connected, connected_receiver) = oneshot::channel();
             let identity = IdentityCheck::default();
             let master_address = Arc::new(MasterAddress::new(&options));
-            let files = Arc::new(FileTransfers::new(
-                options.clone(),
-                Arc::clone(&master_address),
-            ));
+            let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&master_address)));
             let session = Session::new(
                 options.clone(),
                 Arc::clone(&files),
@@ -198,9 +195,7 @@ impl Client {
                 outcome_digests,
                 session_task,
             };
-            connected_receiver
-                .await
-                .map_err(|_| client.session_error())?;
+            connected_receiver.await.map_err(|_| client.session_error())?;
             client.address = master_address.get();
             // A submitter who owns the project has a user's full rights within it.
             if is_peer_master && client.user.role == Role::Submitter {
@@ -225,10 +220,7 @@ impl Client {
             return Client::connect(options).await;
         }
         // A client's timeout is fixed, so probe with a temporary client that has the short timeout.
-        let probe_options = ClientOptions {
-            reconnect_timeout: timeout,
-            ..options.clone()
-        };
+        let probe_options = ClientOptions { reconnect_timeout: timeout, ..options.clone() };
         let probe = Client::connect(probe_options).await?;
         let address = probe.address();
         probe.close().await;
@@ -316,12 +308,8 @@ impl Client {
 
     async fn subscribe(&self, frame: Frame) -> Result<OutcomeStream, ClientError> {
         let (sender, receiver) = mpsc::channel(session::OUTCOMES_WAITING_MAX);
-        self.send_request(SessionRequest::Watch(frame, sender))
-            .await?;
-        Ok(OutcomeStream {
-            receiver,
-            failure: Arc::clone(&self.failure),
-        })
+        self.send_request(SessionRequest::Watch(frame, sender)).await?;
+        Ok(OutcomeStream { receiver, failure: Arc::clone(&self.failure) })
     }
 
     /// Tells the master that the user has the outcomes of `tasks` and their files, so that the
@@ -332,8 +320,7 @@ impl Client {
     pub async fn mark_delivered(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
         for batch in tasks.chunks(BATCH_MAX) {
             let tasks = batch.to_vec();
-            self.send_request(SessionRequest::Delivered(Delivered { tasks }))
-                .await?;
+            self.send_request(SessionRequest::Delivered(Delivered { tasks })).await?;
         }
         Ok(())
     }
@@ -344,8 +331,7 @@ impl Client {
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
-        self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled)
-            .await
+        self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled).await
     }
 
     /// Cancels tasks, waits until they have stopped, and returns their number. Running tasks are
@@ -355,8 +341,7 @@ impl Client {
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
-        self.request(StopTasks { ranges }.into(), ReplySender::Cancelled)
-            .await
+        self.request(StopTasks { ranges }.into(), ReplySender::Cancelled).await
     }
 
     /// Cancels the tasks that are not leased to a worker or foreman, and returns how many. An older
@@ -366,8 +351,7 @@ impl Client {
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
-        self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled)
-            .await
+        self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled).await
     }
 
     /// Like [`Client::stop`], but does not wait for the tasks to stop.
@@ -377,8 +361,7 @@ impl Client {
     pub async fn begin_stop(&self, ranges: Vec<TaskRange>) -> Result<(), ClientError> {
         let (sender, _) = oneshot::channel();
         let frame = StopTasks { ranges }.into();
-        self.send_request(SessionRequest::Frame(frame, ReplySender::Cancelled(sender)))
-            .await
+        self.send_request(SessionRequest::Frame(frame, ReplySender::Cancelled(sender))).await
     }
 
     /// Retries failed tasks under new numbers.
@@ -393,8 +376,7 @@ impl Client {
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
     ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
-        self.retry_changed(tasks, &TaskSet::default(), OptionChanges::default())
-            .await
+        self.retry_changed(tasks, &TaskSet::default(), OptionChanges::default()).await
     }
 
     /// Like [`Client::retry`], but applies `changes` to the options of `tasks_to_change`. Changing
@@ -421,12 +403,7 @@ impl Client {
             let frame = if changed.is_empty() {
                 Frame::from(RetryTasks { tasks })
             } else {
-                RetryChanged {
-                    tasks,
-                    changed,
-                    changes,
-                }
-                .into()
+                RetryChanged { tasks, changed, changes }.into()
             };
             let reply = self.request(frame, ReplySender::Retried);
             match reply.await? {
@@ -451,11 +428,7 @@ impl Client {
     ) -> Result<Option<Vec<DrainWindow>>, ClientError> {
         // The master ignores this field in a user's request.
         let master = MasterId(0);
-        let drains = Drains {
-            master,
-            change,
-            windows,
-        };
+        let drains = Drains { master, change, windows };
         self.request(drains.into(), ReplySender::Drained).await
     }
 
@@ -466,8 +439,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
-        self.request(PoolCapacity { workers }.into(), ReplySender::Demand)
-            .await
+        self.request(PoolCapacity { workers }.into(), ReplySender::Demand).await
     }
 
     /// Makes the master forget a lost site. The next status shows the result.
@@ -525,10 +497,8 @@ impl Client {
         &self,
         subject: ExplainSubject,
     ) -> Result<Vec<Sentence<Explanation>>, ClientError> {
-        self.request(Explain { subject }.into(), |reply| {
-            ReplySender::Explained(subject, reply)
-        })
-        .await
+        self.request(Explain { subject }.into(), |reply| ReplySender::Explained(subject, reply))
+            .await
     }
 
     /// Returns one page of the task records from `first` to `last`, in order, or `None` if the
@@ -558,17 +528,8 @@ impl Client {
     ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
         self.identity.record_used_tasks(&[(task, task)]);
         let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
-        let frame = ReadOutput {
-            ask: request_id,
-            master: None,
-            task,
-            source,
-            from,
-        };
-        self.request(frame.into(), |reply| {
-            ReplySender::OutputRead(request_id, reply)
-        })
-        .await
+        let frame = ReadOutput { ask: request_id, master: None, task, source, from };
+        self.request(frame.into(), |reply| ReplySender::OutputRead(request_id, reply)).await
     }
 
     /// Uploads the `files` that the master does not have.
@@ -633,9 +594,7 @@ impl Client {
         files: &[ResultFile],
         durability: Durability,
     ) -> Result<(), ClientError> {
-        self.files
-            .get_results(root, places, files, durability)
-            .await
+        self.files.get_results(root, places, files, durability).await
     }
 
     /// Returns the setting [`ClientOptions::durability`].
@@ -671,10 +630,7 @@ impl Client {
     /// Returns a handle with which the threads that prepare tasks can look up files in site
     /// storage.
     pub fn data_finder(&self) -> DataFinder {
-        DataFinder {
-            requests: self.requests.clone(),
-            user: self.user.clone(),
-        }
+        DataFinder { requests: self.requests.clone(), user: self.user.clone() }
     }
 
     async fn request<T>(
@@ -684,16 +640,12 @@ impl Client {
     ) -> Result<T, ClientError> {
         self.check_allowed(frame.kind())?;
         let (sender, receiver) = oneshot::channel();
-        self.send_request(SessionRequest::Frame(frame, reply(sender)))
-            .await?;
+        self.send_request(SessionRequest::Frame(frame, reply(sender))).await?;
         receiver.await.map_err(|_| self.session_error())
     }
 
     async fn send_request(&self, request: SessionRequest) -> Result<(), ClientError> {
-        self.requests
-            .send(request)
-            .await
-            .map_err(|_| self.session_error())
+        self.requests.send(request).await.map_err(|_| self.session_error())
     }
 
     fn session_error(&self) -> ClientError {

@@ -60,10 +60,7 @@ impl MasterLocation {
         match (&self.address, &self.project) {
             (Some(address), None) => Ok(address.clone()),
             (_, Some(project)) if is_name(project) => Ok(project.clone()),
-            (_, Some(project)) => Err(NoMaster::NotRunning {
-                name: project.clone(),
-            }
-            .into()),
+            (_, Some(project)) => Err(NoMaster::NotRunning { name: project.clone() }.into()),
             (None, None) => self.default_project(),
         }
     }
@@ -158,10 +155,7 @@ impl MasterLocation {
         let Some(host) = joined::host(self.keys.as_deref()) else {
             // Ask the catalog, because a standby on another host may have taken over.
             let found = match joined::catalog(self.keys.as_deref()) {
-                Some(catalog) => find_in_catalog(catalog, &name, credentials)
-                    .await
-                    .ok()
-                    .flatten(),
+                Some(catalog) => find_in_catalog(catalog, &name, credentials).await.ok().flatten(),
                 None => None,
             };
             return Ok(found.ok_or(NoMaster::NotRunning { name })?);
@@ -175,30 +169,20 @@ impl MasterLocation {
         let look_up = || {
             let (catalog, project) = self.catalog.clone().zip(self.project.as_ref())?;
             let credentials = Arc::new(user_credentials(self.keys.clone()).ok()?);
-            block_on(find_in_catalog_within(
-                catalog,
-                project,
-                &credentials,
-                CONNECT_TIMEOUT,
-            ))
-            .ok()?
-            .ok()?
+            block_on(find_in_catalog_within(catalog, project, &credentials, CONNECT_TIMEOUT))
+                .ok()?
+                .ok()?
         };
         look_up().is_some()
     }
 
     /// Returns where a client should search for the master if it moves.
     pub fn relocation(&self) -> Relocation {
-        let catalog = self
-            .catalog
-            .clone()
-            .or_else(|| joined::catalog(self.keys.as_deref()));
+        let catalog = self.catalog.clone().or_else(|| joined::catalog(self.keys.as_deref()));
         // Skip the catalog if the client connects with other keys than the user's (see
         // `keys_of_master`), because the catalog would reject those keys.
         Relocation::from_catalog(
-            catalog
-                .filter(|_| self.keys_of_master() == self.keys)
-                .unwrap_or_default(),
+            catalog.filter(|_| self.keys_of_master() == self.keys).unwrap_or_default(),
         )
     }
 
@@ -206,9 +190,8 @@ impl MasterLocation {
     /// However, a master that is embedded in a program may have its certificate from this host's
     /// local certificate authority, and then needs that authority's keys.
     fn keys_of_master(&self) -> Option<PathBuf> {
-        let name = (self.address.is_none() && self.catalog.is_none())
-            .then(|| self.name().ok())
-            .flatten();
+        let name =
+            (self.address.is_none() && self.catalog.is_none()).then(|| self.name().ok()).flatten();
         name.and_then(|name| local_keys_of(&name, self.keys.as_deref()))
             .or_else(|| self.keys.clone())
     }
@@ -239,29 +222,23 @@ impl MasterLocation {
                     (None, None) => Some(self.name()?),
                     _ => None,
                 },
-                relocation: if run.is_some() {
-                    Relocation::None
-                } else {
-                    self.relocation()
-                },
+                relocation: if run.is_some() { Relocation::None } else { self.relocation() },
                 credentials,
                 reconnect_timeout: reconnect_timeout.max(CONNECT_TIMEOUT),
                 share_dir: ShareDir::PerUser,
             };
             let project = options.project.clone();
-            Client::connect_within(options, CONNECT_TIMEOUT)
-                .await
-                .map_err(|error| {
-                    // Report "not running" if the registration file exists but its port is free,
-                    // which means that the master was killed.
-                    let is_killed = |name: &String| {
-                        find_on_this_host(name).is_ok_and(|registered| registered == Some(address))
-                            && std::net::UdpSocket::bind(address).is_ok()
-                    };
-                    project
-                        .filter(is_killed)
-                        .map_or_else(|| error.into(), |name| NoMaster::NotRunning { name }.into())
-                })
+            Client::connect_within(options, CONNECT_TIMEOUT).await.map_err(|error| {
+                // Report "not running" if the registration file exists but its port is free,
+                // which means that the master was killed.
+                let is_killed = |name: &String| {
+                    find_on_this_host(name).is_ok_and(|registered| registered == Some(address))
+                        && std::net::UdpSocket::bind(address).is_ok()
+                };
+                project
+                    .filter(is_killed)
+                    .map_or_else(|| error.into(), |name| NoMaster::NotRunning { name }.into())
+            })
         })
     }
 }
@@ -283,12 +260,8 @@ pub fn find_project(
     }
     let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
     if !catalog.is_empty()
-        && let Some(found) = block_on(find_after_election(
-            catalog,
-            project,
-            &credentials()?,
-            timeout,
-        ))??
+        && let Some(found) =
+            block_on(find_after_election(catalog, project, &credentials()?, timeout))??
     {
         return Ok(Some(found));
     }
@@ -315,12 +288,7 @@ pub fn find_in_catalog<'a>(
     project: &'a str,
     credentials: &'a Arc<Credentials>,
 ) -> BoxFuture<'a, Result<Option<SocketAddr>, CatalogError>> {
-    Box::pin(find_after_election(
-        catalog,
-        project,
-        credentials,
-        CONNECT_TIMEOUT,
-    ))
+    Box::pin(find_after_election(catalog, project, credentials, CONNECT_TIMEOUT))
 }
 
 /// Looks up a project. A replica must answer within `timeout`. If the catalog has no leader, the
@@ -387,9 +355,8 @@ fn resolve_registration(
             // The master listens on all interfaces of another host. Try that host's name, and then
             // the first external address on line 4.
             let by_name = resolve_address(&format!("{host}:{}", address.port()));
-            let external_address = lines
-                .nth(1)
-                .and_then(|line| line.split(',').next()?.parse().ok());
+            let external_address =
+                lines.nth(1).and_then(|line| line.split(',').next()?.parse().ok());
             Ok(by_name.or_else(|error| external_address.ok_or(error))?)
         }
         Some(host) if host != this_host && address.ip().is_loopback() => {
@@ -478,10 +445,7 @@ impl Diagnostic for NoMaster {
 
 fn known_projects_hint(projects: &[String]) -> String {
     match projects {
-        [] => format!(
-            "; no master of yours runs on this host{}",
-            stopped_projects_hint()
-        ),
+        [] => format!("; no master of yours runs on this host{}", stopped_projects_hint()),
         projects => format!("; the projects are {}", projects.join(", ")),
     }
 }
@@ -498,9 +462,7 @@ fn other_projects_hint(name: &str) -> String {
 
 /// Returns the projects whose state is on this host, whether their masters run or not.
 pub fn stored_projects() -> Vec<String> {
-    let entries = dirs::state()
-        .ok()
-        .and_then(|state| fs::read_dir(state.join("masters")).ok());
+    let entries = dirs::state().ok().and_then(|state| fs::read_dir(state.join("masters")).ok());
     let names = entries.into_iter().flatten().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names = Vec::from_iter(names.filter(|name| is_name(name)));
@@ -527,19 +489,10 @@ fn stopped_projects_hint() -> String {
 fn describe_project(name: &str) -> String {
     let state = dirs::state().ok().filter(|_| is_name(name));
     match state.and_then(|state| StoppedMaster::read(&state.join("masters").join(name))) {
-        Some(StoppedMaster {
-            open_tasks,
-            undelivered: 0,
-            ..
-        }) => format!(
-            "{name} ({tasks})",
-            tasks = counted(open_tasks, "waiting task")
-        ),
-        Some(StoppedMaster {
-            open_tasks,
-            undelivered,
-            ..
-        }) => format!(
+        Some(StoppedMaster { open_tasks, undelivered: 0, .. }) => {
+            format!("{name} ({tasks})", tasks = counted(open_tasks, "waiting task"))
+        }
+        Some(StoppedMaster { open_tasks, undelivered, .. }) => format!(
             "{name} ({tasks}, {results} to fetch)",
             tasks = counted(open_tasks, "waiting task"),
             results = counted(undelivered, "result")
@@ -572,10 +525,7 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
                 let external_address = lines.nth(1).into_iter().flat_map(|line| line.split(','));
                 let host_address = format!("{host}:{}", address.port());
                 addresses::for_other_hosts(
-                    external_address
-                        .map(str::to_owned)
-                        .chain([host_address])
-                        .collect(),
+                    external_address.map(str::to_owned).chain([host_address]).collect(),
                 )
             }
             None => addresses::advertised_addresses(address, &[]),
@@ -592,10 +542,7 @@ fn projects_dir() -> Result<PathBuf, CommandError> {
 
 /// Returns the sorted names of the projects registered on this host.
 pub fn projects_here() -> Result<Vec<String>, CommandError> {
-    let entries = fs::read_dir(projects_dir()?)
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = fs::read_dir(projects_dir()?).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| is_name(name))
@@ -640,11 +587,7 @@ mod tests {
         };
         let here: SocketAddr = "127.0.0.1:9123".parse().expect("an address");
         // The first case has no host line, as in files written by earlier releases.
-        for registered in [
-            "0.0.0.0:9123\n",
-            "0.0.0.0:9123\nnode7\n",
-            "127.0.0.1:9123\nnode7\n",
-        ] {
+        for registered in ["0.0.0.0:9123\n", "0.0.0.0:9123\nnode7\n", "127.0.0.1:9123\nnode7\n"] {
             assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
         }
         // `localhost` plays the other host, because that name can be resolved.
@@ -653,9 +596,6 @@ mod tests {
             .expect_err("another host's loopback address is unreachable");
         assert!(error.contains("runs on node7"), "{error}");
         let elsewhere = "10.1.2.3:9123\nnode7\n";
-        assert_eq!(
-            find(elsewhere, "node8"),
-            Ok("10.1.2.3:9123".parse().expect("an address"))
-        );
+        assert_eq!(find(elsewhere, "node8"), Ok("10.1.2.3:9123".parse().expect("an address")));
     }
 }

@@ -53,20 +53,14 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
     // The key directory of the last call, and the project names that it found.
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
     let mut cache = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, names)) = cache
-        .as_ref()
-        .filter(|(cached_keys, _)| cached_keys.as_deref() == keys)
+    if let Some((_, names)) =
+        cache.as_ref().filter(|(cached_keys, _)| cached_keys.as_deref() == keys)
     {
         return names.clone();
     }
     let mut names = registered_projects(keys).unwrap_or_default();
     if names.is_empty() {
-        names.extend(
-            host(keys)
-                .iter()
-                .flat_map(reachable_masters)
-                .map(|(_, name)| name),
-        );
+        names.extend(host(keys).iter().flat_map(reachable_masters).map(|(_, name)| name));
     }
     names.sort();
     names.dedup();
@@ -85,25 +79,12 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     let credentials = Arc::new(user_credentials(keys.map(Path::to_owned)).ok()?);
     let listing = block_on(async {
         let client = catalog::CatalogClient::new(replicas, credentials);
-        let filter = Filter {
-            kind: KeyKind::Project,
-            names: Pattern::All,
-        };
-        let listing = client
-            .list(&filter, Freshness::Stale, CONNECT_TIMEOUT)
-            .await;
+        let filter = Filter { kind: KeyKind::Project, names: Pattern::All };
+        let listing = client.list(&filter, Freshness::Stale, CONNECT_TIMEOUT).await;
         client.close().await;
         listing
     });
-    Some(
-        listing
-            .ok()?
-            .ok()?
-            .0
-            .into_iter()
-            .map(|entry| entry.key.name)
-            .collect(),
-    )
+    Some(listing.ok()?.ok()?.0.into_iter().map(|entry| entry.key.name).collect())
 }
 
 /// Lists the projects through the ssh tunnel.
@@ -137,9 +118,7 @@ pub(crate) async fn find(
             .filter(|_| !names.iter().any(|name| name == project) && host.replicas().is_empty())
         {
             let master = route.address(Destination::Project(other_project.clone()));
-            tokio::time::timeout(CONNECT_TIMEOUT, learn_catalog(master, credentials))
-                .await
-                .ok();
+            tokio::time::timeout(CONNECT_TIMEOUT, learn_catalog(master, credentials)).await.ok();
             names = tunnelled_projects(&route).await.unwrap_or_default();
         }
         let is_known = names.iter().any(|name| name == project);
@@ -155,9 +134,8 @@ pub(crate) async fn find(
         }
     };
     if let Ok(None) | Err(_) = catalog_result
-        && let Some((address_text, _)) = reachable_masters(host)
-            .into_iter()
-            .find(|(_, name)| name == project)
+        && let Some((address_text, _)) =
+            reachable_masters(host).into_iter().find(|(_, name)| name == project)
     {
         let candidates = addresses::resolve(&[address_text]).await;
         return Ok(addresses::first_that_answers(&candidates, credentials, &[Role::Master]).await);
@@ -174,9 +152,7 @@ pub(crate) async fn find(
 /// Asks a master for the catalog's addresses, in case the catalog was set up after this host was
 /// invited.
 async fn learn_catalog(master: SocketAddr, credentials: &Credentials) -> Option<()> {
-    let link = dial(master, credentials, LinkKind::Control, &[Role::Master])
-        .await
-        .ok()?;
+    let link = dial(master, credentials, LinkKind::Control, &[Role::Master]).await.ok()?;
     let (_sending, mut frames) = exchange_hello(&link, LinkSide::Dialer).await.ok()?;
     loop {
         if let Frame::Addresses(announcement) = frames.next(Role::Master).await.ok()? {
@@ -212,10 +188,7 @@ fn reachable_masters(host: &JoinedHost) -> Vec<(String, String)> {
     let peers = host.peers_at(host.parents()).into_iter();
     peers
         .filter_map(|(address_text, peer)| {
-            Some((
-                address_text,
-                peer.filter(|peer| peer.role == Role::Master)?.name,
-            ))
+            Some((address_text, peer.filter(|peer| peer.role == Role::Master)?.name))
         })
         .collect()
 }
@@ -223,11 +196,7 @@ fn reachable_masters(host: &JoinedHost) -> Vec<(String, String)> {
 /// Returns the keys for a master that a library client starts. A joined host that may not run
 /// masters in its federation uses a local authority instead.
 pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
-    let master = Peer {
-        role: Role::Master,
-        site: "home".to_owned(),
-        name: String::new(),
-    };
+    let master = Peer { role: Role::Master, site: "home".to_owned(), name: String::new() };
     if host(Some(&keys)).is_some_and(|host| {
         // `None` means that this host may not issue a master's certificate.
         derived_lifetime_ms(host.role_for(&master).credentials.peer(), &master).is_none()
@@ -240,10 +209,7 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
 
 /// Returns the directory of this host's local authority, if a master has used it.
 pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
-    let local = keys
-        .map(Path::to_owned)
-        .or_else(|| dirs::keys().ok())?
-        .join(LOCAL_AUTHORITY_DIR);
+    let local = keys.map(Path::to_owned).or_else(|| dirs::keys().ok())?.join(LOCAL_AUTHORITY_DIR);
     local.join("authority.key").exists().then_some(local)
 }
 
@@ -252,10 +218,8 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
 pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
     let lacks_worker_role = host(Some(keys)).is_some_and(|host| {
         let runs_workers = |role| matches!(role, Role::Foreman | Role::Worker);
-        matches!(
-            host.credentials.peer().role,
-            Role::Submitter | Role::Observer
-        ) && !(host.roles().iter()).any(|joined| runs_workers(joined.credentials.peer().role))
+        matches!(host.credentials.peer().role, Role::Submitter | Role::Observer)
+            && !(host.roles().iter()).any(|joined| runs_workers(joined.credentials.peer().role))
     });
     local_keys(Some(keys))
         .filter(|_| lacks_worker_role && addresses::is_own_address(parent, parent.port()))

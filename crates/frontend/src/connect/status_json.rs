@@ -10,11 +10,8 @@ use serde_json::{Map, Value, json};
 /// Returns the status as JSON. `project` is the name that the caller used.
 pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
     let tasks = &status.tasks;
-    let losses: Map<String, Value> = status
-        .losses
-        .iter()
-        .map(|(cause, count)| (cause.clone(), json!(count)))
-        .collect();
+    let losses: Map<String, Value> =
+        status.losses.iter().map(|(cause, count)| (cause.clone(), json!(count))).collect();
     let links: Vec<Value> = status
         .links
         .iter()
@@ -208,10 +205,8 @@ pub fn worker_count(status: &StatusReply) -> u64 {
     //
     // `status.sites` lists the foremen at any depth, but only those that answered in time, so there
     // may be more links to foremen than entries.
-    let foremen = links()
-        .filter(|link| link.peer.role == Role::Foreman)
-        .count()
-        .max(status.sites.len());
+    let foremen =
+        links().filter(|link| link.peer.role == Role::Foreman).count().max(status.sites.len());
     let children = status
         .sites
         .iter()
@@ -240,10 +235,7 @@ mod tests {
         assert_eq!(typed[0]["kind"], "drained");
         assert_eq!(typed[0]["details"], json!({ "name": "node7" }));
         assert_eq!(typed[1]["kind"], "master_disk_full");
-        assert_eq!(
-            (&typed[2]["kind"], &typed[2]["text"]),
-            (&Value::Null, &texts[2])
-        );
+        assert_eq!((&typed[2]["kind"], &typed[2]["text"]), (&Value::Null, &texts[2]));
     }
 
     #[test]
@@ -257,15 +249,9 @@ mod tests {
         assert_eq!(json["schema"], "muster.status/1");
         assert_eq!(json["project"], "p");
         assert_eq!(json["losses"]["evicted"], 3);
-        for count in [
-            "submitted",
-            "waiting",
-            "leased",
-            "accounted",
-            "delivered",
-            "undelivered",
-            "attempts",
-        ] {
+        for count in
+            ["submitted", "waiting", "leased", "accounted", "delivered", "undelivered", "attempts"]
+        {
             assert_eq!(json["tasks"][count], 0, "{count}");
         }
     }

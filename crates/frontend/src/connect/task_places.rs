@@ -38,14 +38,7 @@ impl TaskPlaces {
     /// Builds the snapshot from a worker listing.
     pub fn of(page: WorkerPage) -> TaskPlaces {
         let site_tasks = page.tasks_at_sites.iter().map(|(task, phase)| {
-            (
-                *task,
-                TaskPlace {
-                    phase: *phase,
-                    worker: None,
-                    run_time: Span::ZERO,
-                },
-            )
+            (*task, TaskPlace { phase: *phase, worker: None, run_time: Span::ZERO })
         });
         let mut tasks: HashMap<TaskId, TaskPlace> = site_tasks.collect();
         for (worker_index, worker) in page.workers.iter().enumerate() {
@@ -56,9 +49,7 @@ impl TaskPlaces {
                     run_time: task.run_time.unwrap_or_default(),
                 };
                 // A straggler may run on two workers at once. Show the attempt that has run longer.
-                if tasks
-                    .get(&task.task)
-                    .is_none_or(|existing| existing.run_time <= place.run_time)
+                if tasks.get(&task.task).is_none_or(|existing| existing.run_time <= place.run_time)
                 {
                     tasks.insert(task.task, place);
                 }
@@ -79,10 +70,7 @@ impl TaskPlaces {
             return;
         };
         (record.open_phase, record.wall) = (Some(place.phase), place.run_time);
-        if let Some(worker) = place
-            .worker
-            .map(|worker_index| &self.page.workers[worker_index])
-        {
+        if let Some(worker) = place.worker.map(|worker_index| &self.page.workers[worker_index]) {
             record.site.clone_from(&worker.key.site);
             record.host.clone_from(&worker.key.name);
         }

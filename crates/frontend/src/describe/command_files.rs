@@ -139,9 +139,7 @@ impl CommandFiles {
         }
         let words = command.row_words(sandbox_row);
         if command.has_no_script() {
-            let words = words
-                .iter()
-                .filter(|word| !sandbox_row.values.contains(&word.text));
+            let words = words.iter().filter(|word| !sandbox_row.values.contains(&word.text));
             words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
         }
         let original_words = (row != sandbox_row).then(|| command.row_words(row));
@@ -154,9 +152,7 @@ impl CommandFiles {
         // the first task, because each check may scan the files of all tasks.
         if !self.has_checked_runtime_names.swap(true, Ordering::Relaxed) {
             let patterns = command.unknown_patterns(row);
-            patterns
-                .iter()
-                .for_each(|pattern| search.warn_of_runtime_name(pattern, row));
+            patterns.iter().for_each(|pattern| search.warn_of_runtime_name(pattern, row));
         }
         search.found
     }
@@ -174,11 +170,7 @@ impl CommandFiles {
     }
 
     fn search<'a, 'd>(&'a self, declarations: &'a Declarations<'d>) -> Search<'a, 'd> {
-        Search {
-            finder: self,
-            declarations,
-            found: Vec::new(),
-        }
+        Search { finder: self, declarations, found: Vec::new() }
     }
 
     /// Adds a warning, unless it is a duplicate.
@@ -262,19 +254,12 @@ impl Search<'_, '_> {
             return;
         }
         let (original_base, base) = (listings::base_of(original), listings::base_of(pattern));
-        let name_of = |path: &str| {
-            format!(
-                "{base}{}",
-                path.strip_prefix(&original_base).unwrap_or(path)
-            )
-        };
+        let name_of =
+            |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
         let mut paths = self.finder.listings.matches(original);
         paths.retain(|path| !(self.declarations.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
-            for path in paths
-                .iter()
-                .filter(|path| self.finder.entries.contains(path))
-            {
+            for path in paths.iter().filter(|path| self.finder.entries.contains(path)) {
                 self.push(path, &name_of(path));
             }
         } else if self.has_undeclared_path(&paths) {
@@ -402,10 +387,7 @@ fn scans_current_directory(command: &CommandPattern, words: &[CommandWord]) -> b
 }
 
 fn is_bare_star(pattern: &str) -> bool {
-    matches!(
-        pattern.trim_start_matches("./").trim_end_matches('/'),
-        "*" | "**"
-    )
+    matches!(pattern.trim_start_matches("./").trim_end_matches('/'), "*" | "**")
 }
 
 /// Maximum number of warnings per command.

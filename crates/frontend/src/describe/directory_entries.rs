@@ -15,15 +15,8 @@ pub fn entries_below(
 ) -> Vec<(String, Metadata)> {
     let (mut entries, mut pending) = (Vec::new(), vec![directory.to_owned()]);
     while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(local_path(&directory))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let path = format!(
-                "{directory}/{}",
-                os_text::encode(entry.file_name().as_bytes())
-            );
+        for entry in fs::read_dir(local_path(&directory)).into_iter().flatten().flatten() {
+            let path = format!("{directory}/{}", os_text::encode(entry.file_name().as_bytes()));
             if let Some(metadata) = entry.metadata().ok().filter(|_| should_include(&path)) {
                 pending.extend(metadata.is_dir().then(|| path.clone()));
                 entries.push((path, metadata));

@@ -172,11 +172,8 @@ impl Ensemble {
     /// Fails if `spec` is invalid, or an argument file cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         check_excluded(&spec.settings.excluded)?;
-        let argument_sources::ParsedArguments {
-            words,
-            sources,
-            mut warnings,
-        } = parse_arguments(spec)?;
+        let argument_sources::ParsedArguments { words, sources, mut warnings } =
+            parse_arguments(spec)?;
         let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
             None => LocalEntries::of_current_dir(),
@@ -229,9 +226,7 @@ impl Ensemble {
             ensemble.inputs_in_place = std::mem::take(&mut ensemble.inputs);
         }
         ensemble.check_row_requests()?;
-        ensemble
-            .command_pattern
-            .check_values(ensemble.first_rows())?;
+        ensemble.command_pattern.check_values(ensemble.first_rows())?;
         ensemble.prefetch_arguments();
         let mut named_files = ensemble.find_shared_files(&command.given);
         named_files.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
@@ -272,8 +267,7 @@ impl Ensemble {
     /// Marks the tasks at these positions as already submitted, and moves them to the end. Returns
     /// the new position of the first of them.
     pub fn mark_submitted(&mut self, positions: &[u64]) -> u64 {
-        self.sources
-            .skip(positions.iter().copied().collect(), positions.to_vec());
+        self.sources.skip(positions.iter().copied().collect(), positions.to_vec());
         self.submitted_count = positions.len() as u64;
         self.unsubmitted_count()
     }
@@ -297,16 +291,12 @@ impl Ensemble {
     /// Returns the row number of the task at `position`. Selection and shuffling do not change row
     /// numbers.
     pub fn number_of(&self, position: u64) -> u64 {
-        self.sources
-            .row(position)
-            .map_or(position + 1, |row| row.number)
+        self.sources.row(position).map_or(position + 1, |row| row.number)
     }
 
     /// Returns the arguments of the task at `position`, counted from 0.
     pub fn arguments_of(&self, position: u64) -> Vec<String> {
-        self.sources
-            .row(position)
-            .map_or_else(Vec::new, |row| row.values)
+        self.sources.row(position).map_or_else(Vec::new, |row| row.values)
     }
 
     /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
@@ -316,9 +306,7 @@ impl Ensemble {
             Some(name) => name.to_owned(),
             None => (column + 1).to_string(),
         };
-        values
-            .map(|(column, value)| (column_label(column), value))
-            .collect()
+        values.map(|(column, value)| (column_label(column), value)).collect()
     }
 
     pub fn task_count(&self) -> u64 {
@@ -496,9 +484,7 @@ impl Ensemble {
 
         let inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
         let shared = self.shared_inputs.lock();
-        shared
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone_from(&inputs);
+        shared.unwrap_or_else(PoisonError::into_inner).clone_from(&inputs);
         let template = Template {
             command: Command::Exec(argv),
             inputs,
@@ -572,8 +558,7 @@ impl Ensemble {
         let argv = if self.sources.is_empty() {
             Argv::default()
         } else {
-            self.command_pattern
-                .check_values(std::iter::once(&sandbox_row).cloned())?;
+            self.command_pattern.check_values(std::iter::once(&sandbox_row).cloned())?;
             let mut words = self.command_pattern.fill(&sandbox_row);
             if !self.per_task_environment.is_empty() {
                 // Start the program through `sh` if its name contains `=`, which `env` would take
@@ -586,10 +571,8 @@ impl Ensemble {
                     variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
                 words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
             }
-            Argv::new(&words).map_err(|source| EnsembleError::Argv {
-                number: row.number,
-                source,
-            })?
+            Argv::new(&words)
+                .map_err(|source| EnsembleError::Argv { number: row.number, source })?
         };
         let software = sandbox_files.software.take();
 
@@ -597,20 +580,14 @@ impl Ensemble {
         let mut inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
         // Drop inputs that the template already provides, because an argument may name a shared
         // file.
-        let template_inputs = self
-            .shared_inputs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let template_inputs = self.shared_inputs.lock().unwrap_or_else(PoisonError::into_inner);
         inputs.retain(|input| !template_inputs.contains(input));
         drop(template_inputs);
         Ok(TaskBody {
             argv,
             inputs: inputs.into(),
             outputs: outputs.into(),
-            dependencies: self
-                .dependencies_of(row.number)
-                .chain(predecessor_files)
-                .collect(),
+            dependencies: self.dependencies_of(row.number).chain(predecessor_files).collect(),
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
@@ -664,9 +641,7 @@ impl Ensemble {
             return text.fill(&Row::empty());
         }
         let rows = self.sources.row(position).zip(self.sandbox_row(position));
-        rows.map_or_else(String::new, |(row, sandbox_row)| {
-            self.fill_path(text, &row, &sandbox_row)
-        })
+        rows.map_or_else(String::new, |(row, sandbox_row)| self.fill_path(text, &row, &sandbox_row))
     }
 
     fn fill_path(&self, text: &PlaceholderText, row: &Row, sandbox_row: &Row) -> String {
@@ -680,23 +655,17 @@ impl Ensemble {
     /// Returns the names and patterns of the outputs that the task at `position` stores at `location` if
     /// it succeeds.
     pub fn results_of(&self, position: u64, location: OutputLocation) -> Vec<String> {
-        let outputs = self
-            .outputs
-            .iter()
-            .filter(|output| output.location == location);
+        let outputs = self.outputs.iter().filter(|output| output.location == location);
         let outputs = outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success));
         let row = || self.sandbox_row(position).unwrap_or_else(Row::empty);
-        outputs
-            .map(|output| output.name.fill_with(&row(), escape_pattern))
-            .collect()
+        outputs.map(|output| output.name.fill_with(&row(), escape_pattern)).collect()
     }
 
     /// Expands an output name or pattern for the task at `position`.
     pub fn fill_output(&self, name: &str, position: u64) -> String {
         let row = self.sandbox_row(position).unwrap_or_else(Row::empty);
-        self.parse_placeholders(name)
-            .fill_with(&row, escape_pattern)
+        self.parse_placeholders(name).fill_with(&row, escape_pattern)
     }
 
     /// Returns the row at `position`, with file paths replaced by their names in the sandbox.
@@ -751,23 +720,14 @@ fn escape_pattern(value: &str) -> String {
 fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));
-    let nearest_dir = if existing.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        existing
-    };
+    let nearest_dir = if existing.as_os_str().is_empty() { Path::new(".") } else { existing };
     let access = Access::WRITE_OK | Access::EXEC_OK;
     let error = match nearest_dir.metadata() {
         Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
-        Ok(_) => rustix::fs::access(nearest_dir, access)
-            .err()
-            .map(Into::into),
+        Ok(_) => rustix::fs::access(nearest_dir, access).err().map(Into::into),
         Err(error) => Some(error),
     };
-    let to_error = |source| EnsembleError::Place {
-        path: nearest_dir.to_owned(),
-        source,
-    };
+    let to_error = |source| EnsembleError::Place { path: nearest_dir.to_owned(), source };
     error.map_or(Ok(()), |source| Err(to_error(source)))
 }
 

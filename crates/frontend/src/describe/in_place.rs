@@ -84,10 +84,7 @@ fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
         return Err(io::ErrorKind::CrossesDevices.into());
     }
     let path = base.join(name);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&path)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     Ok(path)
 }
 

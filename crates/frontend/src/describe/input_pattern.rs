@@ -35,10 +35,7 @@ pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
     match pattern.search_directory(&Path::new(".").join(root), &mut steps_left, visit) {
         Err(SearchError::Io(error)) => return Err(error),
         Ok(()) if matches.is_empty() => {
-            return Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "no file matches this pattern",
-            ));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "no file matches this pattern"));
         }
         Ok(()) if matches.len() as u64 <= SANDBOX_FILES_MAX => {}
         Ok(()) | Err(SearchError::TooLarge) => {

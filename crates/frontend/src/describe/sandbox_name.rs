@@ -39,11 +39,7 @@ impl SandboxName {
                 is_renamed: false,
             });
         }
-        let base = path
-            .trim_end_matches('/')
-            .rsplit('/')
-            .next()
-            .unwrap_or(path);
+        let base = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         Ok(SandboxName {
             word: base.to_owned(),
             name: parse_name(base)?,
@@ -55,11 +51,7 @@ impl SandboxName {
     /// Returns the argument for the command line. A renamed program is prefixed with `./`, so that
     /// it is not looked up in `PATH`.
     pub(crate) fn to_command_word(&self, is_program: bool) -> String {
-        if self.is_renamed && is_program {
-            format!("./{}", self.word)
-        } else {
-            self.word.clone()
-        }
+        if self.is_renamed && is_program { format!("./{}", self.word) } else { self.word.clone() }
     }
 }
 
@@ -85,8 +77,6 @@ pub(crate) fn outside_relative_name(path: &str) -> Option<RelPath> {
 
 /// Parses a name in the sandbox.
 pub(crate) fn parse_name(text: &str) -> Result<RelPath, EnsembleError> {
-    parse_sandbox_path(text).map_err(|source| EnsembleError::Name {
-        name: os_text::display(text).into_owned(),
-        source,
-    })
+    parse_sandbox_path(text)
+        .map_err(|source| EnsembleError::Name { name: os_text::display(text).into_owned(), source })
 }

@@ -171,39 +171,17 @@ const SPECULATE: OptionPredicate = ("speculate", |options| options.speculate_per
 
 /// Pairs of mutually exclusive options.
 const CONFLICTS: [(OptionPredicate, OptionPredicate); 11] = [
-    (
-        IN_PLACE,
-        ("output_to", |options| !options.output_to.is_empty()),
-    ),
+    (IN_PLACE, ("output_to", |options| !options.output_to.is_empty())),
     (IN_PLACE, ("unpack", |options| !options.unpack.is_empty())),
     (IN_PLACE, ("software", |options| options.software.is_some())),
     (IN_PLACE, ("url", |options| !options.url.is_empty())),
     (IN_PLACE, ("piece", |options| !options.piece.is_empty())),
-    (
-        IN_PLACE,
-        ("output_at_site", |options| {
-            !options.output_at_site.is_empty()
-        }),
-    ),
-    (
-        IN_PLACE,
-        ("allocation", |options| {
-            options.allocation != AllocationMode::Fixed
-        }),
-    ),
-    (
-        IN_PLACE,
-        ("keep_failed", |options| options.keep_failed.is_some()),
-    ),
+    (IN_PLACE, ("output_at_site", |options| !options.output_at_site.is_empty())),
+    (IN_PLACE, ("allocation", |options| options.allocation != AllocationMode::Fixed)),
+    (IN_PLACE, ("keep_failed", |options| options.keep_failed.is_some())),
     (SPECULATE, IN_PLACE),
-    (
-        SPECULATE,
-        ("resource", |options| !options.resource.is_empty()),
-    ),
-    (
-        SPECULATE,
-        ("fast_abort", |options| options.fast_abort_percent.is_some()),
-    ),
+    (SPECULATE, ("resource", |options| !options.resource.is_empty())),
+    (SPECULATE, ("fast_abort", |options| options.fast_abort_percent.is_some())),
 ];
 
 impl TaskOptions {
@@ -301,11 +279,7 @@ impl TaskOptions {
             (&self.output_at_site, Success, Site),
         ];
         let declared = options.into_iter().flat_map(|(names, when, location)| {
-            names.iter().map(move |name| DeclaredOutput {
-                name,
-                when,
-                location,
-            })
+            names.iter().map(move |name| DeclaredOutput { name, when, location })
         });
         declared.chain(self.output_to.iter().map(|(name, _)| DeclaredOutput {
             name,
@@ -317,11 +291,7 @@ impl TaskOptions {
     /// Returns whether the task must write a named output (`Required`), or whether it is enough
     /// that the file exists (`Present`). This does not apply to patterns.
     pub fn output_need(&self) -> OutputNeed {
-        if self.allow_unchanged {
-            OutputNeed::Present
-        } else {
-            OutputNeed::Required
-        }
+        if self.allow_unchanged { OutputNeed::Present } else { OutputNeed::Required }
     }
 
     /// Returns whether the tasks inherit any environment variables from this process.
@@ -338,11 +308,8 @@ impl TaskOptions {
     }
 
     fn policy(&self) -> Policy {
-        let default_algorithm = if self.prefer.is_empty() {
-            Algorithm::FirstCome
-        } else {
-            Algorithm::PreferredHosts
-        };
+        let default_algorithm =
+            if self.prefer.is_empty() { Algorithm::FirstCome } else { Algorithm::PreferredHosts };
         Policy {
             priority: self.priority,
             retries: self.retries,

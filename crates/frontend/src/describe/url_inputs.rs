@@ -37,11 +37,7 @@ impl UrlInputs {
             // Ignore errors, because a leftover file is simply overwritten later.
             drop(fs::remove_file(leftover.path()));
         }
-        UrlInputs {
-            dir,
-            fetched: Mutex::default(),
-            source_urls: Mutex::default(),
-        }
+        UrlInputs { dir, fetched: Mutex::default(), source_urls: Mutex::default() }
     }
 
     /// Returns the file that `url` names; fetches it with `curl` the first time.

@@ -240,9 +240,7 @@ impl ChildProcesses {
     ) -> Result<ChildProcesses, EmbeddedError> {
         create_private_dir(&plan.dir)?;
         let mut children = ChildProcesses::new();
-        children
-            .start_sites(plan, keys, address, shares_files)
-            .await?;
+        children.start_sites(plan, keys, address, shares_files).await?;
         Ok(children)
     }
 
@@ -380,10 +378,7 @@ fn create_private_dir(dir: &Path) -> Result<(), EmbeddedError> {
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .map_err(|source| EmbeddedError::Directory {
-            path: dir.to_owned(),
-            source,
-        })
+        .map_err(|source| EmbeddedError::Directory { path: dir.to_owned(), source })
 }
 
 fn loopback_address(port: u16) -> SocketAddr {

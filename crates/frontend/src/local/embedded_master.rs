@@ -70,10 +70,8 @@ impl EmbeddedMaster {
             project: options.project,
             address_file: options.register,
             advertise: Vec::new(),
-            discovery: (!options.catalog.is_empty()).then(|| Discovery {
-                catalog: options.catalog,
-                advertise: Vec::new(),
-            }),
+            discovery: (!options.catalog.is_empty())
+                .then(|| Discovery { catalog: options.catalog, advertise: Vec::new() }),
         };
         let (stop_sender, stop_receiver) = oneshot::channel::<()>();
         let (started_sender, started_receiver) = mpsc::sync_channel(2);

@@ -77,10 +77,7 @@ impl LocalSites {
         let thread = thread::Builder::new().name("muster-sites".to_owned());
         let thread = thread.spawn(move || supervise(&plan, &thread_control, &started_sender))?;
         // If the first start fails, dropping `sites` stops the thread from trying again.
-        let sites = LocalSites {
-            control,
-            thread: Some(thread),
-        };
+        let sites = LocalSites { control, thread: Some(thread) };
         let started = started_receiver.recv();
         drop(started_receiver);
         started.map_err(|_| io::ErrorKind::BrokenPipe)??;
@@ -131,11 +128,7 @@ impl Control {
         let wait_result = self
             .changed
             .wait_timeout_while(self.lock(), timeout, |state| state.stop_mode.is_none());
-        wait_result
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
-            .stop_mode
-            .is_some()
+        wait_result.unwrap_or_else(PoisonError::into_inner).0.stop_mode.is_some()
     }
 }
 
@@ -166,10 +159,7 @@ fn supervise(
 /// Starts the process and waits until it reports that it is ready.
 fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> {
     let log_path = plan.dir.join("sites.log");
-    let log = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(&log_path)?;
+    let log = OpenOptions::new().create(true).append(true).open(&log_path)?;
     let mut command = Command::new(&plan.binary);
     command.arg("__local-cluster");
     for (name, value) in [
@@ -214,10 +204,7 @@ fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> 
     }
     child.wait()?;
     let log_text = fs::read_to_string(&log_path).unwrap_or_default();
-    Err(io::Error::other(format!(
-        "the sites did not start: {}",
-        log_text.trim()
-    )))
+    Err(io::Error::other(format!("the sites did not start: {}", log_text.trim())))
 }
 
 fn copy_error(error: &io::Error) -> io::Error {

@@ -47,10 +47,7 @@ pub fn check_own_workers(
     if let Some(name) = excluded.iter().find(|name| names_host(name, &host)) {
         return Err(AllExcluded(name.clone()));
     }
-    let mut workers = worker_groups
-        .iter()
-        .flat_map(|group| group.names())
-        .peekable();
+    let mut workers = worker_groups.iter().flat_map(|group| group.names()).peekable();
     if workers.peek().is_some()
         && workers.all(|names| names.iter().any(|name| excluded.contains(name)))
     {

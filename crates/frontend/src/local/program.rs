@@ -19,10 +19,7 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
         return check_program(Path::new(&configured_path), "MUSTER_BIN");
     }
     let search_path = env::var_os("PATH").unwrap_or_default();
-    let dirs = bundled
-        .iter()
-        .cloned()
-        .chain(env::split_paths(&search_path));
+    let dirs = bundled.iter().cloned().chain(env::split_paths(&search_path));
     let mut candidates = dirs.map(|dir| dir.join("muster"));
     let found = candidates.find(|program| is_executable(program));
     path::absolute(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, NOT_INSTALLED))?)
@@ -44,6 +41,5 @@ pub fn check_program(program: &Path, origin: &str) -> io::Result<PathBuf> {
 }
 
 fn is_executable(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

@@ -54,11 +54,7 @@ impl Scratch {
         let lock = DirLock::acquire(&temp_path).map_err(io::Error::other)?;
         let path = base.join(name);
         fs::rename(&temp_path, &path)?;
-        Ok(Scratch {
-            path,
-            cleanup,
-            lock: Some(lock),
-        })
+        Ok(Scratch { path, cleanup, lock: Some(lock) })
     }
 
     /// Opens or creates the directory `path`. It is kept on drop.
@@ -68,11 +64,7 @@ impl Scratch {
     pub fn open(path: &Path) -> io::Result<Scratch> {
         create_private_dir(path)?;
         let lock = DirLock::acquire(path).map_err(io::Error::other)?;
-        Ok(Scratch {
-            path: path.to_owned(),
-            cleanup: Cleanup::Keep,
-            lock: Some(lock),
-        })
+        Ok(Scratch { path: path.to_owned(), cleanup: Cleanup::Keep, lock: Some(lock) })
     }
 
     pub fn path(&self) -> &Path {
@@ -134,10 +126,7 @@ pub fn remove_abandoned(base: &Path) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for entry in entries.take(ABANDONED_SCAN_MAX) {
         let name = entry.file_name();
-        let may_be_abandoned = match name
-            .to_str()
-            .and_then(|name| name.strip_prefix(TEMP_PREFIX))
-        {
+        let may_be_abandoned = match name.to_str().and_then(|name| name.strip_prefix(TEMP_PREFIX)) {
             Some(name) => creation_ms(name)
                 .is_some_and(|created_ms| created_ms + LOCK_DELAY_MAX_MS < wall_ms()),
             None => name.to_str().and_then(creation_ms).is_some(),
@@ -154,17 +143,12 @@ pub fn remove_abandoned(base: &Path) {
 fn creation_ms(name: &str) -> Option<u64> {
     // Be strict, because the base directory may also hold the user's directories, such as
     // `2026-results` or `2026-12-28`.
-    let numbers: Vec<u64> = name
-        .split('-')
-        .map(|part| part.parse().ok())
-        .collect::<Option<_>>()?;
+    let numbers: Vec<u64> = name.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
     let [created_ms, _, _] = numbers[..] else {
         return None;
     };
     // Reject numbers too small to be timestamps, or so large that adding to them could overflow.
-    (1 << 32..u64::MAX / 2)
-        .contains(&created_ms)
-        .then_some(created_ms)
+    (1 << 32..u64::MAX / 2).contains(&created_ms).then_some(created_ms)
 }
 
 static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -184,9 +168,8 @@ mod tests {
 
     fn names(base: &Path) -> Vec<String> {
         let entries = fs::read_dir(base).unwrap().flatten();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.file_name().into_string().unwrap())
-            .collect();
+        let mut names: Vec<String> =
+            entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }

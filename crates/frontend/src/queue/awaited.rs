@@ -26,10 +26,7 @@ struct IdRun {
 
 /// Returns the numbers of the tasks that `body` depends on.
 pub(super) fn dependency_numbers(body: &TaskBody) -> impl Iterator<Item = u64> {
-    let numbered = body
-        .dependencies
-        .iter()
-        .filter(|dependency| dependency.first != TaskId(0));
+    let numbered = body.dependencies.iter().filter(|dependency| dependency.first != TaskId(0));
     numbered.flat_map(|dependency| dependency.first.0..=dependency.last.0)
 }
 
@@ -37,13 +34,8 @@ impl TaskIdMap {
     /// Creates a map for a reopened project, which already has the tasks `1..=last`. Their numbers
     /// equal their ids.
     pub fn with_earlier(last: TaskId) -> TaskIdMap {
-        let run = IdRun {
-            first_id: 1,
-            count: last.0,
-        };
-        TaskIdMap {
-            runs: BTreeMap::from([(1, run)]),
-        }
+        let run = IdRun { first_id: 1, count: last.0 };
+        TaskIdMap { runs: BTreeMap::from([(1, run)]) }
     }
 
     /// Records a task's id, replacing the id of any earlier task with this number.
@@ -61,13 +53,7 @@ impl TaskIdMap {
                 return;
             }
         }
-        self.runs.insert(
-            number,
-            IdRun {
-                first_id: id,
-                count: 1,
-            },
-        );
+        self.runs.insert(number, IdRun { first_id: id, count: 1 });
     }
 
     /// Replaces the task numbers in a task's dependencies with ids. Fails with the first number
@@ -86,11 +72,9 @@ impl TaskIdMap {
                     {
                         previous.last = TaskId(last);
                     }
-                    Some(_) | None => resolved.push(Dependency {
-                        first: TaskId(first),
-                        last: TaskId(last),
-                        kind,
-                    }),
+                    Some(_) | None => {
+                        resolved.push(Dependency { first: TaskId(first), last: TaskId(last), kind })
+                    }
                 }
             };
             if *first == TaskId(0) {
@@ -113,10 +97,8 @@ impl TaskIdMap {
     fn run_from(&self, number: u64) -> Option<IdRun> {
         let (first, run) = self.runs.range(..=number).next_back()?;
         let offset = number - first;
-        (offset < run.count).then(|| IdRun {
-            first_id: run.first_id + offset,
-            count: run.count - offset,
-        })
+        (offset < run.count)
+            .then(|| IdRun { first_id: run.first_id + offset, count: run.count - offset })
     }
 }
 
@@ -147,15 +129,10 @@ mod tests {
             body.dependencies.push(Dependency { first, last, kind });
             tasks.resolve(&mut body)?;
             Ok::<_, u64>(Vec::from_iter(
-                body.dependencies
-                    .iter()
-                    .map(|dependency| (dependency.first.0, dependency.last.0)),
+                body.dependencies.iter().map(|dependency| (dependency.first.0, dependency.last.0)),
             ))
         };
-        assert_eq!(
-            resolve(1, 5),
-            Ok(vec![(11, 11), (40, 40), (13, 14), (30, 30)])
-        );
+        assert_eq!(resolve(1, 5), Ok(vec![(11, 11), (40, 40), (13, 14), (30, 30)]));
         // A `first` of 0 means that 99 is already an id.
         assert_eq!(resolve(0, 99), Ok(vec![(99, 99)]));
         // Number 6 was never registered.

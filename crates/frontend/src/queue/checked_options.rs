@@ -110,11 +110,7 @@ impl CheckedOptions {
         };
         for text in &self.options.input {
             let (path, name) = split_path_and_name(text, input_exists);
-            add(
-                InputSource::Path(local_path(path)),
-                name_or(name, path)?,
-                None,
-            );
+            add(InputSource::Path(local_path(path)), name_or(name, path)?, None);
         }
         for text in &self.options.unpack {
             let (path, dir) = split_path_and_name(text, input_exists);
@@ -122,32 +118,20 @@ impl CheckedOptions {
                 Some(dir) => dir.to_owned(),
                 None => strip_archive_extension(&input_name(path)?),
             };
-            add(
-                InputSource::Path(local_path(path)),
-                dir,
-                Some(InputKind::Archive),
-            );
+            add(InputSource::Path(local_path(path)), dir, Some(InputKind::Archive));
         }
         for (name, url) in &self.options.url {
             if parse_url(url).is_none() {
                 return Err(CallError::invalid(format!("{url:?} is not a URL")));
             }
-            add(
-                InputSource::Path(local_path(url)),
-                name.clone(),
-                Some(InputKind::Data),
-            );
+            add(InputSource::Path(local_path(url)), name.clone(), Some(InputKind::Data));
         }
         for text in &self.options.piece {
             let (piece, name) = split_path_and_name(text, |piece| parse_piece(piece).is_some());
             let (path, range) = parse_piece(piece).ok_or_else(|| {
                 CallError::invalid(format!("a piece is PATH:FIRST-LAST[=NAME], not {text:?}"))
             })?;
-            add(
-                InputSource::Piece(local_path(path), range),
-                name_or(name, path)?,
-                None,
-            );
+            add(InputSource::Piece(local_path(path), range), name_or(name, path)?, None);
         }
         if let Some(path) = &self.options.software {
             add(
@@ -160,18 +144,16 @@ impl CheckedOptions {
     }
 
     fn add_outputs(&self, task: &mut NewTask) -> io::Result<()> {
-        task.outputs
-            .extend(self.options.outputs().map(|output| NewOutput {
-                name: output.name.to_owned(),
-                path: (output.location == OutputLocation::Master).then(|| local_path(output.name)),
-                need: OutputNeed::Required,
-                when: output.when,
-                location: output.location,
-            }));
+        task.outputs.extend(self.options.outputs().map(|output| NewOutput {
+            name: output.name.to_owned(),
+            path: (output.location == OutputLocation::Master).then(|| local_path(output.name)),
+            need: OutputNeed::Required,
+            when: output.when,
+            location: output.location,
+        }));
         let dir = self.options.output_dir.as_deref();
         let dir = dir.map_or_else(PathBuf::new, local_path);
-        task.outputs
-            .retain(|output| !(self.options.in_place && is_current_dir(&output.name)));
+        task.outputs.retain(|output| !(self.options.in_place && is_current_dir(&output.name)));
         for output in &mut task.outputs {
             if is_current_dir(&output.name) && output.location == OutputLocation::Master {
                 WHOLE_DIRECTORY.clone_into(&mut output.name);
@@ -230,28 +212,16 @@ fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), C
             continue;
         }
         let matches = matching_paths(&text).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("{}: {error}", os_text::display(&text)),
-            )
+            io::Error::new(error.kind(), format!("{}: {error}", os_text::display(&text)))
         })?;
         // Without an explicit name, `input.name` is the pattern itself. The matches of `reads/*.fq`
         // then go into `reads`, the directory before the first wildcard.
         let name_base = PathPattern::new(&input.name).base();
-        for (path, relative_path) in matches
-            .into_iter()
-            .filter(|(path, _)| !excluded.covers(path))
+        for (path, relative_path) in matches.into_iter().filter(|(path, _)| !excluded.covers(path))
         {
-            let dir = if is_pattern(&input.name) {
-                &name_base
-            } else {
-                &input.name
-            };
-            let name = if dir.is_empty() {
-                relative_path
-            } else {
-                format!("{dir}/{relative_path}")
-            };
+            let dir = if is_pattern(&input.name) { &name_base } else { &input.name };
+            let name =
+                if dir.is_empty() { relative_path } else { format!("{dir}/{relative_path}") };
             task.inputs.push(NewInput {
                 source: InputSource::Path(local_path(&path)),
                 name,
@@ -272,11 +242,7 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
             return Err(CallError::invalid(message));
         }
     }
-    if task
-        .dependencies
-        .iter()
-        .any(|dependency| dependency.output().is_some())
-    {
+    if task.dependencies.iter().any(|dependency| dependency.output().is_some()) {
         return Err(CallError::invalid(
             "in_place copies no files, so it cannot be used with input_from; use after",
         ));
@@ -287,9 +253,8 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
 /// Rejects an input taken from another task's output if its name conflicts with a different input.
 fn check_dependency_inputs(task: &NewTask) -> Result<(), CallError> {
     let input_names = task.inputs.iter().filter(|_| !task.dependencies.is_empty());
-    let input_names: Vec<RelPath> = input_names
-        .filter_map(|input| super::parse_name(&input.name).ok())
-        .collect();
+    let input_names: Vec<RelPath> =
+        input_names.filter_map(|input| super::parse_name(&input.name).ok()).collect();
     match find_name_conflict(&task.dependencies, &input_names) {
         Some(name) => Err(CallError::invalid(format!("two inputs are called {name}"))),
         None => Ok(()),

@@ -112,20 +112,16 @@ impl OutcomeReceiver {
         for result in places.take_unplaced() {
             write_failures.entry(result.task).or_default().push(result);
         }
-        let numbered_outcomes = records
-            .iter()
-            .map(|record| record.number)
-            .zip(outcomes.iter().zip(&all_streams));
-        let fallback_dirs = state
-            .map_rows
-            .add_results(client, numbered_outcomes, &places, &write_failures)
-            .await;
+        let numbered_outcomes =
+            records.iter().map(|record| record.number).zip(outcomes.iter().zip(&all_streams));
+        let fallback_dirs =
+            state.map_rows.add_results(client, numbered_outcomes, &places, &write_failures).await;
         let mut ended_tasks = Vec::with_capacity(outcomes.len());
         for ((outcome, record), streams) in outcomes.iter().zip(records).zip(all_streams) {
             let mut files = match &outcome.kind {
-                OutcomeKind::Ran {
-                    ran: run_result, ..
-                } => list_files(run_result, &declared_outputs[&outcome.task], streams),
+                OutcomeKind::Ran { ran: run_result, .. } => {
+                    list_files(run_result, &declared_outputs[&outcome.task], streams)
+                }
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
             };
             self.unsaved().remove(&outcome.task);
@@ -142,15 +138,8 @@ impl OutcomeReceiver {
                 )));
             }
             let overwrite_warning = self.note_written(&task);
-            let warnings = [
-                task.warning.take(),
-                client.take_restore_warning(),
-                overwrite_warning,
-            ];
-            task.warning = warnings
-                .into_iter()
-                .flatten()
-                .reduce(|all, next| all + "; " + &next);
+            let warnings = [task.warning.take(), client.take_restore_warning(), overwrite_warning];
+            task.warning = warnings.into_iter().flatten().reduce(|all, next| all + "; " + &next);
             ended_tasks.push(task);
         }
         if !state.has_open_tasks() {
@@ -162,35 +151,18 @@ impl OutcomeReceiver {
     /// Records a task's output paths. Returns a warning if the task overwrote the output of a
     /// concurrent task.
     fn note_written(&self, task: &EndedTask) -> Option<String> {
-        let mut last_writers = self
-            .last_writers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let mut warned_paths = self
-            .warned_paths
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_writers = self.last_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned_paths = self.warned_paths.lock().unwrap_or_else(PoisonError::into_inner);
         if last_writers.len() > LAST_WRITERS_MAX {
             warned_paths.clear();
             last_writers.clear();
         }
         let (record, mut warning) = (&task.record, None);
-        for path in task
-            .downloaded
-            .outputs
-            .iter()
-            .filter_map(|output| output.path.as_ref())
-        {
-            let writer = LastWriter {
-                number: record.number,
-                finished_ms: record.finished_ms,
-            };
+        for path in task.downloaded.outputs.iter().filter_map(|output| output.path.as_ref()) {
+            let writer = LastWriter { number: record.number, finished_ms: record.finished_ms };
             let previous = last_writers.insert(path.clone(), writer);
             // The previous writer was concurrent if it finished after this task was submitted.
-            if let Some(LastWriter {
-                number: previous_writer,
-                finished_ms,
-            }) = previous
+            if let Some(LastWriter { number: previous_writer, finished_ms }) = previous
                 && previous_writer != record.number
                 && finished_ms > record.submitted_ms
                 && warned_paths.insert(path.clone())
@@ -226,10 +198,7 @@ fn list_files(
         stderr: streams.stderr,
         ..DownloadedFiles::default()
     };
-    if declared_outputs
-        .iter()
-        .any(|destination| destination.path.is_none())
-    {
+    if declared_outputs.iter().any(|destination| destination.path.is_none()) {
         files.site_layout = site_layout(run_result);
     }
     let mut is_returned = vec![false; declared_outputs.len()];
@@ -239,16 +208,11 @@ fn list_files(
         let index = find_declared(declared_outputs, &name, output.location)
             .inspect(|index| is_returned[*index] = true);
         let path = index.and_then(|index| declared_outputs[index].path_of(&name));
-        if path
-            .as_deref()
-            .is_some_and(|path| split_file_name(path).is_none())
-        {
+        if path.as_deref().is_some_and(|path| split_file_name(path).is_none()) {
             files.error = Some(format!("{name} cannot be a file's name"));
         }
         if output.location.is_at_site() {
-            files
-                .site_outputs
-                .push((name.clone(), output.file.reference()));
+            files.site_outputs.push((name.clone(), output.file.reference()));
         }
         let bytes = output.file.bytes;
         files.outputs.push(ReturnedOutput { name, path, bytes });
@@ -257,20 +221,16 @@ fn list_files(
     for name in &streams.packed_entries {
         files.note_returned(name.as_str());
     }
-    files
-        .outputs
-        .extend(streams.packed.into_iter().map(|file| ReturnedOutput {
-            name: file.name.as_str().to_owned(),
-            path: Some(file.path),
-            bytes: file.bytes,
-        }));
+    files.outputs.extend(streams.packed.into_iter().map(|file| ReturnedOutput {
+        name: file.name.as_str().to_owned(),
+        path: Some(file.path),
+        bytes: file.bytes,
+    }));
     if streams.packed_entries.is_empty() {
         let missing = declared_outputs.iter().zip(is_returned);
         let missing =
             missing.filter(|(destination, is_returned)| destination.required && !is_returned);
-        files.missing = missing
-            .map(|(destination, _)| destination.name.clone())
-            .collect();
+        files.missing = missing.map(|(destination, _)| destination.name.clone()).collect();
     }
     files
 }
@@ -278,8 +238,7 @@ fn list_files(
 impl DownloadedFiles {
     /// Removes the output patterns that match the returned file `name` from `unmatched`.
     fn note_returned(&mut self, name: &str) {
-        self.unmatched
-            .retain(|pattern| !PathPattern::new(pattern).covers(name));
+        self.unmatched.retain(|pattern| !PathPattern::new(pattern).covers(name));
     }
 }
 
@@ -294,10 +253,7 @@ fn site_layout(run_result: &RunResult) -> Vec<String> {
         .outputs
         .iter()
         .filter(|output| output.location.is_at_site() && output.executable);
-    let archives = run_result
-        .outputs
-        .iter()
-        .filter(|output| output.is_archive());
+    let archives = run_result.outputs.iter().filter(|output| output.is_archive());
     executables
         .map(|program| program.name.to_string())
         .chain(archives.map(|archive| archive.file.reference()))

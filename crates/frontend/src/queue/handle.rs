@@ -127,10 +127,7 @@ impl QueueHandle {
         let state = Arc::new(QueueState::default());
         state.notes.set_program(program);
         // A master in this process is always reachable, so a short timeout is enough.
-        let default_timeout = parts
-            .master
-            .as_ref()
-            .map_or(RECONNECT_TIMEOUT, |_| CONNECT_TIMEOUT);
+        let default_timeout = parts.master.as_ref().map_or(RECONNECT_TIMEOUT, |_| CONNECT_TIMEOUT);
         let options = QueueOptions {
             client: ClientOptions {
                 durability: parts
@@ -199,10 +196,7 @@ impl QueueHandle {
             memory_bytes_per_worker: request.memory_bytes,
         })?;
         open.sites.push(sites);
-        open.own_workers.push(OwnWorkers {
-            sites: request.sites,
-            workers: request.workers,
-        });
+        open.own_workers.push(OwnWorkers { sites: request.sites, workers: request.workers });
         Ok(())
     }
 
@@ -239,10 +233,7 @@ impl QueueHandle {
 
     /// Returns the interned template that equals `template`, adding it if there is none.
     fn intern_template(&self, template: &Arc<Template>) -> Arc<Template> {
-        let mut interned = self
-            .templates
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut interned = self.templates.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(equal) = interned.iter().find(|interned| *interned == template) {
             return Arc::clone(equal);
         }
@@ -262,21 +253,15 @@ impl QueueHandle {
         // A dependency is normally a range of this queue's task numbers, which must be lower than
         // this task's number. The exception is `first == 0`, where `last` is a task id that the
         // master assigned.
-        let mut numbered = task
-            .dependencies
-            .iter()
-            .filter(|dependency| dependency.first != TaskId(0));
+        let mut numbered =
+            task.dependencies.iter().filter(|dependency| dependency.first != TaskId(0));
         if let Some(dependency) = numbered.find(|dependency| dependency.last.0 >= number) {
             let unknown_task = dependency.last.0;
-            return Err(CallError::invalid(format!(
-                "task {unknown_task} is not in this queue"
-            )));
+            return Err(CallError::invalid(format!("task {unknown_task} is not in this queue")));
         }
         self.check_own_workers(&options.template().excluded)?;
         options.add_files(&mut task)?;
-        self.state
-            .notes
-            .add_submitted(number, options, &task, self.is_private);
+        self.state.notes.add_submitted(number, options, &task, self.is_private);
         super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
@@ -324,8 +309,7 @@ impl QueueHandle {
         let (body_with_inputs, local_inputs) = if task.inputs.is_empty() {
             (TaskBody::default(), Vec::new())
         } else {
-            self.inputs
-                .add(task.inputs, &ExcludedPaths::new(&template.excluded_paths))?
+            self.inputs.add(task.inputs, &ExcludedPaths::new(&template.excluded_paths))?
         };
         let buffers = buffers(&local_inputs);
         let body = TaskBody {
@@ -338,9 +322,7 @@ impl QueueHandle {
             self.inputs.release_buffers(buffers);
             return Err(CallError::invalid(error.to_string()));
         }
-        let files = local_inputs
-            .into_iter()
-            .map(|input| (input.file.digest, input.path));
+        let files = local_inputs.into_iter().map(|input| (input.file.digest, input.path));
         Ok(PendingTask {
             number,
             template: Arc::clone(template),
@@ -355,9 +337,7 @@ impl QueueHandle {
 
     /// Submits a prepared task.
     pub fn send_task(&self, task: PendingTask) -> Result<(), CallError> {
-        Ok(self
-            .state
-            .send_request(QueueRequest::Submit(Box::new(task)))?)
+        Ok(self.state.send_request(QueueRequest::Submit(Box::new(task)))?)
     }
 
     /// Releases the inputs of a prepared task that is not submitted. Returns its body.
@@ -385,10 +365,7 @@ impl QueueHandle {
         &self,
         request: impl FnOnce(ReplySender<T>) -> QueueRequest,
     ) -> Result<T, CallError> {
-        Ok(self
-            .send(request)?
-            .recv()
-            .map_err(|_| self.state.failure())?)
+        Ok(self.send(request)?.recv().map_err(|_| self.state.failure())?)
     }
 
     /// Changes tasks like `muster update`, and returns how many were unfinished.
@@ -434,11 +411,7 @@ impl QueueHandle {
 
     /// Returns an error in a forked process.
     pub fn check_not_forked(&self) -> Result<(), CallError> {
-        if std::process::id() == self.pid {
-            Ok(())
-        } else {
-            Err(CallError::Forked)
-        }
+        if std::process::id() == self.pid { Ok(()) } else { Err(CallError::Forked) }
     }
 
     fn lock_open(&self) -> Result<MutexGuard<'_, Option<OpenQueue>>, CallError> {
@@ -467,14 +440,11 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
     }
     // Count every task in a range. Tasks with consecutive numbers in this queue may not get
     // consecutive ids at the master, so the range may have to be split.
-    let counts = task
-        .dependencies
-        .iter()
-        .map(|dependency| match dependency.first {
-            // Not a range: `last` is a single task id at the master.
-            TaskId(0) => 1,
-            TaskId(first) => dependency.last.0 - first + 1,
-        });
+    let counts = task.dependencies.iter().map(|dependency| match dependency.first {
+        // Not a range: `last` is a single task id at the master.
+        TaskId(0) => 1,
+        TaskId(first) => dependency.last.0 - first + 1,
+    });
     if counts.sum::<u64>() > PREDECESSORS_MAX as u64 {
         return Err(CallError::invalid(format!(
             "a task may wait for at most {PREDECESSORS_MAX} others"

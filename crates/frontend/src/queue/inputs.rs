@@ -123,10 +123,7 @@ impl QueueInputs {
         path: &Path,
         excluded: &ExcludedPaths,
     ) -> io::Result<Vec<(String, QueueInput)>> {
-        let DirectoryFiles {
-            separate,
-            archived: entry_groups,
-        } = list_directory(path, excluded)?;
+        let DirectoryFiles { separate, archived: entry_groups } = list_directory(path, excluded)?;
         let mut inputs = Vec::new();
         for file in separate {
             let name = os_text::encode_except(&file.name, char::is_control).into_owned();
@@ -136,29 +133,24 @@ impl QueueInputs {
         // Reuse an old archive if its stamp, a digest of its entries' metadata, is unchanged.
         let pack_result = entry_groups.iter().try_for_each(|entries| {
             let stamp = stamp_of(entries)?;
-            let file = match old_archives
-                .iter()
-                .find(|archive| stamp.is_some() && archive.stamp == stamp)
-            {
-                Some(old) => self.add_archive_reference(old.file).file,
-                None => self.add_archive(entries)?.file,
-            };
+            let file =
+                match old_archives.iter().find(|archive| stamp.is_some() && archive.stamp == stamp)
+                {
+                    Some(old) => self.add_archive_reference(old.file).file,
+                    None => self.add_archive(entries)?.file,
+                };
             new_archives.push(CachedArchive { stamp, file });
             io::Result::Ok(())
         });
         // Each new archive has one reference, for the cache. Add a second reference for the task.
         if pack_result.is_ok() {
-            let archive_inputs = new_archives
-                .iter()
-                .map(|archive| self.add_archive_reference(archive.file));
+            let archive_inputs =
+                new_archives.iter().map(|archive| self.add_archive_reference(archive.file));
             inputs.extend(archive_inputs.map(|input| (String::new(), input)));
         }
         let evicted = self.directories.insert(path, new_archives);
         self.release_buffers(
-            old_archives
-                .iter()
-                .chain(&evicted)
-                .map(|archive| archive.file.digest),
+            old_archives.iter().chain(&evicted).map(|archive| archive.file.digest),
         );
         pack_result.map(|()| inputs)
     }
@@ -167,10 +159,7 @@ impl QueueInputs {
     pub(super) fn add_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<QueueInput> {
         let archive = tempfile::NamedTempFile::new_in(&self.dir)?;
         write_archive(entries, archive.reopen()?)?;
-        Ok(QueueInput {
-            kind: InputKind::Archive,
-            ..self.add_temp_file(archive)?
-        })
+        Ok(QueueInput { kind: InputKind::Archive, ..self.add_temp_file(archive)? })
     }
 
     /// Adds a reference to an archive that is already a buffer.
@@ -198,16 +187,8 @@ impl QueueInputs {
             seal(&file, digest).ok();
         }
         *count += 1;
-        let file = FileRef {
-            digest,
-            bytes: bytes.len() as u64,
-        };
-        Ok(QueueInput {
-            file,
-            path,
-            kind: InputKind::Data,
-            is_buffer: true,
-        })
+        let file = FileRef { digest, bytes: bytes.len() as u64 };
+        Ok(QueueInput { file, path, kind: InputKind::Data, is_buffer: true })
     }
 
     /// Adds bytes `first..=last` of a file as a buffer.

@@ -75,11 +75,7 @@ impl LegacyKeys {
         };
         // Ids increase with each submission. If the earlier task has id 5 and its predecessor now
         // has id 8, the predecessor was submitted again after task 5, so task 5 is stale.
-        let is_current = task
-            .body
-            .dependencies
-            .iter()
-            .all(|dependency| dependency.last < id);
+        let is_current = task.body.dependencies.iter().all(|dependency| dependency.last < id);
         let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
         Ok(if is_current && is_usable && earlier_digest == digest {
             EarlierTask::Continued(id)
@@ -97,37 +93,20 @@ impl LegacyKeys {
         let submit = self.submits.entry(key).or_default();
         let rows: Vec<(u64, u64)> = (submit.next_row..).zip(digests).collect();
         submit.next_row += rows.len() as u64;
-        Some((
-            Template {
-                submit: Some(key),
-                ..Template::clone(template)
-            },
-            rows,
-        ))
+        Some((Template { submit: Some(key), ..Template::clone(template) }, rows))
     }
 }
 
 impl KeyedSubmit {
     async fn read(client: &Client, key: SubmitKey) -> Result<KeyedSubmit, ClientError> {
         // Each `run` is a range of consecutive task ids with consecutive rows.
-        let runs = client
-            .submit_by_key(key)
-            .await?
-            .map(|record| record.runs)
-            .unwrap_or_default();
-        let next_row = runs
-            .iter()
-            .map(|run| run.row.saturating_add(run.count))
-            .max()
-            .unwrap_or(0);
+        let runs = client.submit_by_key(key).await?.map(|record| record.runs).unwrap_or_default();
+        let next_row = runs.iter().map(|run| run.row.saturating_add(run.count)).max().unwrap_or(0);
         let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
         let states = client.durable_states(&tasks).await?.unwrap_or_default();
         // Look digests up by row, because a task resubmitted by `muster retry` keeps its row but
         // has no digest.
-        let digests = runs
-            .iter()
-            .filter(|run| run.digest != 0)
-            .map(|run| (run.row, run.digest));
+        let digests = runs.iter().filter(|run| run.digest != 0).map(|run| (run.row, run.digest));
         let digests: BTreeMap<u64, u64> = digests.collect();
         let mut earlier = BTreeMap::new();
         for run in &runs {
@@ -161,10 +140,7 @@ fn submit_key(template: &Template) -> SubmitKey {
         tagged::append(&identity_of(template), &mut bytes);
     }
     let mut key = [0; 16];
-    blake3::Hasher::new()
-        .update(&bytes)
-        .finalize_xof()
-        .fill(&mut key);
+    blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut key);
     SubmitKey(key)
 }
 
@@ -197,10 +173,7 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
 
 fn hash(bytes: &[u8]) -> u64 {
     let mut prefix = [0; 8];
-    blake3::Hasher::new()
-        .update(bytes)
-        .finalize_xof()
-        .fill(&mut prefix);
+    blake3::Hasher::new().update(bytes).finalize_xof().fill(&mut prefix);
     u64::from_le_bytes(prefix)
 }
 

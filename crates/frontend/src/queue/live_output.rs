@@ -148,10 +148,7 @@ impl OutputProgress {
         forward: impl FnOnce(&OutputChunk) -> io::Result<()>,
     ) -> bool {
         if self.attempt_no != Some(chunk.attempt_no) {
-            *self = OutputProgress {
-                attempt_no: Some(chunk.attempt_no),
-                bytes: 0,
-            };
+            *self = OutputProgress { attempt_no: Some(chunk.attempt_no), bytes: 0 };
         }
         if chunk.at != self.bytes {
             // For a new attempt, read again from byte 0. Otherwise the file has shrunk, so leave it
@@ -203,17 +200,10 @@ async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
                 Poll::Pending => is_complete = false,
             }
         }
-        if is_complete {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if is_complete { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    futures
-        .into_iter()
-        .filter_map(|(_, output)| output)
-        .collect()
+    futures.into_iter().filter_map(|(_, output)| output).collect()
 }
 
 /// How many tasks are read concurrently, to hide the round-trip time to a distant master.

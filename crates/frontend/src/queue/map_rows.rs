@@ -48,9 +48,7 @@ impl MapRows {
     /// A resumed map adopts tasks that an earlier run has submitted. Returns the id of the task
     /// that was adopted as task `number`, if any.
     pub(super) fn adopted_task(&self, number: u64) -> Option<TaskId> {
-        self.lock()
-            .get(&number)
-            .and_then(|(run, row)| run.adopted_task(*row))
+        self.lock().get(&number).and_then(|(run, row)| run.adopted_task(*row))
     }
 
     /// Returns the directory in which `muster wait` saves the outputs if this process dies.
@@ -67,9 +65,7 @@ impl MapRows {
         tasks: impl Iterator<Item = (TaskId, u64)>,
     ) {
         let rows = tasks.filter_map(|(id, number)| {
-            self.lock()
-                .get(&number)
-                .map(|(run, row)| (Arc::clone(run), (id, *row)))
+            self.lock().get(&number).map(|(run, row)| (Arc::clone(run), (id, *row)))
         });
         for (run, tasks) in group_by_run(rows) {
             if let Err(error) = run.add_submitted(client, &tasks) {
@@ -94,10 +90,7 @@ impl MapRows {
     ) -> BTreeMap<TaskId, Option<PathBuf>> {
         let rows = results.filter_map(|(number, (outcome, streams))| {
             let (run, row) = self.lock().remove(&number)?;
-            let unplaced = write_failures
-                .get(&outcome.task)
-                .cloned()
-                .unwrap_or_default();
+            let unplaced = write_failures.get(&outcome.task).cloned().unwrap_or_default();
             Some((
                 run,
                 MapResult {
@@ -127,11 +120,7 @@ impl MapRows {
 fn group_by_run<T>(rows: impl Iterator<Item = (Arc<MapRun>, T)>) -> Vec<(Arc<MapRun>, Vec<T>)> {
     let mut groups = BTreeMap::new();
     for (run, row) in rows {
-        groups
-            .entry(Arc::as_ptr(&run))
-            .or_insert_with(|| (run, Vec::new()))
-            .1
-            .push(row);
+        groups.entry(Arc::as_ptr(&run)).or_insert_with(|| (run, Vec::new())).1.push(row);
     }
     groups.into_values().collect()
 }
@@ -144,20 +133,15 @@ impl EndedTask {
         planned: &PlannedTask,
         entry: TaskEntry,
     ) -> EndedTask {
-        let mut task = EndedTask {
-            worker: entry.worker,
-            ..EndedTask::default()
-        };
+        let mut task = EndedTask { worker: entry.worker, ..EndedTask::default() };
         (task.record.number, task.record.finished_ms) = (number, entry.delivered_ms);
         (task.usage.wall, task.usage.cpu) =
             (Span(entry.wall_ms * 1_000), Span(entry.cpu_ms * 1_000));
         task.usage.rss_bytes_max = entry.memory_bytes;
         let files = &mut task.downloaded;
         if let Some(location) = &entry.streams {
-            let streams = dirs::state()
-                .ok()
-                .and_then(|state| location.read(&state))
-                .unwrap_or_default();
+            let streams =
+                dirs::state().ok().and_then(|state| location.read(&state)).unwrap_or_default();
             // Index 0 is stdout, and 1 is stderr. The record may hold less than the task wrote.
             files.truncated_streams =
                 [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
@@ -170,33 +154,21 @@ impl EndedTask {
             .iter()
             .map(|(name, path)| (name.as_str(), path))
             .chain([("", &planned.place)]);
-        let outputs = entry
-            .touched
-            .iter()
-            .filter(|_| !start.is_in_place)
-            .filter_map(|file| {
-                let path = start.locate(&file.path);
-                // Recover the name that the task gave the file. If the output `plots` was
-                // downloaded to `results/1`, then `results/1/a.png` was `plots/a.png`.
-                let name = destinations.clone().find_map(|(name, location)| {
-                    Some(
-                        Path::new(name)
-                            .components()
-                            .chain(path.strip_prefix(start.locate(location)).ok()?.components())
-                            .collect::<PathBuf>(),
-                    )
-                })?;
-                let bytes = path
-                    .metadata()
-                    .ok()
-                    .filter(std::fs::Metadata::is_file)?
-                    .len();
-                Some(ReturnedOutput {
-                    name: text_of(name),
-                    path: Some(path),
-                    bytes,
-                })
-            });
+        let outputs = entry.touched.iter().filter(|_| !start.is_in_place).filter_map(|file| {
+            let path = start.locate(&file.path);
+            // Recover the name that the task gave the file. If the output `plots` was
+            // downloaded to `results/1`, then `results/1/a.png` was `plots/a.png`.
+            let name = destinations.clone().find_map(|(name, location)| {
+                Some(
+                    Path::new(name)
+                        .components()
+                        .chain(path.strip_prefix(start.locate(location)).ok()?.components())
+                        .collect::<PathBuf>(),
+                )
+            })?;
+            let bytes = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
+            Some(ReturnedOutput { name: text_of(name), path: Some(path), bytes })
+        });
         files.outputs = outputs.collect();
         task
     }

@@ -97,13 +97,7 @@ pub(super) fn parse_outputs(
             "a task may have at most {FILES_PER_TASK_MAX} outputs; name a directory"
         )));
     }
-    let parse = |NewOutput {
-                     name,
-                     path,
-                     mut need,
-                     when,
-                     location,
-                 }| {
+    let parse = |NewOutput { name, path, mut need, when, location }| {
         if matches!(when, ReturnWhen::Failure | ReturnWhen::Checkpoint) || is_pattern(&name) {
             need = OutputNeed::Optional;
         }
@@ -117,15 +111,7 @@ pub(super) fn parse_outputs(
         if is_pattern(name.as_str()) && template.in_place.is_none() {
             need = declared_need(name.as_str());
         }
-        Ok((
-            OutputFile {
-                name,
-                need,
-                when,
-                location,
-            },
-            destination,
-        ))
+        Ok((OutputFile { name, need, when, location }, destination))
     };
     outputs.into_iter().map(parse).collect()
 }
@@ -204,10 +190,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
              hosts"
         )));
     }
-    if variables
-        .clone()
-        .any(|(name, value)| is_too_long(name) || is_too_long(value))
-    {
+    if variables.clone().any(|(name, value)| is_too_long(name) || is_too_long(value)) {
         return Err(CallError::invalid(format!(
             "a variable may have at most {TEXT_BYTES_MAX} bytes; pass longer values in files"
         )));
@@ -224,11 +207,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             )));
         }
     }
-    let hosts = template
-        .policy
-        .preferred
-        .iter()
-        .map(|host| ("host", host, HOST_BYTES_MAX));
+    let hosts = template.policy.preferred.iter().map(|host| ("host", host, HOST_BYTES_MAX));
     for (kind, name, bytes_max) in hosts.chain([("category", &template.category, NAME_BYTES_MAX)]) {
         if name.len() > bytes_max || name.contains(char::is_control) {
             return Err(CallError::invalid(format!(
@@ -242,16 +221,10 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
         )));
     }
     // The settings, without the command line, may use at most half of a message body.
-    if template.weight()
-        - template
-            .command
-            .argv()
-            .map_or(0, |argv| argv.as_str().len())
+    if template.weight() - template.command.argv().map_or(0, |argv| argv.as_str().len())
         > BODY_BYTES_MAX / 2
     {
-        return Err(CallError::invalid(
-            "the environment is too large; pass the data in a file",
-        ));
+        return Err(CallError::invalid("the environment is too large; pass the data in a file"));
     }
     Ok(())
 }

@@ -54,11 +54,7 @@ impl QueueNotes {
     pub fn set_program(&self, language: &str) {
         let mut notes = self.lock();
         notes.is_silent = language == "c";
-        notes.syntax = if language == "python" {
-            Syntax::Python
-        } else {
-            Syntax::CommandLine
-        };
+        notes.syntax = if language == "python" { Syntax::Python } else { Syntax::CommandLine };
     }
 
     /// Returns whether the library must not print.
@@ -93,13 +89,8 @@ impl QueueNotes {
             notes.environment = Arc::new(environment);
         }
         let open_task = OpenTask {
-            command: (!is_call).then(|| {
-                task.command
-                    .join("\0")
-                    .chars()
-                    .take(COMMAND_CHARS_MAX)
-                    .collect()
-            }),
+            command: (!is_call)
+                .then(|| task.command.join("\0").chars().take(COMMAND_CHARS_MAX).collect()),
             returns_whole_directory: task
                 .outputs
                 .iter()
@@ -115,10 +106,8 @@ impl QueueNotes {
         let Some(task) = notes.open.remove(&number) else {
             return;
         };
-        if let Some(command) = task
-            .command
-            .as_ref()
-            .filter(|_| !outcome.is_done() && !outcome.is_cancelled())
+        if let Some(command) =
+            task.command.as_ref().filter(|_| !outcome.is_done() && !outcome.is_cancelled())
         {
             // The summary names the task by the id in `outcome`, not by `number`, because
             // `muster explain` and `muster logs` accept only that id.
@@ -140,11 +129,7 @@ impl QueueNotes {
                 warn_of_discarded(ran, notes.syntax, task.returns_whole_directory, &[])
         {
             notes.has_warned_of_discarded = true;
-            let hint = if task.command.is_none() {
-                " in with_files()"
-            } else {
-                ""
-            };
+            let hint = if task.command.is_none() { " in with_files()" } else { "" };
             print_message(&format!("warning: {warning}{hint}"));
         }
         if !notes.has_warned_of_environment
@@ -180,14 +165,8 @@ impl QueueNotes {
 /// Prints a message to standard error, ignoring write errors.
 pub(super) fn print_message(message: &str) {
     // On a terminal, erase any progress line first.
-    let clear_line = if io::stderr().is_terminal() {
-        "\r\x1b[K"
-    } else {
-        ""
-    };
-    io::stderr()
-        .write_all(format!("{clear_line}muster: {message}\n").as_bytes())
-        .ok();
+    let clear_line = if io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
+    io::stderr().write_all(format!("{clear_line}muster: {message}\n").as_bytes()).ok();
 }
 
 const SUMMARIES_MAX: usize = 20;

@@ -148,10 +148,7 @@ impl EndedTask {
             OutcomeKind::Ran { ran, attempt_no } => (Some(Arc::clone(ran)), Some(*attempt_no)),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => (None, None),
         };
-        let worker = ran
-            .as_ref()
-            .map(|ran| ran.worker.clone())
-            .unwrap_or_default();
+        let worker = ran.as_ref().map(|ran| ran.worker.clone()).unwrap_or_default();
         let usage = ran.as_ref().map(|ran| ran.measured).unwrap_or_default();
         EndedTask {
             record,
@@ -170,10 +167,6 @@ impl EndedTask {
 
     /// Creates the result of a task that failed before it was submitted.
     pub fn not_submitted(record: QueueTaskRecord, error: TaskError) -> EndedTask {
-        EndedTask {
-            record,
-            error: Some(error),
-            ..EndedTask::default()
-        }
+        EndedTask { record, error: Some(error), ..EndedTask::default() }
     }
 }

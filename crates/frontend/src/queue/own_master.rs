@@ -100,10 +100,8 @@ impl MasterSettings {
         if address.ip().is_unspecified() {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
         }
-        let submission_log = self
-            .persistent_dir
-            .as_ref()
-            .map(|_| scratch.path().join("ledger.jsonl"));
+        let submission_log =
+            self.persistent_dir.as_ref().map(|_| scratch.path().join("ledger.jsonl"));
         Ok(QueueParts {
             scratch,
             keys,
@@ -124,19 +122,12 @@ impl MasterSettings {
         keys: &Path,
         share_dir: &ShareDir,
     ) -> Result<EmbeddedMaster, CallError> {
-        let state_dir = self
-            .persistent_dir
-            .clone()
-            .unwrap_or_else(|| scratch.join("master"));
+        let state_dir = self.persistent_dir.clone().unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
             // If the configured keys do not allow running a master, `start` has substituted keys
             // that are valid only on this host. Skip the catalog, which would reject those keys.
-            _ if self
-                .keys
-                .as_deref()
-                .is_some_and(|configured_keys| configured_keys != keys) =>
-            {
+            _ if self.keys.as_deref().is_some_and(|configured_keys| configured_keys != keys) => {
                 Vec::new()
             }
             (replicas, _) => replicas.to_vec(),
@@ -182,13 +173,8 @@ pub fn queues_dir() -> Result<PathBuf, CallError> {
 
 /// Splits a comma-separated list of addresses. The list defaults to `MUSTER_CATALOG`.
 pub fn catalog_addresses(list: Option<String>) -> Vec<String> {
-    let list = list
-        .or_else(|| env::var("MUSTER_CATALOG").ok())
-        .unwrap_or_default();
-    let addresses = list
-        .split(',')
-        .map(str::trim)
-        .filter(|address| !address.is_empty());
+    let list = list.or_else(|| env::var("MUSTER_CATALOG").ok()).unwrap_or_default();
+    let addresses = list.split(',').map(str::trim).filter(|address| !address.is_empty());
     addresses.map(str::to_owned).collect()
 }
 

@@ -40,14 +40,9 @@ pub(super) struct CachedArchive {
 impl PackedDirectories {
     /// Removes a directory from the cache, and returns its archives.
     pub fn take(&mut self, path: &Path) -> Vec<CachedArchive> {
-        let index = self
-            .directories
-            .iter()
-            .rposition(|directory| directory.path == path);
+        let index = self.directories.iter().rposition(|directory| directory.path == path);
         let cached = index.and_then(|index| self.directories.remove(index));
-        cached
-            .map(|directory| directory.archives)
-            .unwrap_or_default()
+        cached.map(|directory| directory.archives).unwrap_or_default()
     }
 
     /// Adds a directory. Returns the archives of the earlier directories that are evicted as a
@@ -56,23 +51,16 @@ impl PackedDirectories {
         let mut evicted = Vec::new();
         while self.directories.len() >= DIRECTORIES_MAX || self.bytes() > CACHED_BYTES_MAX {
             evicted.extend(
-                self.directories
-                    .pop_front()
-                    .into_iter()
-                    .flat_map(|directory| directory.archives),
+                self.directories.pop_front().into_iter().flat_map(|directory| directory.archives),
             );
         }
         let path = path.to_owned();
-        self.directories
-            .push_back(CachedDirectory { path, archives });
+        self.directories.push_back(CachedDirectory { path, archives });
         evicted
     }
 
     fn bytes(&self) -> u64 {
-        let archives = self
-            .directories
-            .iter()
-            .flat_map(|directory| &directory.archives);
+        let archives = self.directories.iter().flat_map(|directory| &directory.archives);
         archives.map(|archive| archive.file.bytes).sum()
     }
 }
@@ -95,10 +83,7 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
         if changed_ns > settled_ns {
             return Ok(None);
         }
-        hasher
-            .update(name)
-            .update(&[0])
-            .update(&changed_ns.to_le_bytes());
+        hasher.update(name).update(&[0]).update(&changed_ns.to_le_bytes());
         for number in [metadata.dev(), metadata.ino(), metadata.len()] {
             hasher.update(&number.to_le_bytes());
         }

@@ -41,12 +41,7 @@ impl RemoteMaster {
         let catalog = catalog_addresses(self.catalog);
         let address = if name.is_some() {
             let timeout = self.reconnect_timeout.unwrap_or_default();
-            look_up(
-                project,
-                catalog.clone(),
-                &keys,
-                timeout.max(CONNECT_TIMEOUT),
-            )?
+            look_up(project, catalog.clone(), &keys, timeout.max(CONNECT_TIMEOUT))?
         } else {
             resolve(project)?
         };
@@ -56,10 +51,8 @@ impl RemoteMaster {
         let is_on_this_host = check_project(project).is_ok()
             && find_on_this_host(project).ok().flatten() == Some(address);
         // A master on this host may use its own key directory, which then takes precedence.
-        let keys = is_on_this_host
-            .then(|| local_keys_of(project, Some(&keys)))
-            .flatten()
-            .unwrap_or(keys);
+        let keys =
+            is_on_this_host.then(|| local_keys_of(project, Some(&keys))).flatten().unwrap_or(keys);
         let base = path::absolute(self.base.map_or_else(queues_dir, Ok)?)?;
         Ok(QueueParts {
             scratch: Scratch::create(&base, Cleanup::Remove)?,
@@ -84,11 +77,8 @@ fn look_up(
     timeout: Duration,
 ) -> Result<SocketAddr, CallError> {
     check_project(project)?;
-    let catalog_note = if catalog.is_empty() {
-        ""
-    } else {
-        "the catalog knows no such project, and "
-    };
+    let catalog_note =
+        if catalog.is_empty() { "" } else { "the catalog knows no such project, and " };
     let lookup = find_project(project, catalog, keys.to_owned(), timeout);
     let lookup =
         lookup.map_err(|error| CallError::NotFound(format!("{error} ({})", error.code())))?;

@@ -90,10 +90,9 @@ impl QueueSession<'_> {
             url_inputs: options.url_inputs,
             master_use: options.master_use,
             master_name: match options.master_use {
-                MasterUse::Shared => options
-                    .client
-                    .project
-                    .unwrap_or_else(|| options.client.address.to_string()),
+                MasterUse::Shared => {
+                    options.client.project.unwrap_or_else(|| options.client.address.to_string())
+                }
                 MasterUse::Exclusive => String::new(),
             },
             signer: (options.master_use == MasterUse::Shared)
@@ -221,11 +220,7 @@ impl QueueSession<'_> {
         mut request: UpdateTasks,
     ) -> Result<Option<u64>, QueueError> {
         request.ranges = self.state.open_tasks(Some(numbers));
-        Ok(self
-            .client
-            .update(request)
-            .await?
-            .map(|updated| updated.selected))
+        Ok(self.client.update(request).await?.map(|updated| updated.selected))
     }
 
     /// Cancels tasks and returns how many. Skips the tasks already in `cancelled`, because a second
@@ -284,16 +279,14 @@ impl QueueSession<'_> {
     ) -> Result<(), QueueError> {
         if when_full == WhenFull::Fail {
             let waiting = progress.unsent.take_waiting(usize::MAX);
-            self.submit_independent_tasks(waiting, progress, when_full)
-                .await?;
+            self.submit_independent_tasks(waiting, progress, when_full).await?;
         }
         loop {
             let ready_tasks = self.take_ready_tasks(progress).await?;
             if ready_tasks.is_empty() {
                 return Ok(());
             }
-            self.submit_independent_tasks(ready_tasks, progress, when_full)
-                .await?;
+            self.submit_independent_tasks(ready_tasks, progress, when_full).await?;
         }
     }
 
@@ -330,12 +323,7 @@ impl QueueSession<'_> {
             // master already has. That earlier task is either reused or replaced.
             let earlier = match self.state.map_rows.adopted_task(task.number) {
                 Some(id) => EarlierTask::Continued(id),
-                None => {
-                    progress
-                        .legacy_keys
-                        .take_earlier(&self.client, &task)
-                        .await?
-                }
+                None => progress.legacy_keys.take_earlier(&self.client, &task).await?,
             };
             match earlier {
                 EarlierTask::Continued(id) if self.state.reuse_earlier(task.number, id) => {
@@ -365,11 +353,7 @@ impl QueueSession<'_> {
         // that space only once per connection, so release the file connection to get a new one.
         self.client.release_files().await;
         let open_tasks_with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
-        let count = match unsent
-            .groups
-            .send_next(&self.client, &unsent.waiting)
-            .await?
-        {
+        let count = match unsent.groups.send_next(&self.client, &unsent.waiting).await? {
             GroupUpload::Sent(count) => count,
             GroupUpload::FirstRefused(error @ ClientError::NoRoom { .. })
                 if !open_tasks_with_inputs.is_empty() =>
@@ -390,8 +374,7 @@ impl QueueSession<'_> {
         };
         let group = unsent.take_waiting(count);
         let numbers = Vec::from_iter(group.iter().map(|task| task.number));
-        self.submit_independent_tasks(group, progress, WhenFull::Fail)
-            .await?;
+        self.submit_independent_tasks(group, progress, WhenFull::Fail).await?;
         if progress.unsent.waiting.is_empty() {
             // Reset the grouping, because the disk may have been full only temporarily.
             progress.unsent.groups = InputGroups::default();
@@ -449,18 +432,14 @@ impl QueueSession<'_> {
         };
         for mut batch in into_batches(tasks, templates) {
             let upload_errors = self.send_files(&batch).await?;
-            let is_full = upload_errors
-                .values()
-                .any(|error| matches!(error, ClientError::NoRoom { .. }));
+            let is_full =
+                upload_errors.values().any(|error| matches!(error, ClientError::NoRoom { .. }));
             if is_full && when_full == WhenFull::Wait {
                 // Release the inputs uploaded so far, which would otherwise leave no space for
                 // results.
                 self.client.release_files().await;
                 let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
-                progress
-                    .unsent
-                    .waiting
-                    .extend(with_inputs.map(|task| (task.number, task)));
+                progress.unsent.waiting.extend(with_inputs.map(|task| (task.number, task)));
             } else if !upload_errors.is_empty() {
                 self.fail_refused(&mut batch, &upload_errors).await?;
             }
@@ -481,17 +460,11 @@ impl QueueSession<'_> {
         if !self.client.supports_task_keys() {
             let without_keys = || (self.client.with_submit_key(&batch[0].template), Vec::new());
             let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(without_keys);
-            let tasks = NewTasks {
-                bodies: bodies(batch),
-                rows,
-                ..NewTasks::default()
-            };
+            let tasks = NewTasks { bodies: bodies(batch), rows, ..NewTasks::default() };
             return self.client.submit_rows(&template, tasks).await;
         }
-        let current_dir = self
-            .signer
-            .as_ref()
-            .and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
+        let current_dir =
+            self.signer.as_ref().and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
         let origin =
             current_dir.map(|(signer, current_dir)| signer.output_dir(&current_dir, String::new()));
         let by_template = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
@@ -535,10 +508,9 @@ impl QueueSession<'_> {
                     Some((task.number, self.client.identify(*id)?))
                 };
                 self.state.add_new_ids(tasks.iter().filter_map(identify));
-                self.state.map_rows.add_submitted(
-                    &self.client,
-                    tasks.iter().map(|(id, task)| (*id, task.number)),
-                );
+                self.state
+                    .map_rows
+                    .add_submitted(&self.client, tasks.iter().map(|(id, task)| (*id, task.number)));
                 self.state.register(&numbers, &ranges);
             }
             Err(
@@ -547,8 +519,7 @@ impl QueueSession<'_> {
                 | ClientError::EarlierRelease { .. }),
             ) => {
                 for number in &numbers {
-                    self.state
-                        .fail_task(*number, TaskError::Refused(error.to_string()));
+                    self.state.fail_task(*number, TaskError::Refused(error.to_string()));
                 }
             }
             Err(error) => return Err(error.into()),
@@ -576,19 +547,14 @@ impl QueueSession<'_> {
         upload_errors: &BTreeMap<Digest, ClientError>,
     ) -> Result<(), QueueError> {
         let cause_of = |task: &PendingTask| {
-            task.files
-                .iter()
-                .find_map(|(digest, _)| upload_errors.get(digest))
+            task.files.iter().find_map(|(digest, _)| upload_errors.get(digest))
         };
         for task in std::mem::take(batch) {
             // Files with equal contents are uploaded once, so the file that changed may belong to
             // another task. Retry with this task's own paths.
             let task_error = match cause_of(&task) {
                 Some(cause) if cause.changed_path().is_some() => {
-                    send_inputs(&self.client, &task.files, &[])
-                        .await?
-                        .into_values()
-                        .next()
+                    send_inputs(&self.client, &task.files, &[]).await?.into_values().next()
                 }
                 cause => cause.cloned(),
             };
@@ -620,11 +586,7 @@ impl QueueSession<'_> {
         // A queue with its own master normally receives the outcomes of all tasks. Nobody would
         // acknowledge the outcomes of dormant tasks, so they would block that stream. If there are
         // dormant tasks, watch only specific tasks, as on a shared master.
-        let watch_mode = if self.has_dormant_tasks {
-            MasterUse::Shared
-        } else {
-            self.master_use
-        };
+        let watch_mode = if self.has_dormant_tasks { MasterUse::Shared } else { self.master_use };
         let mut watch = OutcomeWatch::new(&self.client, watch_mode);
         loop {
             let arrivals = tokio::select! {
@@ -635,14 +597,9 @@ impl QueueSession<'_> {
                 }
             };
             self.state.fail_collected_elsewhere(&arrivals.taken);
-            let ended_tasks = self
-                .receiver
-                .receive(&self.client, self.state, arrivals.outcomes)
-                .await?;
-            if ended_tasks
-                .iter()
-                .any(|task| self.receiver.unsaved().contains(&TaskId(task.task)))
-            {
+            let ended_tasks =
+                self.receiver.receive(&self.client, self.state, arrivals.outcomes).await?;
+            if ended_tasks.iter().any(|task| self.receiver.unsaved().contains(&TaskId(task.task))) {
                 watch.leave_undelivered();
             }
             self.state.add_ended(ended_tasks);

@@ -31,12 +31,7 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
                 lookup.map_err(|error| CallError::invalid(format!("{site_path}: {error}")))?;
             // An input without an explicit name gets the base name of its path at the site.
             if Path::new(&input.name) == path {
-                site_path
-                    .path
-                    .parts()
-                    .last()
-                    .unwrap_or_default()
-                    .clone_into(&mut input.name);
+                site_path.path.parts().last().unwrap_or_default().clone_into(&mut input.name);
             }
             *path = file.reference().into();
             input.kind = input.kind.or(Some(kind));

@@ -72,11 +72,7 @@ pub enum QueueRequest {
     Cancel(Vec<u64>, ReplySender<u64>),
     /// Update tasks, and reply with how many were unfinished, or `None` if the master does not
     /// support updates.
-    Update(
-        Vec<u64>,
-        Box<muster_proto::wire::UpdateTasks>,
-        ReplySender<Option<u64>>,
-    ),
+    Update(Vec<u64>, Box<muster_proto::wire::UpdateTasks>, ReplySender<Option<u64>>),
     /// Reply when all tasks submitted so far are durable at the master.
     Flush(ReplySender<()>),
     /// Reply with the master's status.
@@ -208,10 +204,7 @@ pub struct QueueFailed {
 impl QueueFailed {
     /// Returns a failure that does not come from the master.
     pub fn new(message: impl Into<String>) -> QueueFailed {
-        QueueFailed {
-            message: message.into(),
-            cause: None,
-        }
+        QueueFailed { message: message.into(), cause: None }
     }
 }
 
@@ -221,10 +214,7 @@ impl From<&QueueError> for QueueFailed {
             QueueError::Client(error) => Some(error.clone()),
             QueueError::System(_) => None,
         };
-        QueueFailed {
-            message: error.to_string(),
-            cause,
-        }
+        QueueFailed { message: error.to_string(), cause }
     }
 }
 
@@ -430,10 +420,7 @@ impl QueueState {
         let state = self.lock();
         let mut tasks: Vec<TaskId> = match numbers {
             None => return to_ranges(state.numbers.keys().copied()),
-            Some(numbers) => numbers
-                .iter()
-                .filter_map(|number| state.task_id(*number))
-                .collect(),
+            Some(numbers) => numbers.iter().filter_map(|number| state.task_id(*number)).collect(),
         };
         drop(state);
         tasks.sort_unstable();
@@ -444,9 +431,7 @@ impl QueueState {
     pub(super) fn tasks_with_inputs(&self) -> TaskSet {
         let state = self.lock();
         let tasks = state.tasks.values().filter(|open| open.has_inputs);
-        tasks
-            .filter_map(|open| Some((open.task?, open.task?)))
-            .collect()
+        tasks.filter_map(|open| Some((open.task?, open.task?))).collect()
     }
 
     /// Replaces the task numbers in a task's dependencies with the master's ids. Fails with the
@@ -455,10 +440,8 @@ impl QueueState {
         let mut state = self.lock();
         state.id_map.resolve(body)?;
         if let Some(open_task) = state.tasks.get_mut(&number) {
-            let outputs = body
-                .dependencies
-                .iter()
-                .filter(|dependency| dependency.output().is_some());
+            let outputs =
+                body.dependencies.iter().filter(|dependency| dependency.output().is_some());
             open_task.producers = outputs.map(|dependency| dependency.last).collect();
         }
         Ok(())
@@ -495,20 +478,13 @@ impl QueueState {
     pub(super) fn watched_tasks(&self, running: &[u64], last_polled: u64) -> Vec<WatchedTask> {
         let state = self.lock();
         let waiting_after = |number: u64| {
-            let after = state
-                .watched_outputs
-                .range(number + 1..)
-                .map(|(number, _)| *number);
-            after
-                .filter(|number| running.binary_search(number).is_err())
-                .take(WAITING_TASKS_POLLED)
+            let after = state.watched_outputs.range(number + 1..).map(|(number, _)| *number);
+            after.filter(|number| running.binary_search(number).is_err()).take(WAITING_TASKS_POLLED)
         };
         let first: Vec<u64> = waiting_after(0).collect();
         let last_polled = last_polled.max(first.last().copied().unwrap_or_default());
         let numbers_to_poll = running.iter().copied();
-        let numbers_to_poll = numbers_to_poll
-            .chain(first)
-            .chain(waiting_after(last_polled));
+        let numbers_to_poll = numbers_to_poll.chain(first).chain(waiting_after(last_polled));
         let tasks = numbers_to_poll.filter_map(|number| {
             Some(WatchedTask {
                 number,
@@ -596,9 +572,7 @@ impl QueueState {
                 continue;
             };
             // An id of 0 means that the task never reached the master.
-            state
-                .accepted
-                .extend((ended.task > 0).then_some(TaskId(ended.task)));
+            state.accepted.extend((ended.task > 0).then_some(TaskId(ended.task)));
             state.redirected_count += 1;
             self.outcomes_accepted.notify_one();
             // Ignore the error if the receiver has stopped waiting.
@@ -627,11 +601,7 @@ impl QueueState {
         if let Some(failure) = &state.failure {
             return Poll::Ready(Err(failure.clone()));
         }
-        if !state
-            .wakers
-            .iter()
-            .any(|registered| registered.will_wake(waker))
-        {
+        if !state.wakers.iter().any(|registered| registered.will_wake(waker)) {
             state.wakers.push(waker.clone());
         }
         Poll::Pending
@@ -653,9 +623,7 @@ impl QueueState {
     pub fn wait_for_redirected(&self, count: u64, timeout: Duration) -> Result<(), QueueFailed> {
         let is_waiting =
             |state: &mut StateFields| state.redirected_count <= count && state.failure.is_none();
-        let wait_result = self
-            .task_ended
-            .wait_timeout_while(self.lock(), timeout, is_waiting);
+        let wait_result = self.task_ended.wait_timeout_while(self.lock(), timeout, is_waiting);
         let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
             Some(failure) if state.redirected_count <= count => Err(failure.clone()),
@@ -672,9 +640,7 @@ impl QueueState {
         let has_results =
             |state: &StateFields| !state.ready.is_empty() || !state.live_output.is_empty();
         let is_waiting = |state: &mut StateFields| !has_results(state) && state.failure.is_none();
-        let wait_result = self
-            .task_ended
-            .wait_timeout_while(self.lock(), timeout, is_waiting);
+        let wait_result = self.task_ended.wait_timeout_while(self.lock(), timeout, is_waiting);
         let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
             Some(failure) if !has_results(&state) => Err(failure.clone()),
@@ -686,9 +652,7 @@ impl QueueState {
     /// processing it.
     pub fn take_ended(&self, count_max: usize) -> Vec<EndedTask> {
         let mut state = self.lock();
-        std::iter::from_fn(|| state.take_ended())
-            .take(count_max)
-            .collect()
+        std::iter::from_fn(|| state.take_ended()).take(count_max).collect()
     }
 
     /// Accepts outcomes, so that the master may remove them.
@@ -700,12 +664,7 @@ impl QueueState {
     /// Accepts the outcome of a task that the application takes now, and prints its warning.
     pub fn accept_taken(&self, ended: &EndedTask) {
         if let Some(warning) = &ended.warning {
-            writeln!(
-                io::stderr(),
-                "muster: warning: task {}: {warning}",
-                ended.record.number
-            )
-            .ok();
+            writeln!(io::stderr(), "muster: warning: task {}: {warning}", ended.record.number).ok();
         }
         if ended.task > 0 {
             self.mark_taken(TaskId(ended.task));
@@ -750,8 +709,7 @@ impl QueueState {
 impl StateFields {
     fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedSubmission>) {
         self.earlier_untaken_count += tasks.len() as u64;
-        self.newly_registered
-            .extend(to_ranges(tasks.keys().copied()));
+        self.newly_registered.extend(to_ranges(tasks.keys().copied()));
         self.earlier.extend(tasks);
     }
 
@@ -763,9 +721,7 @@ impl StateFields {
 
     fn task_id(&self, number: u64) -> Option<TaskId> {
         let earlier = || (number <= self.last_earlier.0).then_some(TaskId(number));
-        self.tasks
-            .get(&number)
-            .map_or_else(earlier, |open_task| open_task.task)
+        self.tasks.get(&number).map_or_else(earlier, |open_task| open_task.task)
     }
 }
 

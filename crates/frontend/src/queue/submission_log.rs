@@ -53,9 +53,7 @@ impl SubmissionLog {
         let (text, mut tasks) = (String::from_utf8_lossy(&bytes), empty_entries(pending));
         // The last line for a task wins.
         tasks.extend(
-            text.lines()
-                .filter_map(parse_line)
-                .filter(|(task, _)| pending.contains(*task)),
+            text.lines().filter_map(parse_line).filter(|(task, _)| pending.contains(*task)),
         );
         Ok((SubmissionLog(Some(file)), tasks))
     }
@@ -98,16 +96,12 @@ impl SubmissionLog {
 /// Returns an empty log entry for each task.
 pub fn empty_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
     let tasks = tasks.ranges().flat_map(tasks_of);
-    tasks
-        .map(|task| (task, LoggedSubmission::default()))
-        .collect()
+    tasks.map(|task| (task, LoggedSubmission::default())).collect()
 }
 
 fn to_line(id: TaskId, task: &PendingTask) -> Value {
-    let outputs = task
-        .destinations
-        .iter()
-        .map(|output| json!([output.name, output.path, output.required]));
+    let outputs =
+        task.destinations.iter().map(|output| json!([output.name, output.path, output.required]));
     json!({
         "task": id,
         "outputs": Vec::from_iter(outputs),
@@ -127,11 +121,7 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
         })
     };
     let entry = LoggedSubmission {
-        destinations: line["outputs"]
-            .as_array()?
-            .iter()
-            .filter_map(destination)
-            .collect(),
+        destinations: line["outputs"].as_array()?.iter().filter_map(destination).collect(),
         note: line["note"].as_str().map(str::to_owned),
         has_key: line["has_key"] == true,
     };

@@ -110,10 +110,9 @@ impl fmt::Display for TaskError {
         match self {
             TaskError::Failed(failure) => f.write_str(&describe_cause(failure)),
             TaskError::InputUnreadable(cause) => write!(f, "could not get an input: {cause}"),
-            TaskError::PredecessorNotSubmitted(number) => write!(
-                f,
-                "did not run, because its predecessor, task {number}, was not submitted"
-            ),
+            TaskError::PredecessorNotSubmitted(number) => {
+                write!(f, "did not run, because its predecessor, task {number}, was not submitted")
+            }
             TaskError::Refused(cause) => write!(f, "was refused: {cause}"),
             TaskError::ResultTaken => {
                 f.write_str("has ended, and another command has taken its result or reused its key")
@@ -150,11 +149,7 @@ fn detail_of(failure: &Failure) -> String {
         Failure::DirectoryFull => {
             "all of the disk or quota of its directory, so its files may be truncated".to_owned()
         }
-        Failure::Exhausted {
-            resource,
-            measured,
-            limit,
-        } => {
+        Failure::Exhausted { resource, measured, limit } => {
             let resource = match resource {
                 Resource::Disk => "disk bytes",
                 Resource::Files => "files",

@@ -73,10 +73,7 @@ impl TaskInputs {
                     kind: None,
                     ..
                 } if path.is_dir() => add_directory(&mut cache, path, name_of(&spec)?, excluded)?,
-                NewInput {
-                    source: InputSource::Software(_),
-                    ..
-                } => {
+                NewInput { source: InputSource::Software(_), .. } => {
                     let (file, upload) = add_input(&mut cache, spec)?;
                     body.software = Some(Box::new(file));
                     uploads.extend(upload);
@@ -140,10 +137,7 @@ fn take_archived(specs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
             continue;
         };
         let file = local_file(spec, &name);
-        by_name
-            .entry(name)
-            .and_modify(|existing| *existing = None)
-            .or_insert(file);
+        by_name.entry(name).and_modify(|existing| *existing = None).or_insert(file);
     }
     let archived =
         DirectoryFiles::split_by_size(by_name.into_values().flatten().collect()).archived;
@@ -222,9 +216,7 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
 /// (`InputSource::Named`) may have a path that starts with `..`.
 fn name_of(spec: &NewInput) -> Result<RelPath, CallError> {
     let is_named = matches!(spec.source, InputSource::Named(_));
-    let outside_name = is_named
-        .then(|| outside_relative_name(&spec.name))
-        .flatten();
+    let outside_name = is_named.then(|| outside_relative_name(&spec.name)).flatten();
     outside_name.map_or_else(|| parse_name(&spec.name), Ok)
 }
 
@@ -247,9 +239,7 @@ fn add_input(
                 let kind = kind.unwrap_or(InputKind::Data);
                 return Ok((InputFile { name, file, kind }, None));
             }
-            cache
-                .add_file(&path)
-                .map_err(|error| FileError::new(&path, error))?
+            cache.add_file(&path).map_err(|error| FileError::new(&path, error))?
         }
     };
     let (file, kind) = (upload.file, kind.unwrap_or(upload.kind));

@@ -46,11 +46,8 @@ impl TaskKeys {
             self.keyed.insert(id);
         }
         if !self.keyed.is_empty() && !task.body.dependencies.is_empty() {
-            let ranges = task
-                .body
-                .dependencies
-                .iter()
-                .map(|dependency| (dependency.first, dependency.last));
+            let ranges =
+                task.body.dependencies.iter().map(|dependency| (dependency.first, dependency.last));
             self.predecessors.insert(id, ranges.collect());
         }
     }
@@ -69,10 +66,7 @@ impl TaskKeys {
                 taken.extend(predecessors.iter().copied());
             }
         }
-        let released = self
-            .keyed
-            .ranges()
-            .flat_map(|range| taken.present_in(range));
+        let released = self.keyed.ranges().flat_map(|range| taken.present_in(range));
         released.flat_map(tasks_of).collect()
     }
 }
@@ -89,10 +83,7 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let variables = template.environment.iter();
     let variables =
         variables.filter(|(name, _)| template.in_place.is_none() || !is_session_variable(name));
-    let directory = template
-        .in_place
-        .as_ref()
-        .map(|in_place| &in_place.directory);
+    let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
     let software = task.body.software.as_ref().or(template.software.as_ref());
     let identity = digest(&(
         (&template.command, argv, Vec::from_iter(variables)),
@@ -140,9 +131,6 @@ fn options_of(template: &Template) -> Template {
 fn digest<const N: usize>(value: &impl Serialize) -> [u8; N] {
     let (mut bytes, mut digest) = (Vec::new(), [0; N]);
     tagged::append(value, &mut bytes);
-    blake3::Hasher::new()
-        .update(&bytes)
-        .finalize_xof()
-        .fill(&mut digest);
+    blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut digest);
     digest
 }

@@ -43,9 +43,7 @@ pub(super) enum WhenFull {
 impl UnsentTasks {
     /// Removes and returns the tasks with these numbers.
     pub fn remove(&mut self, numbers: &[u64]) -> Vec<PendingTask> {
-        let waiting = numbers
-            .iter()
-            .filter_map(|number| self.waiting.remove(number));
+        let waiting = numbers.iter().filter_map(|number| self.waiting.remove(number));
         let mut removed = Vec::from_iter(waiting);
         if !self.unchecked.is_empty() {
             let numbers = BTreeSet::from_iter(numbers);
@@ -71,12 +69,8 @@ impl GroupedTasks for BTreeMap<u64, PendingTask> {
     fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
         // Count the shared (`template`) files with every task, because these tasks need not all
         // share the same files.
-        self.values().map(|task| {
-            task.template
-                .files()
-                .chain(task.body.files())
-                .map(|input| input.file)
-        })
+        self.values()
+            .map(|task| task.template.files().chain(task.body.files()).map(|input| input.file))
     }
 
     fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)> {

@@ -80,10 +80,7 @@ impl OutputDestination {
         let result = pattern.search_directory(dir, &mut steps_left, |path| {
             let name = format!("{}/{}", pattern.base(), os_text::encode(&path));
             let name = name.trim_start_matches('/');
-            matches.extend(
-                self.path_of(name)
-                    .map(|path| (dir.join(local_path(name)), path)),
-            );
+            matches.extend(self.path_of(name).map(|path| (dir.join(local_path(name)), path)));
             ControlFlow::Continue(())
         });
         match result {
@@ -110,14 +107,8 @@ impl OutputDestination {
     /// path `/to/*/stats` has the same effect.
     pub(crate) fn path_of(&self, name: &str) -> Option<PathBuf> {
         let path = self.path.as_deref()?;
-        let relative_to = |dir: &str| {
-            Some(
-                local_path(name)
-                    .strip_prefix(local_path(dir))
-                    .ok()?
-                    .to_owned(),
-            )
-        };
+        let relative_to =
+            |dir: &str| Some(local_path(name).strip_prefix(local_path(dir)).ok()?.to_owned());
         if is_pattern(&self.name) {
             let base = PathPattern::new(&self.name).base();
             let wildcards = local_path(self.name.get(base.len()..)?.trim_start_matches('/'));
@@ -161,12 +152,7 @@ mod tests {
     fn pattern_matches_keep_the_path_after_the_literal_prefix() {
         for (declared, path, returned, expected) in [
             ("out/*/stats", "/to", "out/a/stats", "/to/a/stats"),
-            (
-                "out/*/stats",
-                "/to/out/*/stats",
-                "out/a/stats",
-                "/to/out/a/stats",
-            ),
+            ("out/*/stats", "/to/out/*/stats", "out/a/stats", "/to/out/a/stats"),
             ("**/*.txt", "/to/**/*.txt", "a.txt", "/to/a.txt"),
             ("d/*.txt", "/to", "d/a.txt", "/to/a.txt"),
             ("run[1]/*.txt", "/to", "run[1]/a.txt", "/to/a.txt"),

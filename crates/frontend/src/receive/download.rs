@@ -55,10 +55,7 @@ pub async fn download(
         let task_destinations = LazyCell::new(|| destinations(task));
         for output in single_files(run_result) {
             if let Some((dir, name)) = task_destinations.locate(&output.name, output.location) {
-                results
-                    .entry(dir)
-                    .or_default()
-                    .push(result_file(task, output, name, places));
+                results.entry(dir).or_default().push(result_file(task, output, name, places));
             }
         }
     }
@@ -66,18 +63,11 @@ pub async fn download(
     let temporary_places = Arc::new(ResultPlaces::default());
     if !temp_files.is_empty() {
         client
-            .get_results(
-                streams_dir,
-                &temporary_places,
-                &temp_files,
-                Durability::Unsynced,
-            )
+            .get_results(streams_dir, &temporary_places, &temp_files, Durability::Unsynced)
             .await?;
     }
     let failures = temporary_places.take_unplaced();
-    if let Some(result) = failures
-        .iter()
-        .find(|result| places.is_for_command() && !result.is_lost)
+    if let Some(result) = failures.iter().find(|result| places.is_for_command() && !result.is_lost)
     {
         return Err(ClientError::File {
             path: result.path.clone(),
@@ -85,14 +75,11 @@ pub async fn download(
         });
     }
     for (dir, files) in &results {
-        client
-            .get_results(dir, places, files, client.durability())
-            .await?;
+        client.get_results(dir, places, files, client.durability()).await?;
     }
     let with_downloaded_path = |file: Option<ResultFile>| {
         let path = streams_dir.join(path_of(&file.as_ref()?.target.name));
-        file.filter(|_| failures.iter().all(|result| result.path != path))
-            .map(|file| (file, path))
+        file.filter(|_| failures.iter().all(|result| result.path != path)).map(|file| (file, path))
     };
     let mut all_streams = Vec::with_capacity(outcomes.len());
     for outcome in outcomes {
@@ -115,33 +102,22 @@ pub async fn download(
 
 /// Iterates over the output files that a task wrote, except those packed into its archive.
 pub(crate) fn single_files(run_result: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
-    run_result
-        .outputs
-        .iter()
-        .filter(|output| output.is_written_file())
+    run_result.outputs.iter().filter(|output| output.is_written_file())
 }
 
 fn run_result_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
     match &outcome.kind {
-        OutcomeKind::Ran {
-            ran: run_result, ..
-        } => Some((outcome.task, run_result)),
+        OutcomeKind::Ran { ran: run_result, .. } => Some((outcome.task, run_result)),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
 
 /// Returns the temporary files for a task's stdout, stderr and output archive, where these exist.
 fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>; 3] {
-    let stream_file = |stream: &CapturedStream| {
-        stream.file.map(|digest| FileRef {
-            digest,
-            bytes: stream.bytes,
-        })
-    };
-    let archive = run_result
-        .outputs
-        .iter()
-        .find(|output| output.is_archive() && output.is_for_user());
+    let stream_file =
+        |stream: &CapturedStream| stream.file.map(|digest| FileRef { digest, bytes: stream.bytes });
+    let archive =
+        run_result.outputs.iter().find(|output| output.is_archive() && output.is_for_user());
     let files = [
         ("stdout", stream_file(&run_result.stdout)),
         ("stderr", stream_file(&run_result.stderr)),
@@ -153,20 +129,12 @@ fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>;
             name: RelPath::new(&format!("{task}.{name}")).ok()?,
             executable: false,
         };
-        Some(ResultFile {
-            target,
-            task,
-            attributes: None,
-            direct_path: None,
-        })
+        Some(ResultFile { target, task, attributes: None, direct_path: None })
     })
 }
 
 fn stream_contents(stream: &CapturedStream, file: Option<PathBuf>) -> StreamContents {
-    file.map_or_else(
-        || StreamContents::Memory(stream.tail.clone()),
-        StreamContents::File,
-    )
+    file.map_or_else(|| StreamContents::Memory(stream.tail.clone()), StreamContents::File)
 }
 
 /// Unpacks the output archive at `path`, and removes it.
@@ -183,10 +151,8 @@ async fn unpack(
             .await;
     // Ignore errors, because a leftover archive is removed with its directory.
     drop(std::fs::remove_file(&path));
-    let unpacked = unpacked.unwrap_or_else(|error| Unpacked {
-        failure: Some((path, error)),
-        ..Unpacked::default()
-    });
+    let unpacked = unpacked
+        .unwrap_or_else(|error| Unpacked { failure: Some((path, error)), ..Unpacked::default() });
     if let Some((path, error)) = unpacked.failure {
         // Report the whole archive as unwritten, because the master does not store its entries
         // separately.
@@ -214,16 +180,10 @@ fn result_file(
     places: &ResultPlaces,
 ) -> ResultFile {
     ResultFile {
-        target: DownloadTarget {
-            name,
-            file: output.file,
-            executable: output.executable,
-        },
+        target: DownloadTarget { name, file: output.file, executable: output.executable },
         task,
         attributes: output.attributes,
-        direct_path: output
-            .direct_number
-            .and_then(|number| places.direct_path(number.get())),
+        direct_path: output.direct_number.and_then(|number| places.direct_path(number.get())),
     }
 }
 

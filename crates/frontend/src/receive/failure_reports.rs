@@ -107,10 +107,7 @@ impl FailureReports {
     /// Adds a task that was not submitted, because its files cannot be read.
     pub fn add_unreadable(&mut self, task: TaskId, error: &str) {
         if self.unreadable.len() < GROUPS_MAX || self.unreadable.contains_key(error) {
-            self.unreadable
-                .entry(error.to_owned())
-                .or_default()
-                .insert(task);
+            self.unreadable.entry(error.to_owned()).or_default().insert(task);
         } else {
             self.ungrouped.insert(task);
         }
@@ -121,11 +118,7 @@ impl FailureReports {
         let mut text = String::from_iter(self.groups.iter().map(FailureGroup::describe));
         for (error, tasks) in &self.unreadable {
             let error = escape_control(error);
-            let _ = writeln!(
-                text,
-                " {} did not start: {error}",
-                format_task_numbers(tasks)
-            );
+            let _ = writeln!(text, " {} did not start: {error}", format_task_numbers(tasks));
         }
         if !self.ungrouped.is_empty() {
             let count = counted(count(&self.ungrouped), "more task");
@@ -140,10 +133,7 @@ impl FailureReports {
 
     /// Formats only each group's headline, for a user who has already seen the error output.
     pub fn headlines(&self) -> String {
-        self.groups
-            .iter()
-            .map(|group| group.headline.as_str())
-            .collect()
+        self.groups.iter().map(|group| group.headline.as_str()).collect()
     }
 
     fn headline(&self, outcome: &Outcome, arguments: &[String]) -> String {
@@ -157,10 +147,7 @@ impl FailureReports {
         let mut text = format!(" {task}{site} {status}{}\n", describe_command(arguments));
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind
             && let Err(Failure::NotStored(..)) = ran.result
-            && let Some(output) = ran
-                .outputs
-                .iter()
-                .find(|output| output.location.is_at_site())
+            && let Some(output) = ran.outputs.iter().find(|output| output.location.is_at_site())
         {
             let (name, file) = (&output.name, output.file.reference());
             let _ = writeln!(
@@ -199,9 +186,7 @@ impl FailureGroup {
 impl Cause {
     fn of(failure: &Failure) -> Cause {
         match failure {
-            Failure::Exhausted {
-                resource, limit, ..
-            } => Cause::Limit(*resource, *limit),
+            Failure::Exhausted { resource, limit, .. } => Cause::Limit(*resource, *limit),
             Failure::OutputMissing(name) => {
                 let extension = Path::new(name.as_str()).extension().unwrap_or_default();
                 Cause::Output(extension.to_string_lossy().into_owned())
@@ -232,10 +217,7 @@ impl Cause {
 }
 
 fn count(tasks: &TaskSet) -> u64 {
-    tasks
-        .ranges()
-        .map(|(first, last)| last.0 - first.0 + 1)
-        .sum()
+    tasks.ranges().map(|(first, last)| last.0 - first.0 + 1).sum()
 }
 
 fn format_task_numbers(tasks: &TaskSet) -> String {
@@ -267,9 +249,7 @@ fn explaining_lines(ran: &RunResult) -> String {
 fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines = ErrorExcerpt::of(&text).lines.into_iter();
-    lines
-        .map(|line| format!("   | {}\n", escape_control(&line.replace('\t', " "))))
-        .collect()
+    lines.map(|line| format!("   | {}\n", escape_control(&line.replace('\t', " ")))).collect()
 }
 
 /// Returns the text by which failures with the same cause are compared. It consists of the last
@@ -333,13 +313,7 @@ mod tests {
     fn ran(result: Result<(), Failure>, stderr: &str) -> OutcomeKind {
         let mut ran = RunResult::without_run("w1".to_owned(), result);
         ran.stderr.tail = stderr.into();
-        OutcomeKind::Ran {
-            attempt_no: AttemptNo {
-                epoch: Epoch(1),
-                n: 1,
-            },
-            ran: ran.into(),
-        }
+        OutcomeKind::Ran { attempt_no: AttemptNo { epoch: Epoch(1), n: 1 }, ran: ran.into() }
     }
 
     fn describe(failures: impl IntoIterator<Item = (Failure, String)>) -> String {
@@ -379,36 +353,25 @@ mod tests {
     #[test]
     fn grouping_ignores_timestamps_in_tracebacks() {
         let stderr = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
-        let report = describe(stderr.map(|message| {
-            (
-                Failure::Exit(1),
-                format!("{message}\n{}", "at main\n".repeat(12)),
-            )
-        }));
-        assert!(
-            report.starts_with(" 2 tasks failed in the same way (tasks 1-2)"),
-            "{report}"
-        );
+        let report =
+            describe(stderr.map(|message| {
+                (Failure::Exit(1), format!("{message}\n{}", "at main\n".repeat(12)))
+            }));
+        assert!(report.starts_with(" 2 tasks failed in the same way (tasks 1-2)"), "{report}");
     }
 
     #[test]
     fn missing_outputs_group_by_extension() {
         let missing = |name| Failure::OutputMissing(muster_proto::RelPath::new(name).unwrap());
         let report = describe(["1.b", "2.a", "3.a"].map(|name| (missing(name), String::new())));
-        assert!(
-            report.contains(" 2 tasks failed in the same way (tasks 2-3)"),
-            "{report}"
-        );
+        assert!(report.contains(" 2 tasks failed in the same way (tasks 2-3)"), "{report}");
     }
 
     #[test]
     fn failures_that_differ_only_in_a_predecessor_are_one_report() {
         let report =
             describe((1..=50).map(|task| (Failure::Dependency(TaskId(task)), String::new())));
-        assert!(
-            report.starts_with(" 50 tasks failed in the same way"),
-            "{report}"
-        );
+        assert!(report.starts_with(" 50 tasks failed in the same way"), "{report}");
         assert_eq!(report.lines().count(), 2, "{report}");
     }
 
@@ -416,19 +379,13 @@ mod tests {
     fn tasks_with_the_same_unreadable_file_are_one_report() {
         let mut reports = FailureReports::default();
         (1..=30).for_each(|task| reports.add_unreadable(TaskId(task), "cannot read ref.fa"));
-        assert_eq!(
-            reports.describe(),
-            " tasks 1-30 did not start: cannot read ref.fa\n"
-        );
+        assert_eq!(reports.describe(), " tasks 1-30 did not start: cannot read ref.fa\n");
     }
 
     #[test]
     fn the_end_of_a_stream_is_shown_without_blank_lines() {
         // Only the last three non-blank lines are shown.
-        assert_eq!(
-            excerpt(b"0\n1\n2\n\n3\x07\n\n"),
-            "   | 1\n   | 2\n   | 3\\u{7}\n"
-        );
+        assert_eq!(excerpt(b"0\n1\n2\n\n3\x07\n\n"), "   | 1\n   | 2\n   | 3\\u{7}\n");
         assert_eq!(excerpt(b""), "");
         assert_eq!(excerpt(b"\xff"), "   | \u{fffd}\n");
     }

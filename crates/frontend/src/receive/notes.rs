@@ -89,11 +89,7 @@ impl RunNotes {
     /// Creates an empty set of notes. `related` lists files that belong to an input but are not
     /// uploaded, such as the index `ref.fa.fai` of `ref.fa`.
     pub fn new(syntax: Syntax, related: RelatedFiles) -> RunNotes {
-        RunNotes {
-            syntax,
-            related,
-            ..RunNotes::default()
-        }
+        RunNotes { syntax, related, ..RunNotes::default() }
     }
 
     /// Adds a task's result. If the task tried to run a program that was not found, records a
@@ -111,8 +107,7 @@ impl RunNotes {
         self.related.remove_written(run_result);
         // Search stdout too, because `2>&1` sends error messages there.
         let stdout_errors = missing_file_lines(&run_result.stdout.tail);
-        self.unsent
-            .add(run_result, &(stdout_errors + &stderr), task);
+        self.unsent.add(run_result, &(stdout_errors + &stderr), task);
         self.discarded.add(run_result);
         self.has_sandboxes |= task.directory().is_some();
         let has_started = run_result.measured.wall.0 > 0;
@@ -120,8 +115,7 @@ impl RunNotes {
             self.without_bash.add([run_result.worker.clone()]);
         }
         if !run_result.killed_processes.is_empty() {
-            self.killed_processes
-                .add(run_result.killed_processes.iter().cloned());
+            self.killed_processes.add(run_result.killed_processes.iter().cloned());
         }
         let missing = MissingProgram::find(run_result, &stderr, task);
         self.has_failure |= run_result.result.is_err() && missing.is_none();
@@ -151,9 +145,7 @@ impl RunNotes {
         task: &dyn TaskFacts,
     ) {
         let is_log = |name: &str| {
-            name.rsplit('.')
-                .next()
-                .is_some_and(|extension| LOG_EXTENSIONS.contains(&extension))
+            name.rsplit('.').next().is_some_and(|extension| LOG_EXTENSIONS.contains(&extension))
         };
         let logs = run_result.outputs.iter().filter(|output| {
             output.is_for_user()
@@ -185,10 +177,7 @@ impl RunNotes {
                 [] => String::new(),
                 ranges => format!("{}: ", describe_tasks(ranges)),
             };
-            format!(
-                "{numbers}{name}: command not found on {}.{advice} ({tasks})",
-                workers.names()
-            )
+            format!("{numbers}{name}: command not found on {}.{advice} ({tasks})", workers.names())
         });
         let without_bash = (self.without_bash.tasks > 0).then(|| {
             format!(
@@ -214,10 +203,7 @@ impl RunNotes {
                 self.killed_processes.names()
             )
         });
-        killed
-            .into_iter()
-            .chain(self.discarded.describe(self.syntax))
-            .collect()
+        killed.into_iter().chain(self.discarded.describe(self.syntax)).collect()
     }
 
     /// Returns whether a note mentions a file that was not uploaded.
@@ -289,10 +275,7 @@ pub(crate) fn printable(text: &str) -> String {
 
 /// Joins the first few names with commas, and adds `...` if there are more.
 pub(crate) fn format_list(names: &[String]) -> String {
-    let first = names
-        .iter()
-        .take(NAMES_SHOWN_MAX)
-        .map(|name| printable(name));
+    let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| printable(name));
     let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
     Vec::from_iter(first.chain(rest)).join(", ")
 }

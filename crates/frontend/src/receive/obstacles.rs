@@ -24,10 +24,7 @@ pub async fn find_blocked(client: &Client) -> Vec<([TaskId; 2], String)> {
     let blocked = overview.queues.iter().filter(|queue| queue.is_blocked);
     blocked
         .filter_map(|queue| {
-            queue
-                .reason
-                .wait()
-                .map(|(task, wait)| ([task, queue.last], wait.cause.to_string()))
+            queue.reason.wait().map(|(task, wait)| ([task, queue.last], wait.cause.to_string()))
         })
         .collect()
 }

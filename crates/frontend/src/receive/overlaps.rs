@@ -28,16 +28,9 @@ pub async fn report_overlaps(
     let numbers = Vec::from_iter(selected.iter().map(|task| task.0.to_string())).join(",");
     print(&format!(
         "warning: {} with `muster retry {numbers}`, unless you already have. Also repeat the tasks that have read these files",
-        Note {
-            origin: None,
-            kind: NoteKind::AttemptsOverlapped { tasks: selected }
-        }
+        Note { origin: None, kind: NoteKind::AttemptsOverlapped { tasks: selected } }
     ));
-    if exit == ExitCode::Success {
-        ExitCode::Failed
-    } else {
-        exit
-    }
+    if exit == ExitCode::Success { ExitCode::Failed } else { exit }
 }
 
 /// Returns the finished tasks whose attempts overlapped.

@@ -48,10 +48,7 @@ pub(super) enum ExistingFile {
     /// that wrote it.
     JustPlaced(TaskId, Option<ResultSource>, Provenance),
     /// The file was downloaded as a result of a recorded task, and has not changed since.
-    Delivered {
-        source: ResultSource,
-        is_since_submit: bool,
-    },
+    Delivered { source: ResultSource, is_since_submit: bool },
     /// The file matches no recorded download.
     Unknown { is_since_submit: bool },
 }
@@ -93,13 +90,12 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
                 Some(_) | None => Verdict::Keep(RenameReason::SameName(other_task)),
             };
         }
-        ExistingFile::Delivered {
-            source,
-            is_since_submit: changed_since_submit,
-        } => (Some(source), changed_since_submit),
-        ExistingFile::Unknown {
-            is_since_submit: changed_since_submit,
-        } => (None, changed_since_submit),
+        ExistingFile::Delivered { source, is_since_submit: changed_since_submit } => {
+            (Some(source), changed_since_submit)
+        }
+        ExistingFile::Unknown { is_since_submit: changed_since_submit } => {
+            (None, changed_since_submit)
+        }
     };
     let successful_source = source.filter(|source| source.has_succeeded);
     let is_from_same_directory = source
@@ -124,13 +120,10 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
         }
         (_, Some((source, incoming))) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
         _ if changed_since_submit => Verdict::Keep(RenameReason::ChangedMeanwhile),
-        (FOREIGN_SUCCESS, _) => successful_source.map_or(Verdict::ReplaceAndName, |source| {
-            Verdict::MoveAside(source.task)
-        }),
+        (FOREIGN_SUCCESS, _) => successful_source
+            .map_or(Verdict::ReplaceAndName, |source| Verdict::MoveAside(source.task)),
         (Provenance::Foreign { .. }, _) => successful_source
-            .map_or(Verdict::ReplaceAndName, |_| {
-                Verdict::Keep(RenameReason::UnknownOrigin)
-            }),
+            .map_or(Verdict::ReplaceAndName, |_| Verdict::Keep(RenameReason::UnknownOrigin)),
         (Provenance::Here | Provenance::OtherDirectory, _) => Verdict::Replace,
     }
 }
@@ -138,13 +131,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
 /// Returns whether `source` succeeded and was submitted after `incoming`.
 pub(super) fn is_later(source: ResultSource, incoming: ResultSource) -> bool {
     // Pretend that `incoming` succeeded, because `is_outdated_by` only orders successful tasks.
-    ResultSource {
-        has_succeeded: true,
-        ..incoming
-    }
-    .is_outdated_by(source)
+    ResultSource { has_succeeded: true, ..incoming }.is_outdated_by(source)
 }
 
-const FOREIGN_SUCCESS: Provenance = Provenance::Foreign {
-    has_succeeded: true,
-};
+const FOREIGN_SUCCESS: Provenance = Provenance::Foreign { has_succeeded: true };

@@ -205,29 +205,16 @@ impl ResultPlaces {
             if result.task != task || !matches!(result.reason, RenameReason::SameName(_)) {
                 return true;
             }
-            let names = result
-                .path
-                .components()
-                .filter(|part| matches!(part, Component::Normal(_)));
+            let names =
+                result.path.components().filter(|part| matches!(part, Component::Normal(_)));
             let path = dir.join(PathBuf::from_iter(names));
             if move_file(&result.path, &path).is_err() {
                 return true;
             }
-            files
-                .entry(task)
-                .or_default()
-                .retain(|file| file.path != result.path);
+            files.entry(task).or_default().retain(|file| file.path != result.path);
             notes
                 .set_aside
-                .get_or_insert_with(|| {
-                    (
-                        0,
-                        RenamedResult {
-                            path,
-                            ..result.clone()
-                        },
-                    )
-                })
+                .get_or_insert_with(|| (0, RenamedResult { path, ..result.clone() }))
                 .0 += 1;
             false
         });
@@ -295,11 +282,9 @@ impl ResultPlaces {
         {
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
-            Some(other) => Some(ExistingFile::JustPlaced(
-                other.task,
-                other.source,
-                other.provenance,
-            )),
+            Some(other) => {
+                Some(ExistingFile::JustPlaced(other.task, other.source, other.provenance))
+            }
             None => state.classify_existing(dir, name, path, origin, digest),
         };
         let mut reason = None;
@@ -320,12 +305,7 @@ impl ResultPlaces {
             chosen_name = name_with_task_suffix(name, task);
             chosen_path.set_file_name(OsStr::from_bytes(&chosen_name));
         }
-        let result = WrittenResult {
-            task,
-            digest,
-            source,
-            provenance: origin.provenance,
-        };
+        let result = WrittenResult { task, digest, source, provenance: origin.provenance };
         let previous = state.recent_results.insert(key(&chosen_name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.renamed.push(RenamedResult {
@@ -335,10 +315,8 @@ impl ResultPlaces {
                 reason,
             });
         }
-        let is_displaced = !matches!(
-            reason,
-            None | Some(RenameReason::SameName(_) | RenameReason::Interrupted)
-        );
+        let is_displaced =
+            !matches!(reason, None | Some(RenameReason::SameName(_) | RenameReason::Interrupted));
         state.files.entry(task).or_default().push(PlacedFile {
             path: chosen_path,
             digest: truncate_digest(digest),
@@ -387,9 +365,7 @@ impl PlacementState {
         digest: Digest,
     ) -> Option<ExistingFile> {
         let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-        let is_changed = origin
-            .submitted
-            .is_some_and(|since| change_time(&stat) > since);
+        let is_changed = origin.submitted.is_some_and(|since| change_time(&stat) > since);
         // Fast path: an unchanged file needs protection only if a later run delivered it. If there
         // is no such delivery, `?` returns `None` (safe to overwrite) without reading the file.
         if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
@@ -408,20 +384,13 @@ impl PlacementState {
             .deliveries_to(path, 0)
             .iter()
             .rfind(|delivery| contents.map(truncate_digest) == Some(delivery.digest));
-        Some(delivery.map_or(
-            ExistingFile::Unknown {
-                is_since_submit: is_changed,
-            },
-            |delivery| {
-                ExistingFile::Delivered {
-                    source: delivery.source,
-                    is_since_submit: is_changed
-                        && origin
-                            .submitted
-                            .is_some_and(|since| !is_after(since, delivery.at_ms)),
-                }
-            },
-        ))
+        Some(delivery.map_or(ExistingFile::Unknown { is_since_submit: is_changed }, |delivery| {
+            ExistingFile::Delivered {
+                source: delivery.source,
+                is_since_submit: is_changed
+                    && origin.submitted.is_some_and(|since| !is_after(since, delivery.at_ms)),
+            }
+        }))
     }
 
     /// Returns the recorded downloads to `path`. Runs before `first_run` may be missing. Ignores
@@ -430,9 +399,7 @@ impl PlacementState {
         let (Ok(state), Ok(path)) = (dirs::state(), std::path::absolute(path)) else {
             return &[];
         };
-        let finder = self
-            .deliveries
-            .get_or_insert_with(|| DeliveryFinder::new(&state));
+        let finder = self.deliveries.get_or_insert_with(|| DeliveryFinder::new(&state));
         finder
             .read(path.parent().unwrap_or(&path), first_run)
             .map_or(&[], |deliveries| deliveries.to(&path))
@@ -442,21 +409,13 @@ impl PlacementState {
 /// Returns the current time on the file system of `dir`, which may be a server's clock. Falls back
 /// to this host's clock if no probe file can be created.
 pub fn file_system_time(dir: &Path) -> FileTime {
-    let existing = dir
-        .ancestors()
-        .find(|dir| dir.is_dir())
-        .unwrap_or(Path::new("."));
+    let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let probe = File::open(existing).and_then(muster_store::create_probe_file);
-    probe
-        .and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?)))
-        .unwrap_or_else(|_| {
-            let now_ms = muster_transport::clock::wall_ms();
-            // Round up to the end of this millisecond.
-            (
-                (now_ms / 1_000) as i64,
-                (now_ms % 1_000) as i64 * 1_000_000 + 999_999,
-            )
-        })
+    probe.and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?))).unwrap_or_else(|_| {
+        let now_ms = muster_transport::clock::wall_ms();
+        // Round up to the end of this millisecond.
+        ((now_ms / 1_000) as i64, (now_ms % 1_000) as i64 * 1_000_000 + 999_999)
+    })
 }
 
 /// Whether a file time is later than `ms`, in milliseconds since 1970.
@@ -493,8 +452,5 @@ fn read_digest(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> Option<Digest> 
         let hash = blake3::Hasher::new().update_reader(file)?.finalize();
         Ok(Digest(*hash.as_bytes()))
     };
-    FileType::from_raw_mode(stat.st_mode)
-        .is_file()
-        .then(hash)?
-        .ok()
+    FileType::from_raw_mode(stat.st_mode).is_file().then(hash)?.ok()
 }

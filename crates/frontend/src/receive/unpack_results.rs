@@ -84,16 +84,10 @@ pub(super) fn unpack_results(
             unpacked.publish(std::mem::take(&mut batch));
         }
         match write_entry(&mut entry, &dir, &file, places, durability) {
-            Ok(written) => batch.extend(written.map(|temp| {
-                (
-                    temp,
-                    UnpackedFile {
-                        name,
-                        path,
-                        bytes: file.target.file.bytes,
-                    },
-                )
-            })),
+            Ok(written) => batch
+                .extend(written.map(|temp| {
+                    (temp, UnpackedFile { name, path, bytes: file.target.file.bytes })
+                })),
             Err(error) => {
                 unpacked.failure.get_or_insert((path, error));
             }
@@ -133,15 +127,11 @@ fn write_entry(
     let kind = entry.header().entry_type();
     if kind.is_dir() {
         places.add_directory(file.task, path);
-        return dir
-            .create_directory(&file.target.name, attributes)
-            .map(|()| None);
+        return dir.create_directory(&file.target.name, attributes).map(|()| None);
     }
     if kind.is_symlink() {
         let target = entry.link_name_bytes().unwrap_or_default();
-        return dir
-            .create_link(&file.target.name, &target, file.task)
-            .map(|()| None);
+        return dir.create_link(&file.target.name, &target, file.task).map(|()| None);
     }
     let mut temp = dir.create_file(file)?;
 
@@ -168,10 +158,7 @@ fn attributes_of(entry: &mut Entry<'_, impl Read>) -> io::Result<FileAttributes>
             modified_ns = precise_ns;
         }
     }
-    Ok(FileAttributes {
-        mode: (entry.header().mode()? & 0o777) as u16,
-        modified_ns,
-    })
+    Ok(FileAttributes { mode: (entry.header().mode()? & 0o777) as u16, modified_ns })
 }
 
 const CHUNK_BYTES: usize = 64 << 10;

@@ -97,10 +97,7 @@ impl DeliveryFinder {
     /// Loads the runs from `first_run` on that may have written to `directory`, and returns all
     /// deliveries loaded so far.
     pub fn read(&mut self, directory: &Path, first_run: u64) -> Result<&Deliveries, FileError> {
-        self.unread_runs.extend(
-            self.index
-                .runs_writing_to(directory, &mut self.searched_dirs),
-        );
+        self.unread_runs.extend(self.index.runs_writing_to(directory, &mut self.searched_dirs));
         for run in self.unread_runs.split_off(&first_run) {
             if self.loaded_runs.insert(run)
                 && let Some(record) = self.index.record(run)?
@@ -142,10 +139,7 @@ impl Deliveries {
             has_succeeded: task.failure.is_none(),
             directory: start.directory_digest(),
         };
-        let files = task
-            .delivered
-            .iter()
-            .map(|(path, digest)| (start.locate(path), *digest));
+        let files = task.delivered.iter().map(|(path, digest)| (start.locate(path), *digest));
         let files = Vec::from_iter(files);
         let sibling_files: Arc<[_]> = if source.has_succeeded {
             let successes = self.successes.entry(start.directory.clone());
@@ -161,12 +155,7 @@ impl Deliveries {
             let position = path_deliveries.partition_point(|earlier| earlier.source.run <= run);
             path_deliveries.insert(
                 position,
-                Delivery {
-                    source,
-                    digest,
-                    sibling_files,
-                    at_ms: task.delivered_ms,
-                },
+                Delivery { source, digest, sibling_files, at_ms: task.delivered_ms },
             );
         }
     }

@@ -92,12 +92,7 @@ pub fn data() -> Result<PathBuf, CommandError> {
 pub fn command_dirs() -> impl Iterator<Item = PathBuf> {
     let bases = state().into_iter().chain(scratch().ok().flatten());
     bases
-        .flat_map(|base| {
-            fs::read_dir(base.join("runs"))
-                .into_iter()
-                .flatten()
-                .flatten()
-        })
+        .flat_map(|base| fs::read_dir(base.join("runs")).into_iter().flatten().flatten())
         .map(|entry| entry.path())
 }
 
@@ -141,7 +136,5 @@ fn base(variable: &str, below_home: &str) -> Result<PathBuf, NoHome> {
 }
 
 fn path_from_env(variable: &str) -> Option<PathBuf> {
-    env::var_os(variable)
-        .filter(|value| !value.is_empty())
-        .map(PathBuf::from)
+    env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }

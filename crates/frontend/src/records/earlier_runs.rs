@@ -127,10 +127,7 @@ impl EarlierRun {
     fn expect_scan(&mut self, read_at: Option<FileTime>) {
         // Version 0 is the record format up to release 0.5.
         if self.start.version > 0
-            && self
-                .shared
-                .get(&read_at)
-                .is_some_and(|files| self.start.needs_final_scan(files))
+            && self.shared.get(&read_at).is_some_and(|files| self.start.needs_final_scan(files))
         {
             self.unscanned.insert(read_at, self.ended_ms);
         }
@@ -178,11 +175,8 @@ impl EarlierRuns {
         // workers had started, so assume that each slot had started one. For example, with 4 slots,
         // the first 4 unfinished tasks lose their earlier outcomes.
         let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
-        let started = replay
-            .submit_order
-            .iter()
-            .filter(is_open)
-            .take(record.start.own_slots as usize);
+        let started =
+            replay.submit_order.iter().filter(is_open).take(record.start.own_slots as usize);
         for identity in BTreeSet::from_iter(started.copied()) {
             self.tasks.entry(identity).or_default().end = None;
         }
@@ -191,30 +185,24 @@ impl EarlierRuns {
 
     fn add_entry(&mut self, run: usize, entry: RunEntry, replay: &mut ReplayState) {
         match entry {
-            RunEntry::Open(identities) => identities
-                .into_iter()
-                .for_each(|identity| self.mark_unfinished(run, identity)),
+            RunEntry::Open(identities) => {
+                identities.into_iter().for_each(|identity| self.mark_unfinished(run, identity))
+            }
             RunEntry::Planned(mut planned) => {
                 self.mark_unfinished(run, planned.identity);
                 self.numbers.insert(planned.number);
                 planned.command = String::new();
-                let (task, planned) = (
-                    self.tasks.entry(planned.identity).or_default(),
-                    Arc::new(planned),
-                );
+                let (task, planned) =
+                    (self.tasks.entry(planned.identity).or_default(), Arc::new(planned));
                 replay.submit_order.push(planned.identity);
-                replay
-                    .planned
-                    .insert((planned.number, planned.read_at), Arc::clone(&planned));
+                replay.planned.insert((planned.number, planned.read_at), Arc::clone(&planned));
                 if let Some(killed_submit) = task
                     .first_unfinished
                     .as_ref()
                     .filter(|_| replay.shared_inputs_before_kill.is_none())
                 {
-                    replay.shared_inputs_before_kill = self.runs[killed_submit.run]
-                        .shared
-                        .get(&None)
-                        .map(InputsByPath::of);
+                    replay.shared_inputs_before_kill =
+                        self.runs[killed_submit.run].shared.get(&None).map(InputsByPath::of);
                 }
                 task.open = Some(Submitted { run, planned });
                 task.first_unfinished = task.first_unfinished.take().or_else(|| task.open.clone());
@@ -258,15 +246,9 @@ impl EarlierRuns {
     }
 
     fn add_outcome(&mut self, run: usize, mut end: TaskEntry, replay: &mut ReplayState) {
-        let planned = replay
-            .planned
-            .get(&(end.number, end.read_at))
-            .cloned()
-            .unwrap_or_default();
-        if let Some(task) = self
-            .tasks
-            .get_mut(&planned.identity)
-            .filter(|_| planned.identity != end.identity)
+        let planned = replay.planned.get(&(end.number, end.read_at)).cloned().unwrap_or_default();
+        if let Some(task) =
+            self.tasks.get_mut(&planned.identity).filter(|_| planned.identity != end.identity)
         {
             // The result went to another directory than planned, which gives the task another
             // identity. Stop waiting for a result under the planned identity.
@@ -285,9 +267,7 @@ impl EarlierRuns {
                 .shared
                 .get(&None)
                 .filter(|_| self.runs[run].start.is_single);
-            files
-                .inputs
-                .extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
+            files.inputs.extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
             Some(InputsByPath::of(&files))
         });
         // A task gets a second entry in the same run if its first delivery left some outputs
@@ -306,15 +286,12 @@ impl EarlierRuns {
         self.runs[run].expect_scan(end.read_at);
         let command = short_digest(&std::mem::take(&mut end.command));
         if !end.is_cancelled {
-            self.success_by_command
-                .insert(command, end.failure.is_none());
+            self.success_by_command.insert(command, end.failure.is_none());
             self.numbers.insert(end.number);
         }
         let task = self.tasks.entry(end.identity).or_default();
-        task.runs
-            .extend((task.runs.last() != Some(&run)).then_some(run));
-        task.open
-            .take_if(|open| open.run < run || open.planned.read_at <= end.read_at);
+        task.runs.extend((task.runs.last() != Some(&run)).then_some(run));
+        task.open.take_if(|open| open.run < run || open.planned.read_at <= end.read_at);
         task.unfinished_in_run = end.is_cancelled.then_some(run);
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
@@ -325,9 +302,7 @@ impl EarlierRuns {
     fn mark_leftovers(&self, files: &mut [TouchedFile], inputs_before_kill: Option<&InputsByPath>) {
         for file in files {
             if inputs_before_kill.is_some_and(|inputs_before_kill| {
-                inputs_before_kill
-                    .find(&self.directories, &file.path)
-                    .is_none()
+                inputs_before_kill.find(&self.directories, &file.path).is_none()
             }) {
                 file.touch = Touch::Written;
             }
@@ -341,12 +316,7 @@ impl EarlierRuns {
         tasks: [TaskId; 2],
         files: &[TouchedFile],
     ) {
-        for TouchedFile {
-            path,
-            fingerprint,
-            touch,
-        } in files.iter().cloned()
-        {
+        for TouchedFile { path, fingerprint, touch } in files.iter().cloned() {
             let writes = self.writes.entry(path).or_default();
             // Keep only the first few changes and the last one per run, because a log file changes
             // with every task.
@@ -355,13 +325,7 @@ impl EarlierRuns {
             {
                 writes.pop();
             }
-            writes.push(Write {
-                run,
-                identity,
-                tasks,
-                fingerprint,
-                touch,
-            });
+            writes.push(Write { run, identity, tasks, fingerprint, touch });
         }
     }
 
@@ -373,17 +337,12 @@ impl EarlierRuns {
     /// Returns whether the latest finished task with this command line succeeded, regardless of its
     /// identity.
     pub fn has_succeeded(&self, command: &str) -> Option<bool> {
-        self.success_by_command
-            .get(&short_digest(&command))
-            .copied()
+        self.success_by_command.get(&short_digest(&command)).copied()
     }
 
     /// Returns the time at which the inputs of a task were read.
     pub fn time_of(&self, submitted: &Submitted) -> FileTime {
-        submitted
-            .planned
-            .read_at
-            .unwrap_or(self.runs[submitted.run].start.file_time)
+        submitted.planned.read_at.unwrap_or(self.runs[submitted.run].start.file_time)
     }
 }
 

@@ -42,9 +42,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     for input in Fingerprinter::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
         suspect_inputs.extend(
-            suspects
-                .range(input.clone()..)
-                .take_while(|(path, _)| path.starts_with(&input)),
+            suspects.range(input.clone()..).take_while(|(path, _)| path.starts_with(&input)),
         );
     }
     suspect_inputs.retain(|path, file| {
@@ -67,11 +65,7 @@ fn find_suspect_outputs(
     start: &RunStart,
 ) -> Result<BTreeMap<PathBuf, SuspectOutput>, FileError> {
     let (mut suspects, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
-    for record in RunIndex::open(state)
-        .records_in(&start.directory)
-        .rev()
-        .take(RUNS_MAX)
-    {
+    for record in RunIndex::open(state).records_in(&start.directory).rev().take(RUNS_MAX) {
         let mut record = record?;
         // Skip an earlier run of this same command if the command may write anywhere in the
         // directory, because the new run presumably writes those outputs again.
@@ -80,10 +74,7 @@ fn find_suspect_outputs(
         // does not read the outputs of `plot`, even if they are in one of its input directories.
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
-                || start
-                    .description
-                    .as_ref()
-                    .is_some_and(|submit| submit.returns_whole_directory));
+                || start.description.as_ref().is_some_and(|submit| submit.returns_whole_directory));
         if !is_own_earlier_run && !record.start.depends_on(start) && !record.has_succeeded() {
             let (mut files, unfinished) = read_run(&mut record)?;
             // Ignore unfinished tasks if the command was resumed later, because the resume either
@@ -112,21 +103,13 @@ fn find_suspect_outputs(
 /// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
 fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOutput>), FileError> {
     let (run, is_in_place) = (record.number, record.start.is_in_place);
-    let with_cutoff = |until_ms| {
-        move |name| SuspectOutput {
-            name,
-            run,
-            until_ms,
-        }
-    };
+    let with_cutoff = |until_ms| move |name| SuspectOutput { name, run, until_ms };
     let (mut failed, mut declared_outputs) = (Vec::new(), HashMap::new());
     record.read_entries(&mut |entry| {
         if let RunEntry::Planned(planned) = entry {
             let output_dir = Path::new(&planned.place);
-            let names = planned
-                .outputs
-                .iter()
-                .map(|name| output_dir.join(name).display().to_string());
+            let names =
+                planned.outputs.iter().map(|name| output_dir.join(name).display().to_string());
             declared_outputs.insert(planned.number, Vec::from_iter(names));
         } else if let RunEntry::Task(task) = entry {
             let outputs = declared_outputs.remove(&task.number).unwrap_or_default();
@@ -138,25 +121,16 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOu
                 let suffix = format!(".{}", task.task);
                 let names = returned
                     .map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned());
-                let partial = task
-                    .touched
-                    .into_iter()
-                    .filter(|_| is_in_place)
-                    .map(|file| file.path);
+                let partial =
+                    task.touched.into_iter().filter(|_| is_in_place).map(|file| file.path);
                 failed.extend(
-                    names
-                        .chain(partial)
-                        .chain(outputs)
-                        .map(with_cutoff(task.delivered_ms)),
+                    names.chain(partial).chain(outputs).map(with_cutoff(task.delivered_ms)),
                 );
             }
         }
     })?;
     let started_ms = record.start.to_file_clock(record.start.started_ms);
-    let unfinished = declared_outputs
-        .into_values()
-        .flatten()
-        .map(with_cutoff(started_ms));
+    let unfinished = declared_outputs.into_values().flatten().map(with_cutoff(started_ms));
     Ok((failed, unfinished.collect()))
 }
 

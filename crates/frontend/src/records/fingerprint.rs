@@ -93,11 +93,7 @@ pub fn of_file(path: &Path, metadata: &Metadata, contents: Option<u64>) -> u64 {
     if !metadata.is_file() {
         return UNCOMPARED;
     }
-    let read = || {
-        Some(truncate_digest(Digest(
-            *blake3::hash(&fs::read(path).ok()?).as_bytes(),
-        )))
-    };
+    let read = || Some(truncate_digest(Digest(*blake3::hash(&fs::read(path).ok()?).as_bytes())));
     let contents = (metadata.len() <= CONTENTS_BYTES_MAX).then(|| contents.or_else(read));
     contents
         .flatten()
@@ -145,9 +141,7 @@ pub fn files_below(
                 continue;
             }
             if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                listing
-                    .files
-                    .extend(fs::metadata(entry.path()).map(|metadata| (path, metadata)));
+                listing.files.extend(fs::metadata(entry.path()).map(|metadata| (path, metadata)));
             } else if !name.to_str().is_some_and(is_tool_directory) {
                 pending.push_back((entry.path(), path + "/"));
             }
@@ -172,26 +166,18 @@ pub struct InputsByPath(HashMap<String, u64>);
 impl InputsByPath {
     pub fn of(files: &FileSet) -> InputsByPath {
         InputsByPath(
-            files
-                .inputs
-                .values()
-                .map(|input| (input.path.clone(), input.fingerprint))
-                .collect(),
+            files.inputs.values().map(|input| (input.path.clone(), input.fingerprint)).collect(),
         )
     }
 
     /// Returns the fingerprint of a file that is an input or is inside an input directory.
     pub fn find(&self, directories: &Directories, path: &str) -> Option<u64> {
         // Try each ancestor directory: `a/b/c` may be listed as `b/c` in `a`, or as `c` in `a/b`.
-        let splits = path
-            .match_indices('/')
-            .map(|(offset, _)| (&path[..offset], &path[offset + 1..]));
+        let splits =
+            path.match_indices('/').map(|(offset, _)| (&path[..offset], &path[offset + 1..]));
         let find_in_directory =
             |(directory, rest): (&str, &str)| directories.get(self.0.get(directory)?)?.get(rest);
-        self.0
-            .get(path)
-            .or_else(|| splits.chain([("", path)]).find_map(find_in_directory))
-            .copied()
+        self.0.get(path).or_else(|| splits.chain([("", path)]).find_map(find_in_directory)).copied()
     }
 }
 

@@ -96,12 +96,8 @@ impl LastSubmit {
     /// # Errors
     /// Fails if the state directory cannot be written.
     pub fn write(&mut self, client: &Client) -> Result<(), CommandError> {
-        self.newest = self
-            .ranges
-            .iter()
-            .map(|&(_, last)| last)
-            .max()
-            .and_then(|task| client.identify(task));
+        self.newest =
+            self.ranges.iter().map(|&(_, last)| last).max().and_then(|task| client.identify(task));
         append_to_index(client.master_id(), &[IndexEntry::Command(self.clone())])
     }
 
@@ -121,10 +117,7 @@ impl LastSubmit {
         commands.retain(|command| command.progress != SubmitProgress::Refused);
         if let Some(legacy_submit) = legacy::last_submit(name) {
             commands.insert(
-                commands
-                    .iter()
-                    .take_while(|command| command.at >= legacy_submit.at)
-                    .count(),
+                commands.iter().take_while(|command| command.at >= legacy_submit.at).count(),
                 legacy_submit,
             );
         }
@@ -138,11 +131,7 @@ impl LastSubmit {
     pub async fn complete(&mut self, client: &Client) -> Result<(), CommandError> {
         if let Some(key) = self.key {
             let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs);
-            let tasks = row_ranges
-                .iter()
-                .flatten()
-                .map(RowRun::range)
-                .chain(self.ranges.drain(..));
+            let tasks = row_ranges.iter().flatten().map(RowRun::range).chain(self.ranges.drain(..));
             self.ranges = TaskSet::from_iter(tasks).ranges().collect();
         }
         Ok(())
@@ -152,10 +141,7 @@ impl LastSubmit {
     /// that the master has issued.
     pub fn is_in(&self, numbering: &Numbering) -> bool {
         self.newest.is_none_or(|newest| numbering.contains(newest))
-            && self
-                .ranges
-                .iter()
-                .all(|(_, last)| numbering.is_issued(*last))
+            && self.ranges.iter().all(|(_, last)| numbering.is_issued(*last))
     }
 }
 
@@ -172,27 +158,19 @@ pub struct LastWait {
 impl LastWait {
     /// Returns the last wait at a master. `name` is needed for the files of earlier releases.
     pub fn read(master: MasterId, name: &str) -> LastWait {
-        let recorded = SubmittedTasks::read(master)
-            .ok()
-            .and_then(|index| index.last_wait);
-        let (code, is_complete) = recorded
-            .or_else(|| legacy::last_wait(master, name))
-            .unwrap_or((0, true));
-        let exit = [ExitCode::Failed, ExitCode::Cancelled]
-            .into_iter()
-            .find(|exit| *exit as u8 == code);
-        LastWait {
-            exit: exit.unwrap_or(ExitCode::Success),
-            is_complete,
-        }
+        let recorded = SubmittedTasks::read(master).ok().and_then(|index| index.last_wait);
+        let (code, is_complete) =
+            recorded.or_else(|| legacy::last_wait(master, name)).unwrap_or((0, true));
+        let exit =
+            [ExitCode::Failed, ExitCode::Cancelled].into_iter().find(|exit| *exit as u8 == code);
+        LastWait { exit: exit.unwrap_or(ExitCode::Success), is_complete }
     }
 
     /// Saves this wait, or prints a warning if that fails.
     pub fn write(self, master: MasterId) {
-        if let Err(error) = append_to_index(
-            master,
-            &[IndexEntry::Waited(self.exit as u8, self.is_complete)],
-        ) {
+        if let Err(error) =
+            append_to_index(master, &[IndexEntry::Waited(self.exit as u8, self.is_complete)])
+        {
             tracing::warn!(%error, "the next `muster wait all` will not know how these tasks have ended");
         }
     }

@@ -78,10 +78,7 @@ impl UndeliveredResults {
             self.results.extend(read_left_results(&process));
             let store = Some(process.join("files")).filter(|files| files.is_dir());
             self.stores.extend(store.and_then(|files| {
-                ContentStore::open(&files)
-                    .ok()?
-                    .into_owned(SmallFiles::Separate)
-                    .ok()
+                ContentStore::open(&files).ok()?.into_owned(SmallFiles::Separate).ok()
             }));
         }
     }
@@ -98,10 +95,7 @@ impl UndeliveredResults {
     ) -> MatchedResults {
         let mut positions_by_command: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
-            for position in numbers
-                .iter()
-                .rev()
-                .filter_map(|number| ensemble.position_of(*number))
+            for position in numbers.iter().rev().filter_map(|number| ensemble.position_of(*number))
             {
                 let command = ensemble.command_of(position);
                 // Results are matched by command line, which is ambiguous if file arguments were
@@ -118,9 +112,8 @@ impl UndeliveredResults {
         }
         let (mut results, mut files) = (Vec::new(), Vec::new());
         for (argv, run_result) in &self.results {
-            let candidates = positions_by_command
-                .get_mut(argv.as_str())
-                .filter(|_| run_result.result.is_ok());
+            let candidates =
+                positions_by_command.get_mut(argv.as_str()).filter(|_| run_result.result.is_ok());
             let Some((position, positions)) =
                 candidates.and_then(|positions| Some((*positions.last()?, positions)))
             else {
@@ -128,10 +121,7 @@ impl UndeliveredResults {
             };
             let output_dir = local_path(&ensemble.fill(output_dir, position));
             let stored = run_result.files().map(|file| self.find_file(file.digest));
-            let direct = run_result
-                .outputs
-                .iter()
-                .filter(|output| output.direct_number.is_some());
+            let direct = run_result.outputs.iter().filter(|output| output.direct_number.is_some());
             let direct = direct.map(|output| self.find_direct(output, &output_dir));
             if let Some(result_files) = stored.chain(direct).collect::<Option<Vec<_>>>() {
                 positions.pop();
@@ -146,15 +136,11 @@ impl UndeliveredResults {
     /// its content store. The killed command may already have moved the file to `output_dir`.
     fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
         let number = output.direct_number?.get();
-        let paths = self
-            .direct_dirs
-            .iter()
-            .map(|dir| direct_output_path(dir, number));
+        let paths = self.direct_dirs.iter().map(|dir| direct_output_path(dir, number));
         let mut paths = paths.chain([output_dir.join(local_path(output.name.as_str()))]);
         let has_contents = |path: &PathBuf| {
-            let opened = Some(path)
-                .filter(|path| path.is_file())
-                .and_then(|path| File::open(path).ok());
+            let opened =
+                Some(path).filter(|path| path.is_file()).and_then(|path| File::open(path).ok());
             let hashed = opened.and_then(|file| hash_open_file(file).ok());
             hashed.is_some_and(|(digest, _)| digest == output.file.digest)
         };
@@ -162,31 +148,19 @@ impl UndeliveredResults {
     }
 
     fn find_file(&self, digest: Digest) -> Option<(Digest, PathBuf)> {
-        let mut paths = self
-            .stores
-            .iter()
-            .flat_map(|store| store.separate_path(digest));
+        let mut paths = self.stores.iter().flat_map(|store| store.separate_path(digest));
         Some((digest, paths.find(|path| path.is_file())?))
     }
 }
 
 /// Builds an outcome for the `n`th recovered result, with a task id that no master issues.
 pub fn recovered_outcome(n: u64, mut run_result: RunResult) -> Outcome {
-    let attempt_no = AttemptNo {
-        epoch: Epoch(1),
-        n: 1,
-    };
+    let attempt_no = AttemptNo { epoch: Epoch(1), n: 1 };
     // No output is direct any more, because all recovered files are uploaded to the new master.
-    run_result
-        .outputs
-        .iter_mut()
-        .for_each(|output| output.direct_number = None);
+    run_result.outputs.iter_mut().for_each(|output| output.direct_number = None);
     Outcome {
         task: TaskId(FIRST_RECOVERED_ID + n),
-        kind: OutcomeKind::Ran {
-            attempt_no,
-            ran: Arc::new(run_result),
-        },
+        kind: OutcomeKind::Ran { attempt_no, ran: Arc::new(run_result) },
         attempts: 1,
         site: Arc::default(),
         output_dir: None,

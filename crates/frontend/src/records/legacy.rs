@@ -39,10 +39,8 @@ pub(crate) use versions::{OldVersions, upgrade_task_entry};
 /// Reads the old list of the tasks that were submitted to `master`, and converts it to entries of
 /// the current index.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
-    let (master_dir, mut entries) = (
-        path_of("submitted", &format!("{:016x}", master.0))?,
-        Vec::new(),
-    );
+    let (master_dir, mut entries) =
+        (path_of("submitted", &format!("{:016x}", master.0))?, Vec::new());
     lines::read(&master_dir.join("tasks.jsonl"), 0, &mut |line: Value| {
         // A *part* is a range of submitted tasks. Its `output_dirs` are either `listed` in another
         // file, one per task, or `common` to all its tasks.
@@ -58,10 +56,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
                     ..part.clone()
                 };
                 entries.extend(
-                    tasks_of(part.range)
-                        .zip(task_dirs)
-                        .map(single_task_part)
-                        .map(IndexEntry::Part),
+                    tasks_of(part.range).zip(task_dirs).map(single_task_part).map(IndexEntry::Part),
                 );
             }
             (Ok(IndexEntry::Part(part)), None) => {
@@ -77,10 +72,7 @@ pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, Command
 /// Returns the ids of the masters that have been called `name`, oldest first.
 pub(super) fn masters_of(name: &str) -> Vec<MasterId> {
     let (text, _) = read("submitted/names", &format!("{name}.masters")).unwrap_or_default();
-    text.lines()
-        .flat_map(|line| u64::from_str_radix(line, 16))
-        .map(MasterId)
-        .collect()
+    text.lines().flat_map(|line| u64::from_str_radix(line, 16)).map(MasterId).collect()
 }
 
 /// Returns the last submit to the master `name`.
@@ -106,16 +98,9 @@ pub(super) fn last_submit(name: &str) -> Option<LastSubmit> {
     };
     let origin =
         read("last-origin", name).and_then(|(text, _)| serde_json::from_str::<Origin>(&text).ok());
-    let newest = origin
-        .filter(|origin| origin.tasks == tasks)
-        .map(|origin| origin.last);
+    let newest = origin.filter(|origin| origin.tasks == tasks).map(|origin| origin.last);
     let ranges: Option<Vec<_>> = tasks.split(',').map(parse).collect();
-    ranges.map(|ranges| LastSubmit {
-        at: modified,
-        ranges,
-        newest,
-        ..LastSubmit::default()
-    })
+    ranges.map(|ranges| LastSubmit { at: modified, ranges, newest, ..LastSubmit::default() })
 }
 
 /// Returns the exit code of the last `muster wait all`, and whether all tasks had ended.
@@ -141,11 +126,9 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
     for line in text.lines().flat_map(serde_json::from_str) {
         match line {
             Line::Submit(submit) => {
-                is_at_master = submit
-                    .runs
-                    .iter()
-                    .all(|(first, ..)| numbering.is_issued(TaskId(*first)))
-                    && submit.last.is_none_or(|last| numbering.contains(last));
+                is_at_master =
+                    submit.runs.iter().all(|(first, ..)| numbering.is_issued(TaskId(*first)))
+                        && submit.last.is_none_or(|last| numbering.contains(last));
                 submits.extend(is_at_master.then_some(*submit));
             }
             Line::Retried(tasks) => retried.extend(tasks.into_iter().filter(|_| is_at_master)),
@@ -158,10 +141,7 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
 fn read(dir: &str, name: &str) -> Option<(String, FileTime)> {
     let path = path_of(dir, name).ok()?;
     let metadata = path.metadata().ok()?;
-    Some((
-        fs::read_to_string(path).ok()?,
-        (metadata.mtime(), metadata.mtime_nsec()),
-    ))
+    Some((fs::read_to_string(path).ok()?, (metadata.mtime(), metadata.mtime_nsec())))
 }
 
 fn path_of(dir: &str, name: &str) -> Result<PathBuf, CommandError> {

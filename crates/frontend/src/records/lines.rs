@@ -19,12 +19,8 @@ use crate::FileError;
 pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
     let open = || {
         dirs::create_private(path.parent().unwrap_or(path))?;
-        let file = OpenOptions::new()
-            .create(true)
-            .read(true)
-            .append(true)
-            .mode(0o600)
-            .open(path)?;
+        let file =
+            OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path)?;
         write_at_end(&file, b"\n").map(|()| file)
     };
     open().map_err(|source| FileError::new(path, source))
@@ -37,9 +33,7 @@ pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Resu
         serde_json::to_writer(&mut bytes, line)?;
         bytes.write_all(b"\n")
     });
-    encoded
-        .and_then(|()| write_at_end(file, &bytes))
-        .map_err(|source| FileError::new(path, source))
+    encoded.and_then(|()| write_at_end(file, &bytes)).map_err(|source| FileError::new(path, source))
 }
 
 /// Appends bytes. On NFS, holds a lock until the data is synced. An NFS client appends at the last
@@ -68,16 +62,12 @@ pub(super) fn read<T: DeserializeOwned>(
     visit: &mut dyn FnMut(T),
 ) -> Result<u64, FileError> {
     let mut read = || {
-        let (mut reader, mut line) = (
-            BufReader::with_capacity(READ_BYTES, File::open(path)?),
-            Vec::new(),
-        );
+        let (mut reader, mut line) =
+            (BufReader::with_capacity(READ_BYTES, File::open(path)?), Vec::new());
         reader.seek(SeekFrom::Start(offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             offset += line.len() as u64;
-            serde_json::from_slice(&line)
-                .into_iter()
-                .for_each(&mut *visit);
+            serde_json::from_slice(&line).into_iter().for_each(&mut *visit);
             line.clear();
         }
         io::Result::Ok(())

@@ -88,11 +88,7 @@ impl RecordedTasks {
 
     /// Opens the records without the index, for a caller that already knows each task's run.
     pub(crate) fn without_index(state: PathBuf) -> RecordedTasks {
-        RecordedTasks {
-            submitted: SubmittedTasks::default(),
-            state,
-            runs: BTreeMap::new(),
-        }
+        RecordedTasks { submitted: SubmittedTasks::default(), state, runs: BTreeMap::new() }
     }
 
     /// Returns the state directory that contains the records.
@@ -112,8 +108,7 @@ impl RecordedTasks {
         let mut origins = BTreeSet::new();
         for task in self.submitted.sample_task_per_run(tasks) {
             origins.extend(
-                self.find(client, task)?
-                    .map(|recorded| recorded.run.start.directory.clone()),
+                self.find(client, task)?.map(|recorded| recorded.run.start.directory.clone()),
             );
         }
         Ok(origins)
@@ -149,9 +144,8 @@ impl RecordedTasks {
         for run in runs {
             for rows in self.submitted.tasks_of_run(client, run) {
                 for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
-                    if let Some(task) = ancestors
-                        .get_mut(&(run, number))
-                        .filter(|task| !tasks.contains(**task))
+                    if let Some(task) =
+                        ancestors.get_mut(&(run, number)).filter(|task| !tasks.contains(**task))
                     {
                         *task = retry;
                     }
@@ -271,15 +265,15 @@ impl TaskInRun<'_> {
     /// Returns whether the task succeeded and one of its output files has changed since it was
     /// downloaded.
     pub fn has_edited_output(self) -> bool {
-        self.end
-            .filter(|end| end.failure.is_none() && !self.run.start.is_in_place)
-            .is_some_and(|end| {
+        self.end.filter(|end| end.failure.is_none() && !self.run.start.is_in_place).is_some_and(
+            |end| {
                 end.touched.iter().any(|file| {
                     let current = fingerprint::of_path(&self.run.start.locate(&file.path));
                     file.fingerprint != fingerprint::UNCOMPARED
                         && ![file.fingerprint, fingerprint::MISSING].contains(&current)
                 })
-            })
+            },
+        )
     }
 }
 
@@ -350,9 +344,7 @@ impl RecordedRun {
 
     /// Returns the latest outcome of the task with this number, including retries.
     pub fn last_end(&self, number: u64) -> Option<&TaskEntry> {
-        let outcomes = self
-            .ended
-            .range((number, TaskId(0))..=(number, TaskId(u64::MAX)));
+        let outcomes = self.ended.range((number, TaskId(0))..=(number, TaskId(u64::MAX)));
         outcomes.map(|(_, end)| end).next_back()
     }
 }

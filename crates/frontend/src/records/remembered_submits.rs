@@ -101,19 +101,10 @@ impl RememberedSubmit {
             // `record` is the first submit with tasks in `task..=last`. Do not ask again about its
             // tasks, or about the tasks before its first task.
             let first = record.runs.first().map_or(task, |run| run.first);
-            seen.extend(
-                record
-                    .runs
-                    .iter()
-                    .map(RowRun::range)
-                    .chain([(task, first.max(task))]),
-            );
+            seen.extend(record.runs.iter().map(RowRun::range).chain([(task, first.max(task))]));
             let note = signer.unseal(&record.note).map(serde_json::from_slice);
             if let Some(Ok((directory, arguments, table, context))) = note {
-                let runs = record
-                    .runs
-                    .iter()
-                    .map(|run| (run.first.0, run.row, run.count));
+                let runs = record.runs.iter().map(|run| (run.first.0, run.row, run.count));
                 let (runs, key) = (runs.collect(), Some(record.key));
                 submits.push(RememberedSubmit {
                     directory,
@@ -146,9 +137,7 @@ impl RememberedSubmit {
             if let Some(recorded) = records.find(client, task)?.filter(|recorded| {
                 !recorded.run.start.job_log.is_empty() || recorded.run.start.context.is_some()
             }) {
-                starts
-                    .entry(recorded.run.number)
-                    .or_insert_with(|| recorded.run.start.clone());
+                starts.entry(recorded.run.number).or_insert_with(|| recorded.run.start.clone());
             }
         }
         let submits = starts.into_iter().map(|(run, start)| {
@@ -157,9 +146,7 @@ impl RememberedSubmit {
                 arguments: start.arguments(),
                 directory: start.directory,
                 map: records.loaded_run(run).and_then(|run| run.map.clone()),
-                runs: runs
-                    .map(|rows| (rows.first.0, rows.row, rows.count))
-                    .collect(),
+                runs: runs.map(|rows| (rows.first.0, rows.row, rows.count)).collect(),
                 last: None,
                 context: start.context,
                 key: start.key,
@@ -173,10 +160,7 @@ impl RememberedSubmit {
 
     /// Returns the tasks that must succeed before a task of this submit can start.
     pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
-        let dependencies = self
-            .context
-            .iter()
-            .flat_map(|context| &context.predecessors);
+        let dependencies = self.context.iter().flat_map(|context| &context.predecessors);
         let task_dependencies =
             dependencies.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
         task_dependencies
@@ -188,12 +172,6 @@ impl RememberedSubmit {
     pub fn row(&self, task: TaskId) -> Option<u64> {
         let end_index = self.runs.partition_point(|(first, ..)| *first <= task.0);
         let &(first, row, count) = self.runs[..end_index].last()?;
-        RowRun {
-            first: TaskId(first),
-            row,
-            count,
-            digest: 0,
-        }
-        .row_of(task)
+        RowRun { first: TaskId(first), row, count, digest: 0 }.row_of(task)
     }
 }

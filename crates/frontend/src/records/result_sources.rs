@@ -26,22 +26,12 @@ impl ResultSources {
     /// Fails if the state directory cannot be read.
     pub fn read(results: &Path, sources: &[&Path]) -> Result<ResultSources, CommandError> {
         let name = short_digest(&text_of(path::absolute(results).unwrap_or_default()));
-        let (path, mut recorded) = (
-            dirs::state()?.join(format!("sources/{name:016x}")),
-            BTreeMap::new(),
-        );
-        lines::read(&path, 0, &mut |source: (String, u64)| {
-            recorded.extend([source])
-        })?;
-        let current = sources
-            .iter()
-            .map(|source| (text_of(source), fingerprint::of_path(source)))
-            .collect();
-        Ok(ResultSources {
-            path,
-            recorded,
-            current,
-        })
+        let (path, mut recorded) =
+            (dirs::state()?.join(format!("sources/{name:016x}")), BTreeMap::new());
+        lines::read(&path, 0, &mut |source: (String, u64)| recorded.extend([source]))?;
+        let current =
+            sources.iter().map(|source| (text_of(source), fingerprint::of_path(source))).collect();
+        Ok(ResultSources { path, recorded, current })
     }
 
     /// Returns whether a source has changed, or `None` if its fingerprint was not recorded.
@@ -55,10 +45,8 @@ impl ResultSources {
     /// # Errors
     /// Fails if the state directory cannot be written.
     pub fn save(&self) -> Result<(), CommandError> {
-        let changed = self
-            .current
-            .iter()
-            .filter(|(name, current)| self.recorded.get(*name) != Some(current));
+        let changed =
+            self.current.iter().filter(|(name, current)| self.recorded.get(*name) != Some(current));
         Ok(lines::append(
             &lines::open_for_append(&self.path)?,
             &self.path,

@@ -33,10 +33,7 @@ impl RunIndex {
         let is_complete = catch_up(state)
             .inspect_err(|error| tracing::debug!(%error, "the index of runs is incomplete"))
             .is_ok();
-        RunIndex {
-            state: state.to_owned(),
-            is_complete,
-        }
+        RunIndex { state: state.to_owned(), is_complete }
     }
 
     /// Opens the records of the runs that were started in `directory`, oldest first.
@@ -44,10 +41,8 @@ impl RunIndex {
         &self,
         directory: &str,
     ) -> impl DoubleEndedIterator<Item = Result<RunRecord, FileError>> {
-        let records = self
-            .runs_of(directory)
-            .into_iter()
-            .filter_map(|run| self.record(run).transpose());
+        let records =
+            self.runs_of(directory).into_iter().filter_map(|run| self.record(run).transpose());
         records.filter(
             move |record| !matches!(record, Ok(record) if record.start.directory != directory),
         )
@@ -63,13 +58,8 @@ impl RunIndex {
         directory: &Path,
         searched: &mut BTreeSet<String>,
     ) -> Vec<u64> {
-        let keys = directory
-            .ancestors()
-            .map(text_of)
-            .chain([OUTSIDE_KEY.to_owned()]);
-        keys.filter(|key| searched.insert(key.clone()))
-            .flat_map(|key| self.runs_of(&key))
-            .collect()
+        let keys = directory.ancestors().map(text_of).chain([OUTSIDE_KEY.to_owned()]);
+        keys.filter(|key| searched.insert(key.clone())).flat_map(|key| self.runs_of(&key)).collect()
     }
 
     pub(super) fn record(&self, run: u64) -> Result<Option<RunRecord>, FileError> {
@@ -89,17 +79,13 @@ impl RunIndex {
 pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
     let dir = key_dir(state, key);
     let result = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
-    result
-        .map(drop)
-        .map_err(|source| FileError::new(&dir, source))
+    result.map(drop).map_err(|source| FileError::new(&dir, source))
 }
 
 /// Removes an expired run. Ignores errors, because an index entry without a record is harmless.
 pub(super) fn remove(state: &Path, directory: &str, run: u64) {
     for dir in [directory, OUTSIDE_KEY].map(|key| key_dir(state, key)) {
-        fs::remove_file(dir.join(run.to_string()))
-            .and_then(|()| fs::remove_dir(dir))
-            .ok();
+        fs::remove_file(dir.join(run.to_string())).and_then(|()| fs::remove_dir(dir)).ok();
     }
 }
 
@@ -118,16 +104,12 @@ pub(super) fn reaches_outside(entry: &RunEntry) -> bool {
 /// The mark is stored in the file `complete`.
 fn catch_up(state: &Path) -> Result<(), FileError> {
     let mark_path = index_dir(state).join("complete");
-    let last_indexed = fs::read_to_string(&mark_path)
-        .ok()
-        .and_then(|text| text.parse().ok());
+    let last_indexed = fs::read_to_string(&mark_path).ok().and_then(|text| text.parse().ok());
     let mut new_runs = run_numbers(state);
     new_runs.retain(|run| Some(*run) > last_indexed);
     for &run in &new_runs {
         if let Some(mut record) = RunRecord::open(state, run)?
-            && !key_dir(state, &record.start.directory)
-                .join(run.to_string())
-                .exists()
+            && !key_dir(state, &record.start.directory).join(run.to_string()).exists()
         {
             let mut is_outside = false;
             record.read_entries(&mut |entry| is_outside |= reaches_outside(&entry))?;
@@ -149,11 +131,7 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
 /// Writes the high-water mark in place with a fixed width, so that a reader never sees an empty
 /// file.
 fn write_mark(path: &Path, run: u64) -> io::Result<()> {
-    let file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)?;
+    let file = File::options().write(true).create(true).truncate(false).open(path)?;
     std::os::unix::fs::FileExt::write_all_at(&file, format!("{run:020}").as_bytes(), 0)
 }
 
@@ -178,21 +156,12 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let state = state.path();
         // These become runs 1 to 5. Run 4 writes its result outside its own directory.
-        for (directory, result) in [
-            ("/a", "x"),
-            ("/b", "x"),
-            ("/a/sub", "x"),
-            ("/c", "/a/x"),
-            ("/a", "x"),
-        ] {
-            let start = RunStart {
-                directory: directory.to_owned(),
-                ..RunStart::default()
-            };
-            let task_entry = TaskEntry {
-                delivered: vec![(result.to_owned(), 7)],
-                ..TaskEntry::default()
-            };
+        for (directory, result) in
+            [("/a", "x"), ("/b", "x"), ("/a/sub", "x"), ("/c", "/a/x"), ("/a", "x")]
+        {
+            let start = RunStart { directory: directory.to_owned(), ..RunStart::default() };
+            let task_entry =
+                TaskEntry { delivered: vec![(result.to_owned(), 7)], ..TaskEntry::default() };
             RecordWriter::create(state, &start)
                 .unwrap()
                 .add(&[RunEntry::Task(task_entry)])

@@ -119,15 +119,9 @@ pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
 
 /// Formats a recorded command line, such as `muster run gzip ::: a` or `muster.map 'gzip {}'`.
 pub fn describe_command(arguments: &[String]) -> String {
-    let separator = if arguments.first().is_some_and(|command| command == "map") {
-        '.'
-    } else {
-        ' '
-    };
-    format!(
-        "muster{separator}{}",
-        muster_proto::text::shell::quote_line(arguments)
-    )
+    let separator =
+        if arguments.first().is_some_and(|command| command == "map") { '.' } else { ' ' };
+    format!("muster{separator}{}", muster_proto::text::shell::quote_line(arguments))
 }
 
 impl RunStart {
@@ -144,16 +138,10 @@ impl RunStart {
             version: RECORD_VERSION,
             ..RunStart::default()
         };
-        let streams = ["/proc/self/fd/1", "/proc/self/fd/2"]
-            .into_iter()
-            .flat_map(fs::read_link);
-        let written_paths = streams
-            .filter(|path| path.is_file())
-            .chain(job_log)
-            .chain(dirs::state());
-        start.own_files = written_paths
-            .map(|path| start.recorded_path(&path))
-            .collect();
+        let streams = ["/proc/self/fd/1", "/proc/self/fd/2"].into_iter().flat_map(fs::read_link);
+        let written_paths =
+            streams.filter(|path| path.is_file()).chain(job_log).chain(dirs::state());
+        start.own_files = written_paths.map(|path| start.recorded_path(&path)).collect();
         start
     }
 
@@ -163,11 +151,7 @@ impl RunStart {
         let (seconds, nanoseconds) = self.file_time;
         let skew_ms = seconds * 1_000 + nanoseconds / 1_000_000 - self.started_ms as i64;
         // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
-        ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) {
-            0
-        } else {
-            skew_ms
-        })
+        ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) { 0 } else { skew_ms })
     }
 
     /// Returns whether local directories must be scanned after the run, because tasks with these
@@ -186,9 +170,8 @@ impl RunStart {
     /// Converts a path in the run's command to the form used in the record.
     pub fn recorded_text(&self, path: &str) -> String {
         let path = normalize(path);
-        let relative_path = path
-            .strip_prefix(&self.directory)
-            .and_then(|rest| rest.strip_prefix('/'));
+        let relative_path =
+            path.strip_prefix(&self.directory).and_then(|rest| rest.strip_prefix('/'));
         relative_path.map_or_else(|| path.clone(), str::to_owned)
     }
 
@@ -205,11 +188,7 @@ impl RunStart {
         if !self.is_map() {
             return self.words.iter().skip(1).cloned().collect();
         }
-        let option = if self.master.contains(':') {
-            "--master"
-        } else {
-            "--on"
-        };
+        let option = if self.master.contains(':') { "--master" } else { "--on" };
         let master = (!self.master.is_empty()).then(|| format!("{option}={}", self.master));
         let in_place = self.is_in_place.then(|| "--in-place".to_owned());
         master
@@ -227,18 +206,13 @@ impl RunStart {
 
     /// Returns the absolute form of a path in the record.
     pub fn locate(&self, path: &str) -> PathBuf {
-        local_path(&self.directory)
-            .join(local_path(path))
-            .components()
-            .collect()
+        local_path(&self.directory).join(local_path(path)).components().collect()
     }
 
     /// Converts a local path to the form used in the record.
     pub fn recorded_path(&self, path: &Path) -> String {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let path = path
-            .strip_prefix(local_path(&self.directory))
-            .unwrap_or(&path);
+        let path = path.strip_prefix(local_path(&self.directory)).unwrap_or(&path);
         text_of(path)
     }
 }
@@ -407,10 +381,7 @@ pub fn with_shell(command: &str, is_in_bash: bool) -> String {
 
 /// Returns the first 64 bits of a file's digest, which is what records store.
 pub fn truncate_digest(digest: Digest) -> u64 {
-    digest
-        .0
-        .first_chunk()
-        .map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    digest.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// A record that is open for appending.
@@ -544,13 +515,9 @@ impl RunRecord {
         let (Ok(file), mut tail) = (File::open(&self.path), [0; SUCCESS.len()]) else {
             return false;
         };
-        let offset = file
-            .metadata()
-            .map(|metadata| metadata.len().saturating_sub(tail.len() as u64));
-        offset
-            .and_then(|offset| file.read_exact_at(&mut tail, offset))
-            .is_ok()
-            && tail == SUCCESS
+        let offset =
+            file.metadata().map(|metadata| metadata.len().saturating_sub(tail.len() as u64));
+        offset.and_then(|offset| file.read_exact_at(&mut tail, offset)).is_ok() && tail == SUCCESS
     }
 
     /// Returns the finished tasks that satisfy `matches`, in recorded order.
@@ -616,11 +583,7 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
 /// newer outcome is never deleted while an older one remains. The modification time of `newest`,
 /// the record that was just created, serves as the current time.
 fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
-    let modified = |file: &File| {
-        file.metadata()
-            .and_then(|metadata| metadata.modified())
-            .ok()
-    };
+    let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified()).ok();
     let is_expired = |number: &u64| {
         let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
         File::open(record_path(state_dir, *number))
@@ -660,35 +623,22 @@ mod tests {
         // Leave a truncated line in record 1, and make the record old enough to expire.
         first.file.write_all(b"{\"task\":{\"num").unwrap();
         let metadata = first.file.metadata().unwrap();
-        first
-            .file
-            .set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME)
-            .unwrap();
+        first.file.set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME).unwrap();
 
         let mut record = RunRecord::open(state_dir.path(), 1).unwrap().unwrap();
         assert!(record.is_running);
         let mut entries = Vec::new();
-        record
-            .read_entries(&mut |entry| entries.push(entry))
-            .unwrap();
+        record.read_entries(&mut |entry| entries.push(entry)).unwrap();
         assert!(matches!(entries[..], [RunEntry::Exit(3)]));
         assert_eq!(metadata.permissions().mode() & 0o077, 0);
 
         create();
-        assert_eq!(
-            run_numbers(state_dir.path()),
-            [1, 2],
-            "a running command keeps its record"
-        );
+        assert_eq!(run_numbers(state_dir.path()), [1, 2], "a running command keeps its record");
         // Once record 1 is unlocked, creating record 3 removes it.
         first.file.unlock().unwrap();
         create().add(&[RunEntry::Exit(0)]).unwrap();
-        let has_succeeded = |number| {
-            RunRecord::open(state_dir.path(), number)
-                .unwrap()
-                .unwrap()
-                .has_succeeded()
-        };
+        let has_succeeded =
+            |number| RunRecord::open(state_dir.path(), number).unwrap().unwrap().has_succeeded();
         assert_eq!([2, 3].map(has_succeeded), [false, true]);
         assert_eq!(run_numbers(state_dir.path()), [2, 3]);
     }

@@ -66,11 +66,7 @@ impl Signer {
     pub fn output_dir(&self, base: &Path, path: String) -> Arc<OutputDir> {
         let base = os_text::encode(base.as_os_str().as_encoded_bytes()).into_owned();
         let signature = self.sign(&[b"dir", base.as_bytes(), path.as_bytes()]);
-        Arc::new(OutputDir {
-            base,
-            path,
-            signature,
-        })
+        Arc::new(OutputDir { base, path, signature })
     }
 
     /// Returns whether this computer signed `dir`.
@@ -81,9 +77,7 @@ impl Signer {
     fn sign(&self, parts: &[&[u8]]) -> Signature {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
         for part in parts {
-            hasher
-                .update(&(part.len() as u64).to_le_bytes())
-                .update(part);
+            hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
         }
         let mut signature = [0; 16];
         hasher.finalize_xof().fill(&mut signature);
@@ -107,9 +101,7 @@ pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
         return Some(local_path(&dir.base).join(path));
     }
     let stays_inside = |part| matches!(part, Component::Normal(_) | Component::CurDir);
-    path.components()
-        .all(stays_inside)
-        .then(|| Path::new(".").join(&path))
+    path.components().all(stays_inside).then(|| Path::new(".").join(&path))
 }
 
 /// Generates the random `SubmitKey` that identifies a new submit. It is not used for signing.
@@ -142,22 +134,10 @@ mod tests {
         ] {
             let dir = signer.output_dir(Path::new("/data"), path.to_owned());
             assert_eq!(locate(&dir, Some(&signer)), Some(trusted_path.into()));
-            assert_eq!(
-                locate(&dir, Some(&other_signer)),
-                untrusted_path.map(PathBuf::from)
-            );
+            assert_eq!(locate(&dir, Some(&other_signer)), untrusted_path.map(PathBuf::from));
             // Changing the path invalidates the signature.
             let path = "/etc".to_owned();
-            assert_eq!(
-                locate(
-                    &OutputDir {
-                        path,
-                        ..OutputDir::clone(&dir)
-                    },
-                    Some(&signer)
-                ),
-                None
-            );
+            assert_eq!(locate(&OutputDir { path, ..OutputDir::clone(&dir) }, Some(&signer)), None);
         }
         let sealed = signer.seal(b"line");
         assert_eq!(

@@ -43,18 +43,13 @@ impl SiteKeys {
     /// Fails if there is no home directory.
     pub fn named(name: &str) -> Result<SiteKeys, dirs::NoHome> {
         let root = dirs::state()?.join("sites").join(name);
-        Ok(SiteKeys {
-            name: name.to_owned(),
-            root: std::path::absolute(&root).unwrap_or(root),
-        })
+        Ok(SiteKeys { name: name.to_owned(), root: std::path::absolute(&root).unwrap_or(root) })
     }
 
     /// Returns a site if it has its own keys. A site that was set up by release 0.5 has none, and
     /// uses the account's keys.
     pub fn find(name: &str) -> Option<SiteKeys> {
-        SiteKeys::named(name)
-            .ok()
-            .filter(|site| site.dir().join("identity.pem").exists())
+        SiteKeys::named(name).ok().filter(|site| site.dir().join("identity.pem").exists())
     }
 
     /// Returns the site whose key directory is `keys`, if any.
@@ -82,18 +77,13 @@ impl SiteKeys {
     /// Returns whether the site has a certificate for `role`.
     pub fn has_role(&self, role: Role) -> bool {
         joined::host(Some(&self.dir())).is_some_and(|host| {
-            host.roles()
-                .iter()
-                .any(|membership| membership.credentials.peer().role == role)
+            host.roles().iter().any(|membership| membership.credentials.peer().role == role)
         })
     }
 
     /// Returns whether the site was added for a project.
     pub fn has_project(&self, project: &str) -> bool {
-        self.description()
-            .projects
-            .iter()
-            .any(|name| name == project)
+        self.description().projects.iter().any(|name| name == project)
     }
 
     fn description(&self) -> SiteDescription {
@@ -109,9 +99,7 @@ pub fn selected() -> Option<&'static SiteKeys> {
 
 /// Returns the sites that have their own keys, starting with those set up on this host.
 pub fn all() -> Vec<SiteKeys> {
-    let entries = dirs::state()
-        .ok()
-        .and_then(|state| fs::read_dir(state.join("sites")).ok());
+    let entries = dirs::state().ok().and_then(|state| fs::read_dir(state.join("sites")).ok());
     let mut sites = Vec::from_iter(
         entries
             .into_iter()
@@ -120,11 +108,7 @@ pub fn all() -> Vec<SiteKeys> {
             .filter_map(|entry| SiteKeys::find(entry.file_name().to_str()?)),
     );
     sites.sort_by_cached_key(|site| {
-        (
-            site.description().host != host_name(),
-            !site.has_role(Role::Master),
-            site.name.clone(),
-        )
+        (site.description().host != host_name(), !site.has_role(Role::Master), site.name.clone())
     });
     sites
 }
@@ -141,9 +125,8 @@ pub fn all() -> Vec<SiteKeys> {
 ///   example through a catalog or because `project` is a `HOST:PORT` address.
 pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
     let sites = all();
-    let project_site = sites
-        .iter()
-        .find(|site| project.is_some_and(|project| site.has_project(project)));
+    let project_site =
+        sites.iter().find(|site| project.is_some_and(|project| site.has_project(project)));
     let (site, account_dir) = (project_site.or(sites.first())?, dirs::keys().ok()?);
     if !account_has_keys() {
         return Some(site.clone());

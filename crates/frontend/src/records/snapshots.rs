@@ -60,9 +60,7 @@ pub(crate) fn write_start(
     part: RunPart,
     start: &RunStart,
 ) -> Result<(), FileError> {
-    let files = list(start)
-        .into_iter()
-        .map(|(path, metadata)| (path, stamp(&metadata)));
+    let files = list(start).into_iter().map(|(path, metadata)| (path, stamp(&metadata)));
     append(state_dir, part, SnapshotLine::Start(files.collect()))
 }
 
@@ -78,22 +76,14 @@ pub(crate) fn mark_reported(
 /// Reads the snapshot of a run. Sandboxed runs and runs of earlier releases have none.
 pub(crate) fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
     let mut snapshot = None;
-    lines::read(
-        &path_of(state_dir, part.run),
-        0,
-        &mut |(read_at, line): (Option<FileTime>, SnapshotLine)| match line {
-            _ if read_at != part.read_at => {}
-            SnapshotLine::Start(files) => {
-                snapshot = Some(Snapshot {
-                    files,
-                    ..Snapshot::default()
-                })
-            }
-            SnapshotLine::Reported(paths) => {
-                snapshot.get_or_insert_default().reported.extend(paths)
-            }
-        },
-    )?;
+    lines::read(&path_of(state_dir, part.run), 0, &mut |(read_at, line): (
+        Option<FileTime>,
+        SnapshotLine,
+    )| match line {
+        _ if read_at != part.read_at => {}
+        SnapshotLine::Start(files) => snapshot = Some(Snapshot { files, ..Snapshot::default() }),
+        SnapshotLine::Reported(paths) => snapshot.get_or_insert_default().reported.extend(paths),
+    })?;
     Ok(snapshot)
 }
 
@@ -104,20 +94,13 @@ pub(super) fn remove(state_dir: &Path, run: u64) {
 
 /// Lists the regular files in the directory of a run, except Muster's own files.
 pub(crate) fn list(start: &RunStart) -> Vec<(String, Metadata)> {
-    let muster_dirs = dirs::keys()
-        .into_iter()
-        .chain(dirs::data())
-        .chain(dirs::command_dirs());
-    let muster_paths = muster_dirs
-        .map(|dir| start.recorded_path(&dir))
-        .chain(start.own_files.iter().cloned());
+    let muster_dirs = dirs::keys().into_iter().chain(dirs::data()).chain(dirs::command_dirs());
+    let muster_paths =
+        muster_dirs.map(|dir| start.recorded_path(&dir)).chain(start.own_files.iter().cloned());
     let muster_paths = BTreeSet::from_iter(muster_paths);
     let is_muster_file = |path: &str| {
         muster_paths.contains(path)
-            || path
-                .rsplit('/')
-                .next()
-                .is_some_and(|name| name.starts_with(".muster"))
+            || path.rsplit('/').next().is_some_and(|name| name.starts_with(".muster"))
     };
     let mut files =
         fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_muster_file).files;
@@ -136,16 +119,9 @@ pub(crate) fn stamp_at(path: &Path) -> u64 {
 
 fn append(state_dir: &Path, part: RunPart, line: SnapshotLine) -> Result<(), FileError> {
     let path = path_of(state_dir, part.run);
-    lines::append(
-        &lines::open_for_append(&path)?,
-        &path,
-        &[(part.read_at, line)],
-    )
+    lines::append(&lines::open_for_append(&path)?, &path, &[(part.read_at, line)])
 }
 
 fn path_of(state_dir: &Path, run: u64) -> PathBuf {
-    state_dir
-        .join(RECORDS_DIR)
-        .join("snapshots")
-        .join(run.to_string())
+    state_dir.join(RECORDS_DIR).join("snapshots").join(run.to_string())
 }

@@ -67,10 +67,8 @@ impl StreamWriter {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let (kind, segment_bytes_max) = (
-            usize::from(!has_succeeded),
-            self.bytes_max / FULL_SEGMENTS_MAX,
-        );
+        let (kind, segment_bytes_max) =
+            (usize::from(!has_succeeded), self.bytes_max / FULL_SEGMENTS_MAX);
         // Take the segment out while writing, so that it is not reused after an error leaves its
         // length unknown.
         let current = self.segments[kind]
@@ -98,11 +96,7 @@ impl StreamWriter {
             let name = format!("{ms:015}{suffix}");
             match options.open(self.dir.join(&name)) {
                 Ok(file) => {
-                    return Ok(Segment {
-                        name,
-                        file,
-                        bytes: 0,
-                    });
+                    return Ok(Segment { name, file, bytes: 0 });
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => ms += 1,
                 Err(error) => return Err(error),
@@ -138,9 +132,7 @@ impl StreamPlace {
     /// deleted.
     pub fn read(&self, state: &Path) -> Option<[Vec<u8>; 2]> {
         let file = File::open(state.join(STREAMS_DIR).join(&self.segment)).ok()?;
-        let [stdout, stderr] = self
-            .written
-            .map(|bytes| bytes.min(STREAM_BYTES_MAX) as usize);
+        let [stdout, stderr] = self.written.map(|bytes| bytes.min(STREAM_BYTES_MAX) as usize);
         let mut bytes = vec![0; stdout + stderr];
         file.read_exact_at(&mut bytes, self.offset).ok()?;
         let stderr = bytes.split_off(stdout);
@@ -186,24 +178,18 @@ mod tests {
         // 200 tails of 64 KiB take 12.5 MiB, which exceeds the limit of 8 MiB.
         let done = Vec::from_iter((1..=200).map(|n| add(n, true)));
 
-        let [stdout, stderr] = failed
-            .read(state.path())
-            .expect("the failed task's streams are not evicted");
-        assert_eq!(
-            (stdout.len(), stderr, failed.written),
-            (64 << 10, vec![0], [70_001, 1])
-        );
+        let [stdout, stderr] =
+            failed.read(state.path()).expect("the failed task's streams are not evicted");
+        assert_eq!((stdout.len(), stderr, failed.written), (64 << 10, vec![0], [70_001, 1]));
         assert_eq!(done[0].read(state.path()), None);
-        let [stdout, stderr] = done[199]
-            .read(state.path())
-            .expect("the newest streams are not evicted");
+        let [stdout, stderr] =
+            done[199].read(state.path()).expect("the newest streams are not evicted");
         assert_eq!((stdout.last(), stderr), (Some(&200), vec![200]));
         let segments = fs::read_dir(state.path().join(STREAMS_DIR))
             .expect("the segment directory exists")
             .flatten();
-        let bytes: u64 = segments
-            .map(|entry| entry.metadata().expect("the segment has metadata").len())
-            .sum();
+        let bytes: u64 =
+            segments.map(|entry| entry.metadata().expect("the segment has metadata").len()).sum();
         assert!((6 << 20..=8 << 20).contains(&bytes), "{bytes}");
     }
 }

@@ -145,11 +145,7 @@ impl OutputPatterns {
                 &spec.options.output_at_site,
             ]),
             on_failure: patterns(&[&spec.options.output_on_failure]),
-            in_place: spec
-                .settings
-                .in_place
-                .as_ref()
-                .map(|settings| settings.directory.clone()),
+            in_place: spec.settings.in_place.as_ref().map(|settings| settings.directory.clone()),
         }
     }
 }
@@ -179,10 +175,7 @@ impl SubmitRecorder {
         lines::append(
             &file,
             &path,
-            &[IndexEntry::Names(
-                began,
-                vec![name.to_owned(), client.address().to_string()],
-            )],
+            &[IndexEntry::Names(began, vec![name.to_owned(), client.address().to_string()])],
         )?;
         Ok(SubmitRecorder {
             started_at: Some(began),
@@ -280,14 +273,9 @@ impl SubmittedTasks {
     /// # Errors
     /// Fails if the file exists but cannot be read.
     pub fn read(master: MasterId) -> Result<SubmittedTasks, CommandError> {
-        let mut tasks = SubmittedTasks {
-            master,
-            path: path_of(master)?,
-            ..SubmittedTasks::default()
-        };
-        legacy::index_entries(master)?
-            .into_iter()
-            .for_each(|entry| tasks.add(entry));
+        let mut tasks =
+            SubmittedTasks { master, path: path_of(master)?, ..SubmittedTasks::default() };
+        legacy::index_entries(master)?.into_iter().for_each(|entry| tasks.add(entry));
         tasks.read_new_lines()?;
         Ok(tasks)
     }
@@ -301,20 +289,13 @@ impl SubmittedTasks {
             let index = SubmittedTasks::read(master)?;
             let recency = (
                 index.names.get(name).copied(),
-                legacy_masters
-                    .iter()
-                    .rposition(|legacy_master| *legacy_master == master),
+                legacy_masters.iter().rposition(|legacy_master| *legacy_master == master),
             );
             // `(None, None)` means that this master has never had the name.
             indexes.extend((recency != (None, None)).then_some((recency, index)));
         }
         indexes.sort_by_key(|(recency, _)| *recency);
-        Ok(indexes
-            .into_iter()
-            .rev()
-            .take(MASTERS_PER_NAME_MAX)
-            .map(|(_, index)| index)
-            .collect())
+        Ok(indexes.into_iter().rev().take(MASTERS_PER_NAME_MAX).map(|(_, index)| index).collect())
     }
 
     /// Records that outputs of these tasks could not be written.
@@ -329,10 +310,7 @@ impl SubmittedTasks {
     pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
         let groups = self.unplaced.iter().map(|(unplaced, dir)| {
             let selected = still_at_master(client, unplaced).filter(|task| tasks.contains(*task));
-            (
-                TaskSet::from_iter(selected.map(|task| (task, task))),
-                dir.as_str(),
-            )
+            (TaskSet::from_iter(selected.map(|task| (task, task))), dir.as_str())
         });
         groups.filter(|(tasks, _)| !tasks.is_empty()).collect()
     }
@@ -355,14 +333,8 @@ impl SubmittedTasks {
     /// after a restore.
     pub fn note_received(&self, client: &Client, tasks: &TaskSet) {
         let mut by_incarnation: BTreeMap<Incarnation, Vec<TaskRange>> = BTreeMap::new();
-        for issued in tasks
-            .ranges()
-            .flat_map(|range| client.identify_range(range))
-        {
-            by_incarnation
-                .entry(issued.incarnation)
-                .or_default()
-                .push(issued.range());
+        for issued in tasks.ranges().flat_map(|range| client.identify_range(range)) {
+            by_incarnation.entry(issued.incarnation).or_default().push(issued.range());
         }
         for (incarnation, ranges) in by_incarnation {
             self.append_reported(incarnation, ranges);
@@ -383,9 +355,7 @@ impl SubmittedTasks {
             let is_submitting = self.is_submitting();
             self.read_new_lines()?;
             if !is_submitting
-                || tasks
-                    .iter()
-                    .all(|task| self.range_containing(client, *task).is_some())
+                || tasks.iter().all(|task| self.range_containing(client, *task).is_some())
             {
                 return Ok(());
             }
@@ -395,38 +365,25 @@ impl SubmittedTasks {
 
     /// Returns the output directory of a task whose master does not record that path.
     pub fn output_dir(&self, client: &Client, task: TaskId) -> Option<PathBuf> {
-        self.range_containing(client, task)?
-            .output_dir
-            .as_deref()
-            .map(local_path)
+        self.range_containing(client, task)?.output_dir.as_deref().map(local_path)
     }
 
     /// Returns a task's recorded run, and its number in that run.
     pub fn place_in_run(&self, client: &Client, task: TaskId) -> Option<(RunPart, u64)> {
         let incarnation = client.identify(task)?.incarnation;
-        let ((entry_incarnation, _), (run, rows)) = self
-            .runs_by_task
-            .range(..=(incarnation, task))
-            .next_back()?;
-        Some((
-            *run,
-            rows.row_of(task)
-                .filter(|_| *entry_incarnation == incarnation)?
-                + 1,
-        ))
+        let ((entry_incarnation, _), (run, rows)) =
+            self.runs_by_task.range(..=(incarnation, task)).next_back()?;
+        Some((*run, rows.row_of(task).filter(|_| *entry_incarnation == incarnation)? + 1))
     }
 
     /// Returns the tasks of a recorded run, including retries, sorted by id.
     pub fn tasks_of_run(&self, client: &Client, run: u64) -> Vec<RowRun> {
-        let entries = self
-            .runs_by_task
-            .iter()
-            .filter(|((incarnation, first), (part, _))| {
-                part.run == run
-                    && client
-                        .identify(*first)
-                        .is_some_and(|identity| identity.incarnation == *incarnation)
-            });
+        let entries = self.runs_by_task.iter().filter(|((incarnation, first), (part, _))| {
+            part.run == run
+                && client
+                    .identify(*first)
+                    .is_some_and(|identity| identity.incarnation == *incarnation)
+        });
         let mut rows = Vec::from_iter(entries.map(|(_, (_, rows))| *rows));
         rows.sort_by_key(|rows| rows.first);
         rows
@@ -439,10 +396,8 @@ impl SubmittedTasks {
         runs: &BTreeSet<u64>,
     ) -> BTreeMap<(u64, u64), (TaskId, RunPart)> {
         let mut latest_tasks = BTreeMap::new();
-        for ((incarnation, _), (part, rows)) in self
-            .runs_by_task
-            .iter()
-            .filter(|(_, (part, _))| runs.contains(&part.run))
+        for ((incarnation, _), (part, rows)) in
+            self.runs_by_task.iter().filter(|(_, (part, _))| runs.contains(&part.run))
         {
             let kept = client
                 .identify_range(rows.range())
@@ -487,20 +442,14 @@ impl SubmittedTasks {
     fn unreported_losses(&self, submitted: &SubmitRange, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = submitted.lost(numbering);
         match self.reported.get(&submitted.incarnation) {
-            Some(reported) => lost
-                .iter()
-                .flat_map(|range| reported.absent_in(*range))
-                .collect(),
+            Some(reported) => lost.iter().flat_map(|range| reported.absent_in(*range)).collect(),
             None => lost,
         }
     }
 
     fn range_containing(&self, client: &Client, task: TaskId) -> Option<&SubmitRange> {
         let incarnation = client.identify(task)?.incarnation;
-        let (_, submitted) = self
-            .submit_ranges
-            .range(..=(incarnation, task))
-            .next_back()?;
+        let (_, submitted) = self.submit_ranges.range(..=(incarnation, task)).next_back()?;
         (submitted.incarnation == incarnation && task <= submitted.range.1).then_some(submitted)
     }
 
@@ -518,17 +467,15 @@ impl SubmittedTasks {
     }
 
     pub(super) fn read_new_lines(&mut self) -> Result<(), FileError> {
-        self.offset = lines::read(&self.path.clone(), self.offset, &mut |entry| {
-            self.add(entry)
-        })?;
+        self.offset = lines::read(&self.path.clone(), self.offset, &mut |entry| self.add(entry))?;
         Ok(())
     }
 
     fn add(&mut self, entry: IndexEntry) {
         match entry {
-            IndexEntry::Names(time, names) => self
-                .names
-                .extend(names.into_iter().map(|name| (name, time))),
+            IndexEntry::Names(time, names) => {
+                self.names.extend(names.into_iter().map(|name| (name, time)))
+            }
             IndexEntry::Command(command) => {
                 let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
                 match recent
@@ -540,18 +487,15 @@ impl SubmittedTasks {
             }
             IndexEntry::Waited(exit, is_complete) => self.last_wait = Some((exit, is_complete)),
             IndexEntry::Retried(tasks) => self.retried.extend(tasks),
-            IndexEntry::Part(part) => drop(
-                self.submit_ranges
-                    .insert((part.incarnation, part.range.0), part),
-            ),
+            IndexEntry::Part(part) => {
+                drop(self.submit_ranges.insert((part.incarnation, part.range.0), part))
+            }
             IndexEntry::Reported(incarnation, ranges) => {
                 self.reported.entry(incarnation).or_default().extend(ranges)
             }
             IndexEntry::InRun(incarnation, run, rows) => {
-                self.runs_by_task.extend(
-                    rows.into_iter()
-                        .map(|rows| ((incarnation, rows.first), (run, rows))),
-                );
+                self.runs_by_task
+                    .extend(rows.into_iter().map(|rows| ((incarnation, rows.first), (run, rows))));
             }
             IndexEntry::Unplaced(tasks, dir) => self.unplaced.push((tasks, dir)),
         }
@@ -595,12 +539,7 @@ pub fn add_to_run(
             continue;
         };
         let rows = by_incarnation.entry(identity.incarnation).or_default();
-        let row = RowRun {
-            first: task,
-            row: number - 1,
-            count: 1,
-            digest: 0,
-        };
+        let row = RowRun { first: task, row: number - 1, count: 1, digest: 0 };
         if !rows.last_mut().is_some_and(|last| last.join(row)) {
             rows.push(row);
         }
@@ -616,11 +555,7 @@ pub(super) fn append_to_index(
     entries: &[IndexEntry],
 ) -> Result<(), CommandError> {
     let path = path_of(master)?;
-    Ok(lines::append(
-        &lines::open_for_append(&path)?,
-        &path,
-        entries,
-    )?)
+    Ok(lines::append(&lines::open_for_append(&path)?, &path, entries)?)
 }
 
 fn index_dir() -> Result<PathBuf, CommandError> {

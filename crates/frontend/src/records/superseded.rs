@@ -48,10 +48,8 @@ impl Superseded {
             let Some(entry) = records.find(client, task)? else {
                 continue;
             };
-            let retry_outcome = entry
-                .run
-                .last_end(entry.number)
-                .filter(|outcome| outcome.task > task);
+            let retry_outcome =
+                entry.run.last_end(entry.number).filter(|outcome| outcome.task > task);
             // Check for a successful retry only for `muster run`, whose record always names a job
             // log. For `muster submit`, the master tracks retries itself.
             let has_retry_succeeded = !entry.run.start.job_log.is_empty()
@@ -135,10 +133,7 @@ impl LaterResults {
             if let Some(entry) = records.find(client, task)? {
                 oldest_run = oldest_run.min(entry.run.number);
                 let (run_dir, outputs) = (entry.run.start.locate(""), outputs_of(entry));
-                for directory in outputs
-                    .iter()
-                    .filter_map(|path| path.parent())
-                    .chain([&*run_dir])
+                for directory in outputs.iter().filter_map(|path| path.parent()).chain([&*run_dir])
                 {
                     runs.extend(index.runs_writing_to(directory, &mut searched));
                 }
@@ -161,11 +156,7 @@ impl LaterResults {
             let Some(run) = RecordedRun::read(records.state(), number)? else {
                 continue;
             };
-            for outcome in run
-                .ended
-                .values()
-                .filter(|outcome| outcome.failure.is_none())
-            {
+            for outcome in run.ended.values().filter(|outcome| outcome.failure.is_none()) {
                 results.add(&run, outcome.identity, written_files(&run.start, outcome));
             }
             for ((_, row), (task, _)) in submitted.range((number, 0)..(number + 1, 0)) {
@@ -185,13 +176,9 @@ impl LaterResults {
     }
 
     fn add(&mut self, run: &RecordedRun, identity: u64, files: impl Iterator<Item = PathBuf>) {
-        self.last_run_by_task
-            .insert((run.start.directory_digest(), identity), run.number);
-        self.last_run_by_file
-            .extend(files.map(|path| (path, run.number)));
-        self.runs
-            .entry(run.number)
-            .or_insert_with(|| run.start.clone());
+        self.last_run_by_task.insert((run.start.directory_digest(), identity), run.number);
+        self.last_run_by_file.extend(files.map(|path| (path, run.number)));
+        self.runs.entry(run.number).or_insert_with(|| run.start.clone());
     }
 
     /// Returns whether a later run completed the same task, or wrote one of the task's outputs.
@@ -225,18 +212,13 @@ impl LaterResults {
         // The files of an in-place task without declared outputs are unknown, so any unrelated
         // later run in the same directory may have replaced them.
         start.is_in_place
-            && task
-                .planned
-                .is_none_or(|planned| planned.outputs.is_empty())
-            && self
-                .runs
-                .range(task.run.number + 1..)
-                .any(|(_, later_run)| {
-                    let is_related = later_run.depends_on(start)
-                        || start.depends_on(later_run)
-                        || later_run.is_resume && later_run.command == start.command;
-                    later_run.directory == start.directory && !is_related
-                })
+            && task.planned.is_none_or(|planned| planned.outputs.is_empty())
+            && self.runs.range(task.run.number + 1..).any(|(_, later_run)| {
+                let is_related = later_run.depends_on(start)
+                    || start.depends_on(later_run)
+                    || later_run.is_resume && later_run.command == start.command;
+                later_run.directory == start.directory && !is_related
+            })
     }
 }
 
@@ -251,39 +233,23 @@ fn outputs_of(task: TaskInRun<'_>) -> Vec<PathBuf> {
                     muster_executor::glob::is_pattern(name) || start.locate(name).is_dir()
                 }) =>
         {
-            written_files(start, outcome)
-                .chain(declared_files(start, planned))
-                .collect()
+            written_files(start, outcome).chain(declared_files(start, planned)).collect()
         }
-        (planned, _) => planned
-            .into_iter()
-            .flat_map(|planned| declared_files(start, planned))
-            .collect(),
+        (planned, _) => {
+            planned.into_iter().flat_map(|planned| declared_files(start, planned)).collect()
+        }
     }
 }
 
 fn declared_files(start: &RunStart, planned: &PlannedTask) -> impl Iterator<Item = PathBuf> {
     let output_dir = start.locate(&planned.place);
-    planned
-        .outputs
-        .iter()
-        .map(move |name| output_dir.join(local_path(name)))
+    planned.outputs.iter().map(move |name| output_dir.join(local_path(name)))
 }
 
 /// Returns the files that a task has written. Directories, whose digest is `UNCOMPARED`, are left
 /// out because tasks share them.
 fn written_files(start: &RunStart, outcome: &TaskEntry) -> impl Iterator<Item = PathBuf> {
-    let touched = outcome
-        .touched
-        .iter()
-        .map(|file| (&file.path, file.fingerprint));
-    let files = touched.chain(
-        outcome
-            .delivered
-            .iter()
-            .map(|(path, digest)| (path, *digest)),
-    );
-    files
-        .filter(|(_, digest)| *digest != UNCOMPARED)
-        .map(|(path, _)| start.locate(path))
+    let touched = outcome.touched.iter().map(|file| (&file.path, file.fingerprint));
+    let files = touched.chain(outcome.delivered.iter().map(|(path, digest)| (path, *digest)));
+    files.filter(|(_, digest)| *digest != UNCOMPARED).map(|(path, _)| start.locate(path))
 }

@@ -80,11 +80,7 @@ impl Adopted {
             // Ignore errors, because a leftover copy only wastes disk space.
             std::fs::remove_file(file).ok();
             // Also remove the two directories above the file, if they are now empty.
-            file.ancestors()
-                .skip(1)
-                .take(2)
-                .try_for_each(std::fs::remove_dir)
-                .ok();
+            file.ancestors().skip(1).take(2).try_for_each(std::fs::remove_dir).ok();
         }
     }
 }
@@ -105,13 +101,8 @@ impl RunPlan {
                 .map(|adopted_task| (adopted_task.task, adopted_task.task)),
         );
         let states = client.task_states(&tasks).await?;
-        let failed = states
-            .iter()
-            .filter(|entry| entry.state == KnownState::Failed);
-        Ok(failed
-            .map(|entry| entry.range)
-            .map(|(first, last)| last.0 - first.0 + 1)
-            .sum())
+        let failed = states.iter().filter(|entry| entry.state == KnownState::Failed);
+        Ok(failed.map(|entry| entry.range).map(|(first, last)| last.0 - first.0 + 1).sum())
     }
 }
 
@@ -163,18 +154,11 @@ async fn cancel_dependents(
         ..UpdateTasks::default()
     };
     let dependents = client.update(request).await?.unwrap_or_default().followers;
-    let dependents = TaskSet::from_iter(
-        dependents
-            .into_iter()
-            .flat_map(|range| replaced.absent_in(range)),
-    );
+    let dependents =
+        TaskSet::from_iter(dependents.into_iter().flat_map(|range| replaced.absent_in(range)));
     let states = client.task_states(&dependents).await?;
-    let own_tasks = Vec::from_iter(
-        states
-            .iter()
-            .filter(|entry| entry.is_own)
-            .map(|entry| entry.range),
-    );
+    let own_tasks =
+        Vec::from_iter(states.iter().filter(|entry| entry.is_own).map(|entry| entry.range));
     if own_tasks.is_empty() {
         return Ok(());
     }
@@ -236,27 +220,18 @@ async fn apply_jobs_limit(
             .ranges()
             .flat_map(|range| adoption.with_dependents.absent_in(range)),
     );
-    for ranges in without_dependents
-        .chunks(RANGES_MAX)
-        .filter(|_| client.stores_submits())
-    {
+    for ranges in without_dependents.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
         client.cancel_waiting(ranges.to_vec()).await?;
     }
     let states = client.task_states(&adoption.with_other_jobs_limit).await?;
-    let in_state = |state| {
-        states
-            .iter()
-            .filter(move |entry| entry.state == state)
-            .map(|entry| entry.range)
-    };
+    let in_state =
+        |state| states.iter().filter(move |entry| entry.state == state).map(|entry| entry.range);
     let (cancelled, still_open) = (
         TaskSet::from_iter(in_state(KnownState::Cancelled)),
         Vec::from_iter(in_state(KnownState::Open)),
     );
     client.discard(&cancelled).await?;
-    adoption
-        .to_adopt
-        .retain(|adopted_task| !cancelled.contains(adopted_task.task));
+    adoption.to_adopt.retain(|adopted_task| !cancelled.contains(adopted_task.task));
     if still_open.is_empty() {
         return Ok(());
     }
@@ -284,18 +259,13 @@ async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, Command
     );
     for (number, unwritten) in &adoption.unwritten_outputs {
         let paths = Vec::from_iter(
-            unwritten
-                .files
-                .iter()
-                .map(|(digest, path)| (*digest, local_path(path))),
+            unwritten.files.iter().map(|(digest, path)| (*digest, local_path(path))),
         );
         if let Ok(result) = tagged::read(&unwritten.result)
             && paths.iter().all(|(_, path)| path.is_file())
         {
             results.push((*number, result));
-            adopted
-                .saved_copies
-                .extend(paths.iter().map(|(_, path)| path.clone()));
+            adopted.saved_copies.extend(paths.iter().map(|(_, path)| path.clone()));
             files.extend(paths);
         }
     }

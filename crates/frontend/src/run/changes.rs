@@ -87,11 +87,8 @@ impl<'a> Comparison<'a> {
         earlier: &'a EarlierRuns,
         identities: HashSet<u64>,
     ) -> Comparison<'a> {
-        let (ensemble, start, mut fingerprinter) = (
-            &*plan.ensemble,
-            &plan.start,
-            Fingerprinter::new(&plan.start),
-        );
+        let (ensemble, start, mut fingerprinter) =
+            (&*plan.ensemble, &plan.start, Fingerprinter::new(&plan.start));
         let mut shared = if identities.is_empty() {
             FileSet::default()
         } else {
@@ -111,10 +108,7 @@ impl<'a> Comparison<'a> {
             unfinished_since: histories()
                 .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
                 .min(),
-            muster_files: starts
-                .flat_map(|start| &start.own_files)
-                .map(String::as_str)
-                .collect(),
+            muster_files: starts.flat_map(|start| &start.own_files).map(String::as_str).collect(),
             old_versions: OldVersions::default(),
             shared: Rc::new(shared),
             shared_changes: HashMap::new(),
@@ -210,18 +204,13 @@ impl<'a> Comparison<'a> {
     /// task's result would not be allowed to overwrite that file.
     pub fn has_later_writer(&self, submitted: &Submitted) -> bool {
         let planned = &submitted.planned;
-        let outputs = planned.outputs.iter().map(|name| {
-            self.start
-                .recorded_text(&fingerprint::join(&planned.place, name))
-        });
+        let outputs = planned
+            .outputs
+            .iter()
+            .map(|name| self.start.recorded_text(&fingerprint::join(&planned.place, name)));
         let files = planned.files.iter().filter(|_| self.start.is_in_place);
-        let named_paths = files.flat_map(|files| {
-            files
-                .inputs
-                .values()
-                .map(|input| &input.path)
-                .chain(&files.named)
-        });
+        let named_paths = files
+            .flat_map(|files| files.inputs.values().map(|input| &input.path).chain(&files.named));
         let is_unrelated = |write: &Write| {
             write.run > submitted.run
                 && write.fingerprint != UNCOMPARED
@@ -241,14 +230,9 @@ impl<'a> Comparison<'a> {
         outcome: &TaskEntry,
         file: &TouchedFile,
     ) -> Option<EarlierTask> {
-        let (path, writes) = (
-            self.start.locate(&file.path),
-            self.earlier.writes_to(&file.path),
-        );
-        let rerun = self.earlier.tasks[&task.identity]
-            .open
-            .as_ref()
-            .filter(|_| self.start.is_in_place);
+        let (path, writes) = (self.start.locate(&file.path), self.earlier.writes_to(&file.path));
+        let rerun =
+            self.earlier.tasks[&task.identity].open.as_ref().filter(|_| self.start.is_in_place);
         let modified = path
             .metadata()
             .ok()
@@ -265,9 +249,7 @@ impl<'a> Comparison<'a> {
         };
         // Find the recorded write that explains the file's current contents.
         let writer = if file.fingerprint == UNCOMPARED {
-            writes
-                .last()
-                .filter(|write| modified.is_some() && write.run > task.submitted.run)
+            writes.last().filter(|write| modified.is_some() && write.run > task.submitted.run)
         } else {
             writes.iter().rfind(|write| write.fingerprint == current)
         };
@@ -309,11 +291,9 @@ impl<'a> Comparison<'a> {
     fn is_result(&self, task: ComparedTask<'_>, path: &str) -> bool {
         let writes = self.earlier.writes_to(path);
         let mut task_writes = writes.iter().filter(|write| {
-            write
-                .identity
-                .map_or(self.related_runs.contains(&write.run), |identity| {
-                    identity == task.identity
-                })
+            write.identity.map_or(self.related_runs.contains(&write.run), |identity| {
+                identity == task.identity
+            })
         });
         // `Touch::Written` marks a result. `Touch::Changed` marks an input that either the task or
         // the user modified, which counts as a result only if some recorded task created the file.
@@ -328,10 +308,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns whether a changed file makes a task outdated.
     fn invalidates_task(&mut self, task: ComparedTask<'_>, change: &Change) -> bool {
-        let Change {
-            input,
-            may_be_new_result,
-        } = change;
+        let Change { input, may_be_new_result } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
         if self.is_edited_result_used_as_input(change) {
             // The edited result counts as an input only if it was produced before this task's run.
@@ -346,12 +323,8 @@ impl<'a> Comparison<'a> {
         if self.is_result(task, path)
             && (task.outcome.is_some() || input.is_in_place || !writes.is_empty())
             || is_redirected
-            || matching_writes
-                .clone()
-                .any(|write| self.is_predecessor(task, write))
-            || task
-                .outcome
-                .is_some_and(|outcome| outcome.logs.contains(path))
+            || matching_writes.clone().any(|write| self.is_predecessor(task, write))
+            || task.outcome.is_some_and(|outcome| outcome.logs.contains(path))
         {
             return false;
         }
@@ -360,12 +333,8 @@ impl<'a> Comparison<'a> {
         };
         // A declared input always causes a rerun. An undeclared file that changed during several
         // runs is probably a log, so it causes a warning instead of endless reruns.
-        let runs_with_change = BTreeSet::from_iter(
-            writes
-                .iter()
-                .filter(is_changed_by_command)
-                .map(|write| write.run),
-        );
+        let runs_with_change =
+            BTreeSet::from_iter(writes.iter().filter(is_changed_by_command).map(|write| write.run));
         let is_input = !self.ensemble.is_declared_output(path)
             && (input.is_declared
                 || self.ensemble.has_outputs()
@@ -386,9 +355,7 @@ impl<'a> Comparison<'a> {
         }
         let is_unclear = may_be_unrecorded
             || matching_writes.any(|write| is_changed_by_command(&write)) && !is_input;
-        self.findings
-            .unclear
-            .extend(is_unclear.then(|| path.clone()));
+        self.findings.unclear.extend(is_unclear.then(|| path.clone()));
         !is_unclear
     }
 
@@ -415,9 +382,7 @@ impl<'a> Comparison<'a> {
         (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
             && (start.is_in_place || !writer.is_in_place)
             && write.tasks.iter().any(is_dependency)
-            && task
-                .outcome
-                .is_none_or(|outcome| write.tasks[0] < outcome.task)
+            && task.outcome.is_none_or(|outcome| write.tasks[0] < outcome.task)
     }
 
     /// Returns whether the task's command redirects to `path` with `operator`, such as `>`.
@@ -440,13 +405,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns whether the changed file is an earlier result of this command that the user has
     /// edited. Returns false for a file that tasks use in place instead of as an uploaded copy.
-    fn is_edited_result_used_as_input(
-        &self,
-        Change {
-            input,
-            may_be_new_result,
-        }: &Change,
-    ) -> bool {
+    fn is_edited_result_used_as_input(&self, Change { input, may_be_new_result }: &Change) -> bool {
         !(input.is_in_place
             || *may_be_new_result
             || input.fingerprint == MISSING
@@ -475,9 +434,7 @@ impl<'a> Comparison<'a> {
         self.earlier.writes_to(path).is_empty()
             && path.rsplit_once('.').is_some_and(|(original_path, task)| {
                 let writes = self.earlier.writes_to(original_path);
-                writes
-                    .iter()
-                    .any(|write| write.tasks[0].to_string() == task)
+                writes.iter().any(|write| write.tasks[0].to_string() == task)
             })
     }
 
@@ -493,10 +450,7 @@ impl<'a> Comparison<'a> {
     /// `has_legacy_digest` is set for a record of release 0.4, which has one digest for all inputs.
     /// The caller checks that digest, so only the files that it omits need to be found here.
     fn changes(&mut self, task: ComparedTask<'_>, has_legacy_digest: bool) -> [Rc<[Change]>; 2] {
-        let (run, planned) = (
-            &self.earlier.runs[task.submitted.run],
-            &task.submitted.planned,
-        );
+        let (run, planned) = (&self.earlier.runs[task.submitted.run], &task.submitted.planned);
         let mut task_files = self.fingerprinter.read(self.ensemble, Some(task.position));
         self.ensemble.add_site_digests(&mut task_files);
         // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
@@ -518,18 +472,14 @@ impl<'a> Comparison<'a> {
         };
         let key = (task.submitted.run, planned.read_at.or(Some(since)));
         if !self.shared_changes.contains_key(&key) {
-            let mut changes = self.compare(
-                run.shared.get(&planned.read_at),
-                &Rc::clone(&self.shared),
-                &is_newer,
-            );
+            let mut changes =
+                self.compare(run.shared.get(&planned.read_at), &Rc::clone(&self.shared), &is_newer);
             changes.retain(|change| self.may_invalidate(change));
             self.shared_changes.insert(key, changes.into());
         }
         [
             Rc::clone(&self.shared_changes[&key]),
-            self.compare(planned.files.as_ref(), &task_files, &is_newer)
-                .into(),
+            self.compare(planned.files.as_ref(), &task_files, &is_newer).into(),
         ]
     }
 
@@ -546,27 +496,17 @@ impl<'a> Comparison<'a> {
             .iter()
             .flat_map(|recorded| &recorded.inputs)
             .filter(|(name, _)| !current.inputs.contains_key(*name));
-        let removed = Vec::from_iter(removed.map(|(name, input)| {
-            (
-                name,
-                InputState {
-                    fingerprint: MISSING,
-                    ..input.clone()
-                },
-            )
-        }));
-        for (name, input) in current
-            .inputs
-            .iter()
-            .chain(removed.iter().map(|(name, input)| (*name, input)))
+        let removed = Vec::from_iter(
+            removed
+                .map(|(name, input)| (name, InputState { fingerprint: MISSING, ..input.clone() })),
+        );
+        for (name, input) in
+            current.inputs.iter().chain(removed.iter().map(|(name, input)| (*name, input)))
         {
             let old_fingerprint = recorded
                 .and_then(|recorded| recorded.inputs.get(name))
                 .map_or(MISSING, |old_input| old_input.fingerprint);
-            let is_listed_dir = self
-                .fingerprinter
-                .directories
-                .contains_key(&input.fingerprint)
+            let is_listed_dir = self.fingerprinter.directories.contains_key(&input.fingerprint)
                 || input.fingerprint == MISSING
                     && self.earlier.directories.contains_key(&old_fingerprint);
             if [old_fingerprint, input.fingerprint].contains(&UNCOMPARED)
@@ -588,10 +528,7 @@ impl<'a> Comparison<'a> {
             {
                 let may_be_new_result =
                     recorded.is_some_and(|recorded| recorded.named.contains(&input.path));
-                changes.push(Change {
-                    input: input.clone(),
-                    may_be_new_result,
-                });
+                changes.push(Change { input: input.clone(), may_be_new_result });
             }
         }
         changes
@@ -602,24 +539,14 @@ impl<'a> Comparison<'a> {
         if let Some(cached) = self.directory_changes.get(&key) {
             return Rc::clone(cached);
         }
-        let recorded = self
-            .earlier
-            .directories
-            .get(&old_fingerprint)
-            .unwrap_or(&empty);
-        let current = self
-            .fingerprinter
-            .directories
-            .get(&directory.fingerprint)
-            .unwrap_or(&empty);
+        let recorded = self.earlier.directories.get(&old_fingerprint).unwrap_or(&empty);
+        let current = self.fingerprinter.directories.get(&directory.fingerprint).unwrap_or(&empty);
         let path_of = |name: &String| fingerprint::join(&directory.path, name);
         // Ignore changes in a directory that held only results, because runs that depend on this
         // command may add files to it.
         let has_only_results = self.ensemble.has_output_named(&directory.path)
             && !directory.is_declared
-            && recorded
-                .keys()
-                .all(|name| self.is_written_by_command(&path_of(name)));
+            && recorded.keys().all(|name| self.is_written_by_command(&path_of(name)));
         let names = BTreeSet::from_iter(
             recorded
                 .keys()
@@ -663,18 +590,13 @@ fn is_damaged(start: &RunStart, outcome: &TaskEntry, path: &str) -> bool {
         if metadata.len() != bytes {
             return Some(
                 metadata.len() == 0
-                    || !is_after(
-                        (metadata.ctime(), metadata.ctime_nsec()),
-                        outcome.delivered_ms,
-                    ) && metadata.len() < bytes,
+                    || !is_after((metadata.ctime(), metadata.ctime_nsec()), outcome.delivered_ms)
+                        && metadata.len() < bytes,
             );
         }
-        let (file, mut tail) = (
-            File::open(start.locate(path)).ok()?,
-            vec![0; bytes.min(ZERO_TAIL_BYTES) as usize],
-        );
-        file.read_exact_at(&mut tail, bytes.saturating_sub(ZERO_TAIL_BYTES))
-            .ok()?;
+        let (file, mut tail) =
+            (File::open(start.locate(path)).ok()?, vec![0; bytes.min(ZERO_TAIL_BYTES) as usize]);
+        file.read_exact_at(&mut tail, bytes.saturating_sub(ZERO_TAIL_BYTES)).ok()?;
         tail.iter().all(|byte| *byte == 0).then_some(())?;
         let hash = blake3::Hasher::new().update_reader(file).ok()?.finalize();
         Some(truncate_digest(Digest(*hash.as_bytes())) != *digest)

@@ -71,9 +71,7 @@ impl<'a> Delivery<'a> {
     /// Registers the directories from which `tasks` were submitted.
     pub async fn register_origins(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         let records = &mut self.recorder.lock().await.records;
-        self.origins
-            .directories
-            .extend(records.origins(self.client, tasks)?);
+        self.origins.directories.extend(records.origins(self.client, tasks)?);
         Ok(())
     }
 
@@ -95,19 +93,16 @@ impl<'a> Delivery<'a> {
         observer: &mut dyn RunObserver,
     ) -> Result<usize, CommandError> {
         let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
-        let (routes, master_records) = self
-            .route(outcomes, submitter.as_deref(), &mut recorder)
-            .await?;
+        let (routes, master_records) =
+            self.route(outcomes, submitter.as_deref(), &mut recorder).await?;
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
         let destinations = |task| routes[&task].destinations();
         let (places, master_use) = (&self.places, self.policy.master_use);
         let streams = download(client, &self.streams_dir, places, outcomes, destinations).await?;
-        let mut copies_by_task = self
-            .unplaced
-            .keep(client, master_use, places.take_unplaced(), outcomes)
-            .await?;
+        let mut copies_by_task =
+            self.unplaced.keep(client, master_use, places.take_unplaced(), outcomes).await?;
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
@@ -145,15 +140,10 @@ impl<'a> Delivery<'a> {
                 let copies = unplaced_copies.flatten().filter(|_| outcome.is_done());
                 recorder.add(route.place, &task, &streams, files, copies.or(unstored));
             }
-            let submit = task
-                .row
-                .is_none()
-                .then(|| recorder.records.description(client, id))
-                .flatten();
+            let submit =
+                task.row.is_none().then(|| recorder.records.description(client, id)).flatten();
             observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
-            submitter
-                .iter_mut()
-                .for_each(|submitter| submitter.rows.mark_ended(id));
+            submitter.iter_mut().for_each(|submitter| submitter.rows.mark_ended(id));
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
@@ -204,9 +194,7 @@ impl<'a> Delivery<'a> {
             self.origins.add_signed(outcomes);
         }
         for outcome in outcomes {
-            let route = self
-                .origins
-                .route(self.client, outcome, submitter, records)?;
+            let route = self.origins.route(self.client, outcome, submitter, records)?;
             if submitter.is_none()
                 && (self.policy.lists_successes
                     || !outcome.is_done()
@@ -220,15 +208,9 @@ impl<'a> Delivery<'a> {
         for (task, route) in &mut routes {
             // If the submit time is not known locally, take it from the master's record. Convert it
             // to `(seconds, nanoseconds)`, rounding up to the end of the millisecond.
-            let submitted = master_records
-                .get(task)
-                .and_then(|record| record.submitted_ms);
-            let time = submitted.map(|ms| {
-                (
-                    (ms / 1_000) as i64,
-                    (ms % 1_000) as i64 * 1_000_000 + 999_999,
-                )
-            });
+            let submitted = master_records.get(task).and_then(|record| record.submitted_ms);
+            let time = submitted
+                .map(|ms| ((ms / 1_000) as i64, (ms % 1_000) as i64 * 1_000_000 + 999_999));
             route.origin.submitted = route.origin.submitted.or(time);
         }
         let origins = routes.iter().map(|(task, route)| (*task, route.origin));
@@ -237,10 +219,7 @@ impl<'a> Delivery<'a> {
     }
 
     pub fn report(&self) -> RunReport {
-        RunReport {
-            notes: self.places.notes(),
-            unplaced: self.unplaced.clone(),
-        }
+        RunReport { notes: self.places.notes(), unplaced: self.unplaced.clone() }
     }
 
     /// Finishes the records: scans the runs' directories for changes, and notes which results the
@@ -250,10 +229,8 @@ impl<'a> Delivery<'a> {
         if let Err(error) = self.recorder.lock().await.scan_directories() {
             tracing::warn!(%error, "the files in the run's directory could not be recorded");
         }
-        let delivered_ranges = self
-            .received
-            .ranges()
-            .flat_map(|range| self.unplaced.tasks.absent_in(range));
+        let delivered_ranges =
+            self.received.ranges().flat_map(|range| self.unplaced.tasks.absent_in(range));
         // Taking the lock also waits for outcomes that are still being written.
         let submitted = &mut self.recorder.lock().await.records.submitted;
         if self.policy.master_use == MasterUse::Shared

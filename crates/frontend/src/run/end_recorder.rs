@@ -86,9 +86,7 @@ impl EndRecorder {
                 .master_record
                 .map(|record| quote_line(&record.command))
                 .unwrap_or_default(),
-            failure: (!outcome.is_done())
-                .then(|| describe_outcome(outcome))
-                .or(write_failure),
+            failure: (!outcome.is_done()).then(|| describe_outcome(outcome)).or(write_failure),
             is_cancelled: outcome.is_cancelled(),
             is_in_bash: outcome.is_in_bash(false),
             task: outcome.task,
@@ -97,11 +95,7 @@ impl EndRecorder {
             kept: unwritten.map(Box::new),
             ..TaskEntry::default()
         };
-        match self
-            .streams
-            .as_mut()
-            .map(|store| store.add(streams, entry.failure.is_none()))
-        {
+        match self.streams.as_mut().map(|store| store.add(streams, entry.failure.is_none())) {
             Some(Ok(location)) => entry.streams = location,
             Some(Err(error)) => {
                 self.warnings.push(format!(
@@ -112,18 +106,13 @@ impl EndRecorder {
             None => {}
         }
         let mut has_started = !files.is_empty();
-        if let OutcomeKind::Ran {
-            ran: run_result, ..
-        } = &outcome.kind
-        {
+        if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
             let measured = &run_result.measured;
             has_started |= measured.wall.0 > 0;
             entry.worker.clone_from(&run_result.worker);
             (entry.wall_ms, entry.cpu_ms) = (measured.wall.0 / 1_000, measured.cpu.0 / 1_000);
             entry.memory_bytes = measured.rss_bytes_max;
-            entry.ended_ms = Some(measured.ended_ms)
-                .filter(|ms| *ms > 0)
-                .unwrap_or(entry.ended_ms);
+            entry.ended_ms = Some(measured.ended_ms).filter(|ms| *ms > 0).unwrap_or(entry.ended_ms);
             entry.stored = run_result
                 .stored()
                 .map(|(output, place)| (place, output.file))
@@ -166,11 +155,7 @@ impl EndRecorder {
                 // a task that ended later.
                 let outcomes = run.ended.values().filter(|end| end.read_at == part.read_at);
                 let ended_ms = outcomes.map(|end| end.ended_ms).fold(ended_ms, u64::max);
-                let end = RunEnd {
-                    read_at: part.read_at,
-                    ended_ms,
-                    has_unrecorded_tasks: false,
-                };
+                let end = RunEnd { read_at: part.read_at, ended_ms, has_unrecorded_tasks: false };
                 let entries = scan.examine(self.records.state(), run, end)?;
                 self.writer(part.run)?.add(&entries)?;
             }
@@ -199,22 +184,14 @@ impl EndRecorder {
         *last_end = last_ms.unwrap_or(0).max(*last_end);
         let mut entries = Vec::new();
         self.finder.begin_batch();
-        for PendingOutcome {
-            mut entry,
-            files,
-            has_started,
-            chosen_dir,
-        } in outcomes
-        {
+        for PendingOutcome { mut entry, files, has_started, chosen_dir } in outcomes {
             let place = (part, entry.number);
             let Some(found) = self.records.find_at(place, entry.task)? else {
                 return Ok(());
             };
             let start = &found.run.start;
             for file in files.iter().take(DELIVERED_MAX) {
-                entry
-                    .delivered
-                    .push((start.recorded_path(&file.path), file.digest));
+                entry.delivered.push((start.recorded_path(&file.path), file.digest));
                 entry
                     .delivered_bytes
                     .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
@@ -245,11 +222,7 @@ impl EndRecorder {
                 let shared = last_ms
                     .take()
                     .map(|ms| self.finder.find_shared(found, ms, SharedFiles::Single));
-                entries.extend(
-                    shared
-                        .filter(|files| !files.is_empty())
-                        .map(RunEntry::Touched),
-                );
+                entries.extend(shared.filter(|files| !files.is_empty()).map(RunEntry::Touched));
             }
             entries.push(if entry.is_cancelled && !has_started {
                 RunEntry::Withdrawn(entry.identity)

@@ -67,18 +67,11 @@ impl DeliveredTask<'_> {
     /// unknown.
     pub fn command(&self) -> Vec<String> {
         match &self.row {
-            Some(EnsembleTask {
-                ensemble,
-                position: at,
-            }) if self.outcome.is_in_bash(true) => ensemble.shown_command_of(*at),
-            Some(EnsembleTask {
-                ensemble,
-                position: at,
-            }) => ensemble.command_of(*at),
-            None => self
-                .master_record
-                .map(TaskRecord::shown_command)
-                .unwrap_or_default(),
+            Some(EnsembleTask { ensemble, position: at }) if self.outcome.is_in_bash(true) => {
+                ensemble.shown_command_of(*at)
+            }
+            Some(EnsembleTask { ensemble, position: at }) => ensemble.command_of(*at),
+            None => self.master_record.map(TaskRecord::shown_command).unwrap_or_default(),
         }
     }
 
@@ -97,9 +90,7 @@ impl TaskFacts for DeliveredTask<'_> {
     }
 
     fn program(&self) -> String {
-        self.master_record
-            .and_then(|record| record.command.first().cloned())
-            .unwrap_or_default()
+        self.master_record.and_then(|record| record.command.first().cloned()).unwrap_or_default()
     }
 
     fn directory(&self) -> Option<&str> {
@@ -109,10 +100,7 @@ impl TaskFacts for DeliveredTask<'_> {
 
     fn outside_inputs(&self) -> Vec<String> {
         let files = self.submit.and_then(|(_, submit)| submit.files.as_ref());
-        files
-            .iter()
-            .flat_map(|(_, files)| files.outside())
-            .collect()
+        files.iter().flat_map(|(_, files)| files.outside()).collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {

@@ -44,10 +44,7 @@ impl FinalScan {
     /// Creates a scan. `finder` detects written files, and has already been used for the individual
     /// tasks.
     pub fn new(finder: TouchFinder) -> FinalScan {
-        FinalScan {
-            finder,
-            ..FinalScan::default()
-        }
+        FinalScan { finder, ..FinalScan::default() }
     }
 
     /// Scans the directories of `run`, and returns the entries to append to its record.
@@ -58,41 +55,17 @@ impl FinalScan {
         end: RunEnd,
     ) -> Result<Vec<RunEntry>, FileError> {
         let read_at = end.read_at;
-        if !run
-            .shared
-            .get(&read_at)
-            .is_some_and(|(files, _)| run.start.needs_final_scan(files))
-        {
+        if !run.shared.get(&read_at).is_some_and(|(files, _)| run.start.needs_final_scan(files)) {
             return Ok(Vec::new());
         }
         // A placeholder task, because only the files that all tasks share are examined here.
-        let task = TaskInRun {
-            run,
-            number: 0,
-            read_at,
-            planned: None,
-            end: None,
-        };
+        let task = TaskInRun { run, number: 0, read_at, planned: None, end: None };
         self.finder.begin_batch();
-        let touched = self
-            .finder
-            .find_shared(task, end.ended_ms, SharedFiles::InDirectories);
-        let snapshot = snapshots::read_start(
-            state,
-            RunPart {
-                run: run.number,
-                read_at,
-            },
-        )?;
+        let touched = self.finder.find_shared(task, end.ended_ms, SharedFiles::InDirectories);
+        let snapshot = snapshots::read_start(state, RunPart { run: run.number, read_at })?;
         let changes = snapshot.map(|snapshot| self.compare(&run.start, snapshot.files, end));
-        let changes = DirectoryChanges {
-            read_at,
-            ..changes.unwrap_or_default()
-        };
-        Ok(vec![
-            RunEntry::Touched(touched),
-            RunEntry::Examined(changes),
-        ])
+        let changes = DirectoryChanges { read_at, ..changes.unwrap_or_default() };
+        Ok(vec![RunEntry::Touched(touched), RunEntry::Examined(changes)])
     }
 
     /// Compares the directory with its snapshot from the start of the run.
@@ -107,10 +80,8 @@ impl FinalScan {
         end: RunEnd,
     ) -> DirectoryChanges {
         let until_ms = start.to_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
-        let files = self
-            .listings
-            .entry(start.directory.clone())
-            .or_insert_with(|| snapshots::list(start));
+        let files =
+            self.listings.entry(start.directory.clone()).or_insert_with(|| snapshots::list(start));
         let mut changes = DirectoryChanges::default();
         for (path, metadata) in files.iter() {
             let is_after_run = is_after((metadata.mtime(), metadata.mtime_nsec()), until_ms);
@@ -125,9 +96,7 @@ impl FinalScan {
             };
         }
         // Confirm each deletion on disk, because the listing of a large directory is incomplete.
-        let deleted = snapshot
-            .into_keys()
-            .filter(|path| !start.locate(path).exists());
+        let deleted = snapshot.into_keys().filter(|path| !start.locate(path).exists());
         changes.changed.extend(deleted.map(|path| (path, MISSING)));
         changes
     }
@@ -138,10 +107,7 @@ impl FinalScan {
 pub(super) fn read_scanned_runs(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
     let earlier = EarlierRuns::read(state, directory)?;
     let unscanned = Vec::from_iter(
-        earlier
-            .runs
-            .iter()
-            .filter(|run| !run.is_running && !run.unscanned.is_empty()),
+        earlier.runs.iter().filter(|run| !run.is_running && !run.unscanned.is_empty()),
     );
     if unscanned.is_empty() {
         return Ok(earlier);
@@ -153,15 +119,8 @@ pub(super) fn read_scanned_runs(state: &Path, directory: &str) -> Result<Earlier
         };
         for (&read_at, &ended_ms) in &earlier_run.unscanned {
             let has_unrecorded_tasks = run.ended.len() < run.planned.len();
-            let entries = scan.examine(
-                state,
-                &run,
-                RunEnd {
-                    read_at,
-                    ended_ms,
-                    has_unrecorded_tasks,
-                },
-            )?;
+            let entries =
+                scan.examine(state, &run, RunEnd { read_at, ended_ms, has_unrecorded_tasks })?;
             RecordWriter::reopen(state, run.number)?.add(&entries)?;
         }
     }

@@ -79,18 +79,11 @@ impl ResumeNotes {
             "edited outside Muster, and will be replaced because the task has to run again"
                 .to_owned();
         if !is_dry_run && !self.overwritten.is_empty() {
-            let dir = dirs::data()?
-                .join("results")
-                .join(format!("{}-edited", wall_ms()));
-            for path in self
-                .overwritten
-                .iter()
-                .map(|name| local_path(name))
-                .filter(|path| path.is_file())
+            let dir = dirs::data()?.join("results").join(format!("{}-edited", wall_ms()));
+            for path in
+                self.overwritten.iter().map(|name| local_path(name)).filter(|path| path.is_file())
             {
-                let names = path
-                    .components()
-                    .filter(|part| matches!(part, Component::Normal(_)));
+                let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
                 let copy = dir.join(PathBuf::from_iter(names));
                 fs::create_dir_all(copy.parent().unwrap_or(&dir))
                     .and_then(|()| fs::copy(&path, &copy))
@@ -151,21 +144,13 @@ impl ResumeNotes {
             .iter()
             .cloned()
             .chain(tasks)
-            .chain(
-                files
-                    .iter()
-                    .filter_map(|(paths, message)| format_file_warning(paths, message)),
-            )
+            .chain(files.iter().filter_map(|(paths, message)| format_file_warning(paths, message)))
             .collect()
     }
 }
 
 fn format_file_warning(paths: &BTreeSet<String>, message: &str) -> Option<String> {
-    let count = if paths.len() > 1 {
-        format!(" ({} files)", paths.len())
-    } else {
-        String::new()
-    };
+    let count = if paths.len() > 1 { format!(" ({} files)", paths.len()) } else { String::new() };
     (!paths.is_empty()).then(|| format!("{}{count}: {message}", list_files(paths)))
 }
 

@@ -73,10 +73,7 @@ impl MapCall {
             let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
             // Ignore errors here, because the queue reports a missing input when it submits the
             // task.
-            join_blocking(spawn_blocking(move || {
-                drop(ensemble.find_site_inputs(finder))
-            }))
-            .await;
+            join_blocking(spawn_blocking(move || drop(ensemble.find_site_inputs(finder)))).await;
         }
         if resumed != Resumed::Nothing {
             plan = resume(client, plan, resumed, &mut warnings).await?;
@@ -85,13 +82,9 @@ impl MapCall {
         // library's queue can receive results only from its master.
         plan.adoption.recoverable.clear();
         plan.adoption.unwritten_outputs.clear();
-        let adopted = adoption::adopt(client, &mut plan, &mut warnings)
-            .await?
-            .tasks;
-        let (mut records, mut earlier_rows) = (
-            RecordedTasks::without_index(dirs::state()?),
-            BTreeMap::new(),
-        );
+        let adopted = adoption::adopt(client, &mut plan, &mut warnings).await?.tasks;
+        let (mut records, mut earlier_rows) =
+            (RecordedTasks::without_index(dirs::state()?), BTreeMap::new());
         for (number, (run, planned, end)) in std::mem::take(&mut plan.adoption.finished_entries) {
             earlier_rows.insert(
                 number,
@@ -104,9 +97,8 @@ impl MapCall {
         }
         for adopted_task in &adopted {
             if let Some(place) = adopted_task.place
-                && let Some(planned) = records
-                    .find_at(place, adopted_task.task)?
-                    .and_then(|recorded| recorded.planned)
+                && let Some(planned) =
+                    records.find_at(place, adopted_task.task)?.and_then(|recorded| recorded.planned)
             {
                 earlier_rows.insert(
                     adopted_task.number,
@@ -118,16 +110,11 @@ impl MapCall {
                 );
             }
         }
-        let run = join_blocking(spawn_blocking(move || {
-            MapRun::create(plan, &spec, &adopted, records)
-        }))
-        .await?;
+        let run =
+            join_blocking(spawn_blocking(move || MapRun::create(plan, &spec, &adopted, records)))
+                .await?;
         run.begin_index(client)?;
-        Ok(MapPlan {
-            run: Arc::new(run),
-            earlier: earlier_rows,
-            warnings: warnings.0,
-        })
+        Ok(MapPlan { run: Arc::new(run), earlier: earlier_rows, warnings: warnings.0 })
     }
 
     fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
@@ -141,10 +128,8 @@ impl MapCall {
             ..RunStart::now(Some(&job_log))
         };
         start.earlier_steps.commands = self.earlier_commands;
-        let mut plan = RunPlan::new(
-            &self.spec.to_ensemble(TaskHosts::Others, self.in_place),
-            start,
-        )?;
+        let mut plan =
+            RunPlan::new(&self.spec.to_ensemble(TaskHosts::Others, self.in_place), start)?;
         let has_predecessors = self.predecessor_runs.iter().any(|run| *run > 0);
         let warning =
             (!has_predecessors).then(|| warn_of_failed_outputs(&plan.start, &plan.ensemble));
@@ -165,15 +150,12 @@ async fn resume(
         resume.query_master(client, &plan).await?;
     }
     for name in resume.other_masters(&plan) {
-        warnings.0.push(format!(
-            "some of these tasks were submitted to {name}; they may run there too"
-        ));
+        warnings
+            .0
+            .push(format!("some of these tasks were submitted to {name}; they may run there too"));
     }
-    let decide = move || {
-        resume
-            .decide(&mut plan, &LoggedEnds::default())
-            .map(|notes| (notes, plan))
-    };
+    let decide =
+        move || resume.decide(&mut plan, &LoggedEnds::default()).map(|notes| (notes, plan));
     let (notes, plan) = join_blocking(spawn_blocking(decide)).await?;
     warnings.0.extend(notes.save_overwritten(false)?);
     warnings.0.extend(notes.warnings());

@@ -102,9 +102,7 @@ impl MapRun {
             .iter()
             .map(|adopted_task| (adopted_task.number, adopted_task.task))
             .chain(plan.adoption.finished_tasks);
-        let task_ranges = reused_tasks
-            .map(|(number, task)| (number, (task, task)))
-            .collect();
+        let task_ranges = reused_tasks.map(|(number, task)| (number, (task, task))).collect();
         Ok(MapRun {
             number: record.number,
             start: plan.start,
@@ -145,10 +143,7 @@ impl MapRun {
 
     /// Returns the output directory of the task `number`, relative to the run's directory.
     pub(crate) fn output_dir_of(&self, number: u64) -> String {
-        self.ensemble.fill(
-            &self.output_dir,
-            self.ensemble.position_of(number).unwrap_or_default(),
-        )
+        self.ensemble.fill(&self.output_dir, self.ensemble.position_of(number).unwrap_or_default())
     }
 
     /// Records tasks that the master has accepted, each with its number in the map.
@@ -157,12 +152,7 @@ impl MapRun {
         client: &Client,
         tasks: &[(TaskId, u64)],
     ) -> Result<(), CommandError> {
-        let Writers {
-            index: Some(index),
-            task_ranges,
-            ..
-        } = &mut *self.lock()
-        else {
+        let Writers { index: Some(index), task_ranges, .. } = &mut *self.lock() else {
             return Ok(());
         };
         add_to_run(client, RunPart::of(self.number), tasks.iter().copied())?;
@@ -192,19 +182,11 @@ impl MapRun {
         for result in results {
             let (id, outcome) = (result.outcome.task, result.outcome);
             let unwritten_outputs = unplaced
-                .keep(
-                    client,
-                    self.master_use(),
-                    result.unplaced,
-                    std::slice::from_ref(outcome),
-                )
+                .keep(client, self.master_use(), result.unplaced, std::slice::from_ref(outcome))
                 .await?
                 .remove(&id);
             if unplaced.tasks.contains(id) {
-                fallback_dirs.insert(
-                    id,
-                    unplaced.dir.as_ref().map(|dir| dir.join(id.to_string())),
-                );
+                fallback_dirs.insert(id, unplaced.dir.as_ref().map(|dir| dir.join(id.to_string())));
                 if self.master_use() == MasterUse::Shared {
                     left_at_master.extend(client.identify(id));
                     continue;
@@ -213,10 +195,7 @@ impl MapRun {
             let row = self
                 .ensemble
                 .position_of(result.number)
-                .map(|position| EnsembleTask {
-                    ensemble: &self.ensemble,
-                    position,
-                });
+                .map(|position| EnsembleTask { ensemble: &self.ensemble, position });
             let task = DeliveredTask {
                 outcome,
                 output_dir: ".".as_ref(),
@@ -226,10 +205,12 @@ impl MapRun {
                 master_record: None,
                 submit: None,
             };
-            let place = self.adopted.get(&result.number).map_or(
-                Some((RunPart::of(self.number), result.number)),
-                |adopted_task| adopted_task.place,
-            );
+            let place = self
+                .adopted
+                .get(&result.number)
+                .map_or(Some((RunPart::of(self.number), result.number)), |adopted_task| {
+                    adopted_task.place
+                });
             let mut writers = self.lock();
             writers.succeeded_count += u64::from(outcome.is_done() && unwritten_outputs.is_none());
             writers.outcome_recorder.add(
@@ -254,11 +235,7 @@ impl MapRun {
     }
 
     fn master_use(&self) -> MasterUse {
-        if self.start.master.is_empty() {
-            MasterUse::Exclusive
-        } else {
-            MasterUse::Shared
-        }
+        if self.start.master.is_empty() { MasterUse::Exclusive } else { MasterUse::Shared }
     }
 
     fn lock(&self) -> MutexGuard<'_, Writers> {

@@ -59,21 +59,12 @@ impl Route {
             path: Some(self.dir.clone()),
             required: false,
         };
-        Destinations::Declared(
-            self.renamed
-                .iter()
-                .cloned()
-                .chain([other_outputs])
-                .collect(),
-        )
+        Destinations::Declared(self.renamed.iter().cloned().chain([other_outputs]).collect())
     }
 }
 
 fn renamed_outputs(task: TaskInRun<'_>) -> Vec<OutputDestination> {
-    let outputs = task
-        .planned
-        .iter()
-        .flat_map(|planned| &planned.renamed_outputs);
+    let outputs = task.planned.iter().flat_map(|planned| &planned.renamed_outputs);
     outputs
         .map(|(name, path)| OutputDestination {
             name: name.clone(),
@@ -117,15 +108,10 @@ impl Origins {
             || records.submitted.place_in_run(client, task),
             |submitter| submitter.place_of(task),
         );
-        let recorded_task = place
-            .map(|place| records.find_at(place, task))
-            .transpose()?
-            .flatten();
+        let recorded_task = place.map(|place| records.find_at(place, task)).transpose()?.flatten();
         let mut origin = TaskOrigin {
             submitted: recorded_task.map(|recorded_task| {
-                recorded_task
-                    .read_at
-                    .unwrap_or(recorded_task.run.start.file_time)
+                recorded_task.read_at.unwrap_or(recorded_task.run.start.file_time)
             }),
             recorded: recorded_task.map(|recorded_task| ResultSource {
                 run: recorded_task.run.number,
@@ -144,20 +130,12 @@ impl Origins {
         if let Some(submitter) = submitter {
             let row = submitter.rows.row(task).unwrap_or_default();
             let dir = local_path(&submitter.ensemble.fill(&submitter.output_dir, row));
-            return Ok(Route {
-                dir,
-                origin,
-                place,
-                renamed,
-            });
+            return Ok(Route { dir, origin, place, renamed });
         }
         let submit_dir = recorded_task
             .map(|recorded_task| recorded_task.run.start.directory.clone())
             .or_else(|| self.signed_directory(outcome));
-        origin.submitted = records
-            .submitted
-            .submit_time(client, task)
-            .or(origin.submitted);
+        origin.submitted = records.submitted.submit_time(client, task).or(origin.submitted);
         let dir = self
             .output_dir_override
             .clone()
@@ -175,29 +153,18 @@ impl Origins {
             Some(_) => Provenance::Here,
             None => Provenance::Foreign { has_succeeded },
         };
-        Ok(Route {
-            dir: dir.unwrap_or_else(|| ".".into()),
-            origin,
-            place,
-            renamed,
-        })
+        Ok(Route { dir: dir.unwrap_or_else(|| ".".into()), origin, place, renamed })
     }
 
     fn signed_directory(&self, outcome: &Outcome) -> Option<String> {
         let dir = outcome.output_dir.as_ref()?;
-        self.signer
-            .as_ref()?
-            .has_signed(dir)
-            .then(|| dir.base.clone())
+        self.signer.as_ref()?.has_signed(dir).then(|| dir.base.clone())
     }
 
     /// Returns the local path of the `--output-dir` given at submission. Adds a note, once, if that
     /// directory cannot be used on this computer.
     fn submitted_output_dir(&mut self, outcome: &Outcome) -> Option<PathBuf> {
-        let output_dir = outcome
-            .output_dir
-            .as_ref()
-            .filter(|dir| !dir.path.is_empty())?;
+        let output_dir = outcome.output_dir.as_ref().filter(|dir| !dir.path.is_empty())?;
         let local_dir = locate(output_dir, self.signer.as_ref());
         if local_dir.is_none() && !std::mem::replace(&mut self.has_noted_foreign_dir, true) {
             let path = escape_control(&os_text::display(&output_dir.path));

@@ -169,30 +169,17 @@ impl RunPlan {
         let output_dirs = output_dirs
             .map(|position| self.ensemble.fill(&self.output_dir, position))
             .filter(|dir| !is_current_dir(dir));
-        let ignored_paths = self
-            .start
-            .own_files
-            .iter()
-            .chain(spec.argument_files())
-            .cloned();
+        let ignored_paths = self.start.own_files.iter().chain(spec.argument_files()).cloned();
         let ignored_paths = Vec::from_iter(ignored_paths.chain(output_dirs));
         self.ensemble.sandbox_notice(&|| {
-            [
-                ignored_paths.clone(),
-                self.earlier_results().unwrap_or_default(),
-            ]
-            .concat()
+            [ignored_paths.clone(), self.earlier_results().unwrap_or_default()].concat()
         })
     }
 
     /// Returns the result files of recent runs that had the same command or depended on it.
     fn earlier_results(&self) -> Result<Vec<String>, CommandError> {
         let (index, mut paths) = (RunIndex::open(&dirs::state()?), Vec::new());
-        for record in index
-            .records_in(&self.start.directory)
-            .rev()
-            .take(RECENT_RUNS_MAX)
-        {
+        for record in index.records_in(&self.start.directory).rev().take(RECENT_RUNS_MAX) {
             let mut record = record?;
             let is_related =
                 record.start.command == self.start.command || record.start.depends_on(&self.start);
@@ -219,9 +206,7 @@ impl RunPlan {
 pub fn table_digest(ensemble: &Ensemble) -> u64 {
     let (values, mut hasher) = (ensemble.parse_placeholders("{}"), blake3::Hasher::new());
     for row in 0..ensemble.task_count() {
-        hasher
-            .update(ensemble.fill(&values, row).as_bytes())
-            .update(&[0]);
+        hasher.update(ensemble.fill(&values, row).as_bytes()).update(&[0]);
     }
     let mut digest = [0; 8];
     hasher.finalize_xof().fill(&mut digest);

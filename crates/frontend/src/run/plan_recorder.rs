@@ -58,10 +58,7 @@ impl PlanRecorder {
             snapshots::write_start(&state, part, start)?;
         }
         // `read_at` is set only for a retry.
-        let original_run = part
-            .read_at
-            .map(|_| RecordedRun::read(&state, part.run))
-            .transpose()?;
+        let original_run = part.read_at.map(|_| RecordedRun::read(&state, part.run)).transpose()?;
         Ok(PlanRecorder {
             writer: RecordWriter::reopen(&state, part.run)?,
             part,
@@ -70,10 +67,7 @@ impl PlanRecorder {
             output_dir,
             shared: None,
             recorded_directories: HashSet::new(),
-            originals: original_run
-                .flatten()
-                .map(|run| run.planned)
-                .unwrap_or_default(),
+            originals: original_run.flatten().map(|run| run.planned).unwrap_or_default(),
             next_position: 0,
             digests: HashMap::new(),
         })
@@ -92,9 +86,7 @@ impl PlanRecorder {
     ) -> Vec<(u64, FileSet)> {
         let positions = Vec::from_iter(positions);
         self.digests.clear();
-        let sets = self
-            .fingerprinter
-            .read_rows(ensemble, &positions, &mut self.digests);
+        let sets = self.fingerprinter.read_rows(ensemble, &positions, &mut self.digests);
         positions.into_iter().zip(sets).collect()
     }
 
@@ -134,9 +126,7 @@ impl PlanRecorder {
                 destinations: ensemble.destinations_at(position),
                 files: Some(files),
                 read_at,
-                options: read_at
-                    .is_none()
-                    .then(|| options_of(ensemble, options, position)),
+                options: read_at.is_none().then(|| options_of(ensemble, options, position)),
             }));
             self.next_position = position + 1;
         }
@@ -156,10 +146,9 @@ impl PlanRecorder {
     }
 
     fn identity(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
-        self.originals.get(&number).map_or_else(
-            || self.identities.of(ensemble, number),
-            |original| original.identity,
-        )
+        self.originals
+            .get(&number)
+            .map_or_else(|| self.identities.of(ensemble, number), |original| original.identity)
     }
 }
 
@@ -176,17 +165,11 @@ pub(super) fn options_of(ensemble: &Ensemble, shared: u64, position: u64) -> u64
 /// so that an inline script is not stored again for each task.
 pub(super) fn recorded_command(ensemble: &Ensemble, position: u64) -> String {
     let mut arguments = ensemble.given_command_of(position);
-    for long_argument in arguments
-        .iter_mut()
-        .filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
+    for long_argument in arguments.iter_mut().filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
     {
         let digest = blake3::hash(long_argument.as_bytes()).to_hex();
         let start = String::from_iter(long_argument.chars().take(TRUNCATED_ARGUMENT_CHARS));
-        *long_argument = format!(
-            "{start}... ({} bytes, {})",
-            long_argument.len(),
-            &digest[..16]
-        );
+        *long_argument = format!("{start}... ({} bytes, {})", long_argument.len(), &digest[..16]);
     }
     quote_line(&arguments)
 }

@@ -78,18 +78,13 @@ impl Resume {
     /// # Errors
     /// Fails if a record cannot be read, or another command is working on some of the tasks.
     pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
-        let (earlier, mut planned_identities) = (
-            read_scanned_runs(&dirs::state()?, &plan.start.directory)?,
-            BTreeMap::new(),
-        );
+        let (earlier, mut planned_identities) =
+            (read_scanned_runs(&dirs::state()?, &plan.start.directory)?, BTreeMap::new());
         plan.start.is_resume = true;
         // Find the planned tasks that have run before. A task with a low number may have had
         // another number then, because the user can reorder the arguments. A high number is part of
         // the task's identity, so the task can only match if the records contain that number.
-        let low_numbers = 1..=plan
-            .ensemble
-            .task_count()
-            .min(TaskIdentities::REORDERABLE_TASKS_MAX);
+        let low_numbers = 1..=plan.ensemble.task_count().min(TaskIdentities::REORDERABLE_TASKS_MAX);
         let high_numbers = earlier
             .numbers
             .iter()
@@ -100,17 +95,13 @@ impl Resume {
                 break;
             }
             let identity = plan.identities.of(&plan.ensemble, number);
-            let Some((position, task)) = plan
-                .ensemble
-                .position_of(number)
-                .zip(earlier.tasks.get(&identity))
+            let Some((position, task)) =
+                plan.ensemble.position_of(number).zip(earlier.tasks.get(&identity))
             else {
                 continue;
             };
-            if let Some(run) = task
-                .unfinished_in_run
-                .map(|run| &earlier.runs[run])
-                .filter(|run| run.is_running)
+            if let Some(run) =
+                task.unfinished_in_run.map(|run| &earlier.runs[run]).filter(|run| run.is_running)
             {
                 return Err(conflict_error(
                     run,
@@ -142,10 +133,7 @@ impl Resume {
     pub fn needs_master(&self, plan: &RunPlan) -> bool {
         let is_done = |task: &TaskHistory| {
             task.open.is_none()
-                && task
-                    .end
-                    .as_ref()
-                    .is_some_and(|(outcome, _)| outcome.failure.is_none())
+                && task.end.as_ref().is_some_and(|(outcome, _)| outcome.failure.is_none())
         };
         let done = self
             .planned_identities
@@ -171,9 +159,8 @@ impl Resume {
     ) -> Result<(), CommandError> {
         let index = killed_submits::complete_index(client).await?;
         self.at_master = self.find_master_tasks(client, &index);
-        self.fixed_options = client
-            .supports_updates()
-            .then(|| plan.ensemble.fixed_options_digest());
+        self.fixed_options =
+            client.supports_updates().then(|| plan.ensemble.fixed_options_digest());
         if plan.start.is_in_place && !self.planned_identities.is_empty() {
             self.overlapped = find_overlapped(client).await;
         }
@@ -194,10 +181,7 @@ impl Resume {
         let unfinished = self.at_master.iter().filter(|(identity, (task, _))| {
             let history = &self.earlier.tasks[identity];
             history.open.is_some()
-                || history
-                    .end
-                    .as_ref()
-                    .is_none_or(|(outcome, _)| outcome.task != *task)
+                || history.end.as_ref().is_none_or(|(outcome, _)| outcome.task != *task)
         });
         let tasks: TaskSet = unfinished.map(|(_, (task, _))| (*task, *task)).collect();
         for entry in client.task_states(&tasks).await? {
@@ -207,8 +191,7 @@ impl Resume {
                 || entry.is_undelivered
                 || !client.stores_submits() && entry.state != KnownState::Forgotten
             {
-                self.pending
-                    .extend(tasks_of(entry.range).map(|task| (task, entry.state)));
+                self.pending.extend(tasks_of(entry.range).map(|task| (task, entry.state)));
             }
         }
         self.legacy_tasks = legacy::find_open_tasks(
@@ -224,9 +207,7 @@ impl Resume {
                 join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
             // With `--resume-changed`, fail now if a site input cannot be checked. Otherwise its
             // tasks would run again only to fail.
-            lookup_error
-                .filter(|_| self.mode == Resumed::Unchanged)
-                .map_or(Ok(()), Err)?;
+            lookup_error.filter(|_| self.mode == Resumed::Unchanged).map_or(Ok(()), Err)?;
         }
         let outcomes = self
             .planned_identities
@@ -253,12 +234,8 @@ impl Resume {
 
     /// Returns the names of other masters that may still have some of the planned tasks.
     pub fn other_masters(&self, plan: &RunPlan) -> BTreeSet<&str> {
-        let names = self
-            .open_elsewhere()
-            .map(|(_, run)| run.start.master.as_str());
-        names
-            .filter(|name| !name.is_empty() && *name != plan.start.master)
-            .collect()
+        let names = self.open_elsewhere().map(|(_, run)| run.start.master.as_str());
+        names.filter(|name| !name.is_empty() && *name != plan.start.master).collect()
     }
 
     /// Checks that another master is not working on any of the planned tasks.
@@ -271,9 +248,8 @@ impl Resume {
             self.open_elsewhere()
                 .filter_map(|(identity, run)| Some((master_tasks.get(&identity)?.0, run))),
         );
-        let mut states = client
-            .task_states(&open.keys().map(|task| (*task, *task)).collect())
-            .await?;
+        let mut states =
+            client.task_states(&open.keys().map(|task| (*task, *task)).collect()).await?;
         states.retain(|entry| {
             entry.state == KnownState::Open
                 || entry.is_undelivered && entry.state == KnownState::Done
@@ -285,11 +261,7 @@ impl Resume {
             describe_tasks(&Vec::from_iter(states.iter().map(|entry| entry.range))),
             &run.start.master,
         );
-        let option = if name.contains(':') {
-            "--master"
-        } else {
-            "--on"
-        };
+        let option = if name.contains(':') { "--master" } else { "--on" };
         Err(conflict_error(
             run,
             &format!(
@@ -305,10 +277,7 @@ impl Resume {
             .values()
             .filter(|identity| !self.at_master.contains_key(identity));
         others.filter_map(|identity| {
-            Some((
-                *identity,
-                &self.earlier.runs[self.earlier.tasks[identity].open.as_ref()?.run],
-            ))
+            Some((*identity, &self.earlier.runs[self.earlier.tasks[identity].open.as_ref()?.run]))
         })
     }
 
@@ -324,10 +293,8 @@ impl Resume {
         client: &Client,
         index: &SubmittedTasks,
     ) -> HashMap<u64, (TaskId, RunPlace)> {
-        let by_run_and_number = index.last_tasks(
-            client,
-            &self.earlier.runs.iter().map(|run| run.number).collect(),
-        );
+        let by_run_and_number =
+            index.last_tasks(client, &self.earlier.runs.iter().map(|run| run.number).collect());
         let entries = self.earlier.tasks.iter().filter_map(|(identity, task)| {
             let Submitted { run, planned } = task.last.as_ref()?;
             let (task, part) =
@@ -339,11 +306,7 @@ impl Resume {
 
     fn last_unfinished_predecessor_run(&self) -> Option<u64> {
         let run_numbers: HashSet<u64> = self.predecessor_runs.values().copied().collect();
-        let open = self
-            .earlier
-            .tasks
-            .values()
-            .filter_map(|task| task.open.as_ref());
+        let open = self.earlier.tasks.values().filter_map(|task| task.open.as_ref());
         open.map(|open| self.earlier.runs[open.run].number)
             .filter(|run| run_numbers.contains(run))
             .max()
@@ -395,13 +358,7 @@ impl Resume {
                 .filter(|position| decision.is_kept(*position, logged))
                 .collect()
         };
-        let Decision {
-            comparison,
-            mut adoption,
-            joined_run,
-            kept_counts,
-            ..
-        } = decision;
+        let Decision { comparison, mut adoption, joined_run, kept_counts, .. } = decision;
         let mut notes = comparison.findings;
         notes.unnamed =
             UnnamedChanges::find(plan, &self.earlier, &comparison.related_runs, &kept_counts)?;
@@ -409,10 +366,7 @@ impl Resume {
             self.stored_outputs.has_changed && self.mode == Resumed::Unchanged;
         notes.warnings.append(&mut self.stored_outputs.warnings);
         adoption.with_dependents.extend(
-            self.earlier
-                .runs
-                .iter()
-                .flat_map(|run| run.start.predecessors.iter().copied()),
+            self.earlier.runs.iter().flat_map(|run| run.start.predecessors.iter().copied()),
         );
         // Join the earlier submit, so that the new tasks share its concurrency and rate limits with
         // the adopted tasks.
@@ -429,11 +383,7 @@ impl Resume {
 }
 
 fn conflict_error(run: &EarlierRun, reason: &str) -> CommandError {
-    FileError::new(
-        &run.path,
-        io::Error::other(format!("run {} {reason}", run.number)),
-    )
-    .into()
+    FileError::new(&run.path, io::Error::other(format!("run {} {reason}", run.number))).into()
 }
 
 /// The working state of `Resume::decide`.
@@ -515,14 +465,9 @@ impl Decision<'_> {
                 notes.unrepeated += 1;
                 notes.interrupted_run = resume.earlier.runs[run].number;
             }
-            *self
-                .kept_counts
-                .entry((submitted.run, submitted.planned.read_at))
-                .or_default() += 1;
+            *self.kept_counts.entry((submitted.run, submitted.planned.read_at)).or_default() += 1;
         }
-        self.adoption
-            .finished_tasks
-            .extend(master_task.map(|task| (number, task)));
+        self.adoption.finished_tasks.extend(master_task.map(|task| (number, task)));
         true
     }
 
@@ -547,10 +492,8 @@ impl Decision<'_> {
 
     /// Returns the master's id of the task whose outcome is recorded for `position`.
     fn ended_task(&self, position: u64) -> Option<TaskId> {
-        let identity = self
-            .resume
-            .ended_at_master
-            .get(self.resume.planned_identities.get(&position)?)?;
+        let identity =
+            self.resume.ended_at_master.get(self.resume.planned_identities.get(&position)?)?;
         Some(self.resume.earlier.tasks[identity].end.as_ref()?.0.task)
     }
 
@@ -605,9 +548,7 @@ impl Decision<'_> {
         } else {
             let limit = resume.earlier.runs[submitted.run].start.running_max;
             if master_state == KnownState::Open
-                && ensemble
-                    .running_max()
-                    .is_some_and(|new_limit| Some(new_limit) != limit)
+                && ensemble.running_max().is_some_and(|new_limit| Some(new_limit) != limit)
             {
                 self.adoption.with_other_jobs_limit.insert(task);
             }
@@ -640,23 +581,17 @@ impl Decision<'_> {
         // Results left on this host are matched only by their command, which does not tell runs
         // apart. So accept them only from the last run with this job log.
         let is_last = |open: &&Submitted| {
-            runs[open.run + 1..]
-                .iter()
-                .all(|run| run.start.job_log != start.job_log)
+            runs[open.run + 1..].iter().all(|run| run.start.job_log != start.job_log)
         };
-        let submitted = unwritten
-            .map(|(_, submitted)| submitted)
-            .or(history.open.as_ref().filter(is_last));
+        let submitted =
+            unwritten.map(|(_, submitted)| submitted).or(history.open.as_ref().filter(is_last));
         if let Some(submitted) = submitted
             .filter(|submitted| start.master.is_empty() && !self.is_outdated(position, submitted))
         {
             let number = self.plan.ensemble.number_of(position);
             self.adoption.recoverable.insert(
                 number,
-                (
-                    RunPart::of(runs[submitted.run].number),
-                    submitted.planned.number,
-                ),
+                (RunPart::of(runs[submitted.run].number), submitted.planned.number),
             );
             self.adoption
                 .unwritten_outputs
@@ -666,8 +601,7 @@ impl Decision<'_> {
 
     fn is_outdated(&mut self, position: u64, submitted: &Submitted) -> bool {
         let compares_all = self.resume.mode == Resumed::Unchanged;
-        self.comparison
-            .is_outdated(position, submitted, compares_all)
+        self.comparison.is_outdated(position, submitted, compares_all)
             || compares_all && self.comparison.has_later_writer(submitted)
     }
 
@@ -682,14 +616,10 @@ impl Decision<'_> {
     ) -> bool {
         let run = self.resume.earlier.runs[submitted.run].number;
         self.plan.predecessor_runs.get(number as usize - 1) > Some(&run)
-            || self
-                .plan
-                .ensemble
-                .dependencies_of(number)
-                .any(|dependency| match task {
-                    Some(task) => dependency.last > task,
-                    None => self.resume.predecessor_runs.get(&dependency.last) > Some(&run),
-                })
+            || self.plan.ensemble.dependencies_of(number).any(|dependency| match task {
+                Some(task) => dependency.last > task,
+                None => self.resume.predecessor_runs.get(&dependency.last) > Some(&run),
+            })
     }
 
     /// Determines a task's state from the records and the job log. Also returns its edited outputs.
@@ -706,14 +636,9 @@ impl Decision<'_> {
         let logged_success = logged.ends.get(&position).copied();
         // `None` if the task has no record, and `Some(None)` if its record has no outcome.
         let recorded = history.map(|history| history.end.as_ref());
-        let success = recorded
-            .flatten()
-            .filter(|(outcome, _)| outcome.failure.is_none());
-        let last_recorded_success = || {
-            resume
-                .earlier
-                .has_succeeded(&recorded_command(&plan.ensemble, position))
-        };
+        let success = recorded.flatten().filter(|(outcome, _)| outcome.failure.is_none());
+        let last_recorded_success =
+            || resume.earlier.has_succeeded(&recorded_command(&plan.ensemble, position));
         // `None` means that the task has not finished.
         let has_succeeded = match recorded {
             // Some outputs have not been written to their destinations yet.
@@ -751,9 +676,7 @@ impl Decision<'_> {
                 EarlierTask::LostOutput
             }
             (Some(true), Some((outcome, submitted))) => {
-                return self
-                    .comparison
-                    .check_successful_task(position, outcome, submitted);
+                return self.comparison.check_successful_task(position, outcome, submitted);
             }
             (Some(true), None) if plan.ensemble.lacks_output(position, &plan.output_dir) => {
                 EarlierTask::LostOutput

@@ -97,15 +97,12 @@ impl Retry<'_> {
         };
         let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
         // Tasks that only failed to write an output to site storage repeat just that write.
-        let storage_retries = self
-            .runtime
-            .block_on(store_again(self.client, &all_tasks))?;
+        let storage_retries = self.runtime.block_on(store_again(self.client, &all_tasks))?;
         if let Some(note) = describe_stored_again(&storage_retries) {
             self.command.note(&note);
         }
-        let (storage_retried, rest): (Vec<_>, Vec<_>) = tasks
-            .values()
-            .partition(|record| storage_retries.contains_key(&record.task));
+        let (storage_retried, rest): (Vec<_>, Vec<_>) =
+            tasks.values().partition(|record| storage_retries.contains_key(&record.task));
         let (at_master, mut to_resubmit): (Vec<&TaskRecord>, Vec<_>) =
             rest.into_iter().partition(master_can_retry);
         let amended = self.read_again(&at_master, None);
@@ -117,11 +114,8 @@ impl Retry<'_> {
         }
         retried.extend(self.retry_at_master(&at_master, &NewNumbers::new(), &amended)?);
         // Also resubmit the tasks that the master did not retry after all.
-        to_resubmit.extend(
-            at_master
-                .into_iter()
-                .filter(|record| !retried.contains_key(&record.task)),
-        );
+        to_resubmit
+            .extend(at_master.into_iter().filter(|record| !retried.contains_key(&record.task)));
         to_resubmit.sort_by_key(|record| record.task);
         retried.extend(self.submit_again(&to_resubmit, &amended)?);
         Ok(retried)
@@ -132,12 +126,8 @@ impl Retry<'_> {
     /// that continues from a checkpoint, because that task keeps its old inputs.
     fn has_replaced_predecessor(&self, task: &TaskRecord) -> bool {
         !(self.changes.continues && task.has_checkpoints)
-            && predecessors_of(&self.submits, task.task).any(|range| {
-                self.replaced_predecessors
-                    .present_in(range)
-                    .next()
-                    .is_some()
-            })
+            && predecessors_of(&self.submits, task.task)
+                .any(|range| self.replaced_predecessors.present_in(range).next().is_some())
     }
 
     /// Resubmits tasks from this host where possible, and leaves the remaining tasks to the master.
@@ -148,12 +138,7 @@ impl Retry<'_> {
     ) -> Result<NewNumbers, CommandError> {
         let resubmitted = self.read_again(
             tasks,
-            Some(
-                &tasks
-                    .iter()
-                    .map(|record| (record.task, record.task))
-                    .collect(),
-            ),
+            Some(&tasks.iter().map(|record| (record.task, record.task)).collect()),
         );
         self.retry_at_master(tasks, &resubmitted, amended)
     }
@@ -169,20 +154,12 @@ impl Retry<'_> {
         // Group the tasks by their submit, and by whether `self.changes` applies to them. Use the
         // last matching submit, because an earlier master may have used the same task numbers.
         let group_of = |record: &TaskRecord| {
-            let submit = self
-                .submits
-                .iter()
-                .rposition(|submit| submit.row(record.task).is_some())?;
-            Some((
-                submit,
-                to_resubmit.is_some() && self.tasks_to_change.contains(record.task),
-            ))
+            let submit =
+                self.submits.iter().rposition(|submit| submit.row(record.task).is_some())?;
+            Some((submit, to_resubmit.is_some() && self.tasks_to_change.contains(record.task)))
         };
-        let grouped = Vec::from_iter(
-            tasks
-                .iter()
-                .filter_map(|record| Some((group_of(record)?, *record))),
-        );
+        let grouped =
+            Vec::from_iter(tasks.iter().filter_map(|record| Some((group_of(record)?, *record))));
         let mut new_numbers = NewNumbers::new();
         // Go in task number order, so that each task follows its predecessors.
         for group in grouped.chunk_by(|a, b| a.0 == b.0) {
@@ -204,11 +181,7 @@ impl Retry<'_> {
             );
             let reading = to_resubmit.map_or(Reading::Files, |_| Reading::Tasks {
                 replaced: &new_numbers,
-                changes: if is_changed {
-                    self.changes
-                } else {
-                    OptionChanges::default()
-                },
+                changes: if is_changed { self.changes } else { OptionChanges::default() },
             });
             match (!group.is_empty())
                 .then(|| self.read_submit(&self.submits[submit], &group, reading))
@@ -248,13 +221,9 @@ impl Retry<'_> {
         // successors.
         let mut selected =
             Vec::from_iter(resubmitted.iter().map(|(task, new)| (*task, Some(*new))));
-        let others = tasks
-            .iter()
-            .filter(|record| !resubmitted.contains_key(&record.task));
+        let others = tasks.iter().filter(|record| !resubmitted.contains_key(&record.task));
         selected.extend(others.map(|record| (record.task, None)));
-        let request = self
-            .client
-            .retry_changed(&selected, &self.tasks_to_change, self.changes);
+        let request = self.client.retry_changed(&selected, &self.tasks_to_change, self.changes);
         let Some(pairs) = self.runtime.block_on(request)? else {
             // A master with wire version 1 cannot retry tasks, so only those resubmitted from this
             // host run again.
@@ -288,10 +257,7 @@ impl Retry<'_> {
 
     /// Returns the `RunPart` for tasks whose inputs this retry has read again.
     fn retry_part(&self, run: RunPart) -> RunPart {
-        RunPart {
-            read_at: Some(self.start.file_time),
-            ..run
-        }
+        RunPart { read_at: Some(self.start.file_time), ..run }
     }
 
     /// Records each new task with the description and the run of the task that it retries.
@@ -307,11 +273,7 @@ impl Retry<'_> {
             let submit = index.description(client, *task).map(|(first, _)| first);
             entries.push((*new, *task, (submit, index.output_dir(client, *task))));
             if let Some((run, number)) = index.place_in_run(client, *task) {
-                let run = if amended.contains_key(task) {
-                    self.retry_part(run)
-                } else {
-                    run
-                };
+                let run = if amended.contains_key(task) { self.retry_part(run) } else { run };
                 runs.entry(run).or_default().push((*new, number));
             }
         }
@@ -325,10 +287,8 @@ impl Retry<'_> {
         for group in groups {
             let (first, task, (_, dir)) = &group[0];
             let recorded = index.description(client, *task);
-            let foreign_description = || SubmitDescription {
-                is_foreign_retry: true,
-                ..SubmitDescription::default()
-            };
+            let foreign_description =
+                || SubmitDescription { is_foreign_retry: true, ..SubmitDescription::default() };
             recorder.describe(
                 recorded.map_or_else(foreign_description, |(_, description)| description.clone()),
             );
@@ -350,15 +310,9 @@ pub async fn find_replaced_predecessors(
     records: &mut RecordedTasks,
 ) -> Result<TaskSet, CommandError> {
     let tasks = selected.ranges().flat_map(tasks_of);
-    let predecessors: TaskSet = tasks
-        .flat_map(|task| predecessors_of(submits, task))
-        .collect();
-    let others = predecessors
-        .ranges()
-        .flat_map(|range| selected.absent_in(range));
-    Ok(Superseded::find(client, &others.collect(), records)
-        .await?
-        .replaced)
+    let predecessors: TaskSet = tasks.flat_map(|task| predecessors_of(submits, task)).collect();
+    let others = predecessors.ranges().flat_map(|range| selected.absent_in(range));
+    Ok(Superseded::find(client, &others.collect(), records).await?.replaced)
 }
 
 /// Returns the predecessor whose failure kept a task from running.
@@ -371,7 +325,5 @@ pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
 
 fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
     let submit = submits.iter().rfind(|submit| submit.row(task).is_some());
-    submit
-        .into_iter()
-        .flat_map(move |submit| submit.predecessors_of(task))
+    submit.into_iter().flat_map(move |submit| submit.predecessors_of(task))
 }

@@ -28,13 +28,10 @@ pub(super) async fn check_outputs(
     client: &Client,
     tasks: &[&TaskEntry],
 ) -> Result<CheckedOutputs, ClientError> {
-    let outputs = tasks
-        .iter()
-        .flat_map(|task| task.stored.iter().map(|output| (task.identity, output)));
+    let outputs =
+        tasks.iter().flat_map(|task| task.stored.iter().map(|output| (task.identity, output)));
     let checks = outputs.map(|(identity, (site_path, file))| async move {
-        let answer = client
-            .check_storage(site_path, StorageCheck::HasOutput(*file))
-            .await;
+        let answer = client.check_storage(site_path, StorageCheck::HasOutput(*file)).await;
         (identity, site_path, answer)
     });
     let mut answers = stream::iter(checks).buffered(CONCURRENT_CHECKS_MAX);
@@ -63,11 +60,7 @@ pub(super) async fn check_outputs(
             counted(unchecked.len(), "output")
         )
     }));
-    Ok(CheckedOutputs {
-        lost,
-        warnings,
-        has_changed: !changed.is_empty(),
-    })
+    Ok(CheckedOutputs { lost, warnings, has_changed: !changed.is_empty() })
 }
 
 /// Maximum number of changed outputs listed in warnings.

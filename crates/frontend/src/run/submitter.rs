@@ -63,42 +63,27 @@ impl Submitter {
         adopted: &[AdoptedTask],
     ) -> Result<Submitter, CommandError> {
         let is_shared = policy.master_use == MasterUse::Shared;
-        let mut options = SubmitOptions {
-            collects_results: policy.is_windowed,
-            ..SubmitOptions::default()
-        };
+        let mut options =
+            SubmitOptions { collects_results: policy.is_windowed, ..SubmitOptions::default() };
         // An amendment only uploads new input files for tasks that the master retries itself.
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
             options.tasks_to_amend.clone_from(&repeat.tasks);
         } else if is_shared && client.stores_submits() {
             options.new_submit_note = join_submit(&mut plan)?;
         }
-        let unrecorded = adopted
-            .iter()
-            .filter(|adopted_task| adopted_task.place.is_none())
-            .count() as u64;
+        let unrecorded =
+            adopted.iter().filter(|adopted_task| adopted_task.place.is_none()).count() as u64;
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
         let (run, record) = open_record(&mut plan, policy)?;
-        let RunPlan {
-            ensemble,
-            start,
-            output_dir,
-            identities,
-            ..
-        } = plan;
+        let RunPlan { ensemble, start, output_dir, identities, .. } = plan;
         let recorder =
             run.map(|run| PlanRecorder::new(run, &start, identities, output_dir.clone()));
-        options.recorder = recorder
-            .transpose()?
-            .map(|recorder| Arc::new(Mutex::new(recorder)));
+        options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
         let (mut index, mut last) = (None, None);
         let indexes_dirs = plan.has_output_dir && !client.stores_submits();
         if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
-            let index = index.insert(SubmitRecorder::begin(
-                client,
-                &start.master,
-                client.master_id(),
-            )?);
+            let index =
+                index.insert(SubmitRecorder::begin(client, &start.master, client.master_id())?);
             index.describe(SubmitDescription {
                 category: ensemble.category().to_owned(),
                 ..SubmitDescription::default()
@@ -195,8 +180,7 @@ impl Submitter {
 
     /// Records tasks that the master has accepted.
     pub fn add(&mut self, client: &Client, batch: SubmittedPart) -> Result<(), CommandError> {
-        self.unreadable
-            .extend(batch.unreadable.iter().map(|(position, _)| position));
+        self.unreadable.extend(batch.unreadable.iter().map(|(position, _)| position));
         let Some((index, run)) = self.index.as_mut().zip(self.run) else {
             self.rows.add(batch);
             return Ok(());
@@ -207,9 +191,7 @@ impl Submitter {
         add_to_run(client, run, numbered)?;
         let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
         let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
-        Ok(ranges
-            .into_iter()
-            .try_for_each(|range| index.add(client, range, dir))?)
+        Ok(ranges.into_iter().try_for_each(|range| index.add(client, range, dir))?)
     }
 
     /// Records that submitting has finished, possibly with an error.
@@ -230,13 +212,8 @@ impl Submitter {
             && self.options.tasks_to_amend.is_empty()
         {
             let unsent = self.rows.submitted() - self.adopted.len() as u64
-                ..recorder
-                    .next_position
-                    .min(self.ensemble.unsubmitted_count());
-            recorder.withdraw(
-                &self.ensemble,
-                self.unreadable.iter().copied().chain(unsent),
-            )?;
+                ..recorder.next_position.min(self.ensemble.unsubmitted_count());
+            recorder.withdraw(&self.ensemble, self.unreadable.iter().copied().chain(unsent))?;
         }
         // Discard the record of a new `muster submit` if no task reached the master.
         if self.rows.submitted() == self.unreadable.len() as u64
@@ -249,28 +226,19 @@ impl Submitter {
             && (error.is_some() || self.ensemble.task_count() > 0 || !self.ensemble.has_rows());
         self.write_last_submit(
             client,
-            if is_refused {
-                SubmitProgress::Refused
-            } else {
-                SubmitProgress::Complete
-            },
+            if is_refused { SubmitProgress::Refused } else { SubmitProgress::Complete },
         )
     }
 
     /// Returns a task's run, and its number in that run.
     pub fn place_of(&self, task: TaskId) -> Option<(RunPart, u64)> {
-        let adopted = self
-            .adopted
-            .get(&task)
-            .and_then(|adopted_task| adopted_task.place);
+        let adopted = self.adopted.get(&task).and_then(|adopted_task| adopted_task.place);
         adopted.or_else(|| Some((self.run?, self.ensemble.number_of(self.rows.row(task)?))))
     }
 
     /// Writes the exit code as the record's final entry.
     pub fn end(self, exit: ExitCode) -> Result<(), CommandError> {
-        Ok(self.record.map_or(Ok(()), |mut record| {
-            record.add(&[RunEntry::Exit(exit as i32)])
-        })?)
+        Ok(self.record.map_or(Ok(()), |mut record| record.add(&[RunEntry::Exit(exit as i32)]))?)
     }
 
     fn write_last_submit(
@@ -299,14 +267,12 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     } else {
         plan.ensemble.parse_placeholders("")
     };
-    plan.ensemble_mut()
-        .store_output_dir(&output_dir, base, signer.clone());
+    plan.ensemble_mut().store_output_dir(&output_dir, base, signer.clone());
     let (start, mut signed_arguments) = (&mut plan.start, None);
     start.key = plan.ensemble.submit_key();
     if start.key.is_none() {
-        let key = *start
-            .key
-            .insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
+        let key =
+            *start.key.insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
         signed_arguments = start.context.as_ref().and_then(|context| {
             RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
         });
@@ -327,10 +293,9 @@ fn open_record(
 ) -> Result<(Option<RunPart>, Option<RecordWriter>), CommandError> {
     Ok(match (&plan.rest, &plan.repeat) {
         // `muster retry --run` submits the rest of a recorded run.
-        (Some(rest), _) => (
-            Some(rest.part),
-            Some(RecordWriter::reopen(&dirs::state()?, rest.part.run)?),
-        ),
+        (Some(rest), _) => {
+            (Some(rest.part), Some(RecordWriter::reopen(&dirs::state()?, rest.part.run)?))
+        }
         (None, Some(repeat)) if repeat.run.is_some() || repeat.is_amendment => (repeat.run, None),
         (None, _) if !policy.is_recorded => (None, None),
         (None, _) => {
@@ -353,12 +318,7 @@ pub(super) fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item =
 }
 
 pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
-    let RunPlan {
-        ensemble,
-        start,
-        identities,
-        ..
-    } = plan;
+    let RunPlan { ensemble, start, identities, .. } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
     start.dependencies = ensemble.dependencies().to_vec();
     if !start.is_map() {

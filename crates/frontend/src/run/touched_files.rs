@@ -65,32 +65,18 @@ impl TouchFinder {
         downloaded: &[PlacedFile],
         entry: &mut TaskEntry,
     ) {
-        let (start, own_files) = (
-            &task.run.start,
-            task.planned.and_then(|planned| planned.files.as_ref()),
-        );
+        let (start, own_files) =
+            (&task.run.start, task.planned.and_then(|planned| planned.files.as_ref()));
         let mut search = Search::new(task, own_files, entry.ended_ms);
         // If the run has only one task, the shared files count as that task's own.
-        let shared = task
-            .run
-            .shared
-            .get(&task.read_at)
-            .filter(|_| start.is_single);
+        let shared = task.run.shared.get(&task.read_at).filter(|_| start.is_single);
         for files in own_files.into_iter().chain(shared.map(|(files, _)| files)) {
             self.search_set(&mut search, files, true);
         }
-        let results = search
-            .touched
-            .iter()
-            .filter(|file| file.touch == Touch::Written);
-        entry
-            .delivered
-            .extend(results.map(|file| (file.path.clone(), file.fingerprint)));
-        for name in task
-            .planned
-            .iter()
-            .filter(|_| start.is_in_place)
-            .flat_map(|planned| &planned.outputs)
+        let results = search.touched.iter().filter(|file| file.touch == Touch::Written);
+        entry.delivered.extend(results.map(|file| (file.path.clone(), file.fingerprint)));
+        for name in
+            task.planned.iter().filter(|_| start.is_in_place).flat_map(|planned| &planned.outputs)
         {
             // The search has covered the task's own files. A declared output that exists but was
             // not found is therefore shared by all tasks, so record only that it exists.
@@ -105,11 +91,7 @@ impl TouchFinder {
         }
         for file in downloaded {
             let path = start.recorded_path(file.requested_path.as_ref().unwrap_or(&file.path));
-            let metadata = file
-                .path
-                .metadata()
-                .ok()
-                .filter(|_| file.digest != UNCOMPARED);
+            let metadata = file.path.metadata().ok().filter(|_| file.digest != UNCOMPARED);
             // Do not reuse the digest of a symbolic link, which covers the link's text and not its
             // target's contents.
             let contents = (!file.path.is_symlink()).then_some(file.digest);
@@ -121,11 +103,7 @@ impl TouchFinder {
             } else {
                 Touch::Written
             };
-            search.touched.push(TouchedFile {
-                path,
-                fingerprint,
-                touch,
-            });
+            search.touched.push(TouchedFile { path, fingerprint, touch });
         }
         entry.touched = search.touched;
     }
@@ -140,11 +118,8 @@ impl TouchFinder {
     ) -> Vec<TouchedFile> {
         let mut search = Search::new(task, None, ended_ms);
         search.walks_directories = scope == SharedFiles::InDirectories;
-        if let Some((files, _)) = task
-            .run
-            .shared
-            .get(&task.read_at)
-            .filter(|_| !task.run.start.is_single)
+        if let Some((files, _)) =
+            task.run.shared.get(&task.read_at).filter(|_| !task.run.start.is_single)
         {
             self.search_set(&mut search, files, false);
         }
@@ -235,12 +210,9 @@ impl<'a> Search<'a> {
     /// Returns the fingerprint that an input had at submit time.
     fn original_fingerprint(&self, path: &str) -> Option<u64> {
         let run = self.task.run;
-        self.task_inputs.find(&run.directories, path).or_else(|| {
-            run.shared
-                .get(&self.task.read_at)?
-                .1
-                .find(&run.directories, path)
-        })
+        self.task_inputs
+            .find(&run.directories, path)
+            .or_else(|| run.shared.get(&self.task.read_at)?.1.find(&run.directories, path))
     }
 
     /// Returns whether `time` lies between the task's submission (or retry) and its end.
@@ -254,10 +226,8 @@ impl<'a> Search<'a> {
     /// `is_named` means that the command names the file as one of this task's own files. Unless it
     /// is an input, a named file is added whatever its timestamps.
     fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
-        let (original, modified) = (
-            self.original_fingerprint(&path),
-            (metadata.mtime(), metadata.mtime_nsec()),
-        );
+        let (original, modified) =
+            (self.original_fingerprint(&path), (metadata.mtime(), metadata.mtime_nsec()));
         // Use the change time for new files, because `cp -p` and `tar` give them old modification
         // times.
         let is_new = original.is_none()
@@ -272,17 +242,9 @@ impl<'a> Search<'a> {
             fingerprint = !fingerprint;
         }
         let touch = original.map_or(Touch::Written, |original| {
-            if original == fingerprint {
-                Touch::Same
-            } else {
-                Touch::Changed
-            }
+            if original == fingerprint { Touch::Same } else { Touch::Changed }
         });
-        self.touched.push(TouchedFile {
-            path,
-            fingerprint,
-            touch,
-        });
+        self.touched.push(TouchedFile { path, fingerprint, touch });
         true
     }
 
@@ -291,12 +253,8 @@ impl<'a> Search<'a> {
     /// directory changed after the task ended, but contains no file newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
         let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
-        if is_after(
-            (directory.mtime(), directory.mtime_nsec()),
-            self.until_ms + CLOCK_SKEW_MS,
-        ) && files
-            .iter()
-            .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
+        if is_after((directory.mtime(), directory.mtime_nsec()), self.until_ms + CLOCK_SKEW_MS)
+            && files.iter().all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
         {
             self.touched.push(TouchedFile {
                 path: path.to_owned(),
@@ -316,11 +274,7 @@ impl<'a> Search<'a> {
                 self.is_during_task((metadata.mtime(), metadata.mtime_nsec()))
             })
         {
-            self.touched.push(TouchedFile {
-                path,
-                fingerprint: MISSING,
-                touch: Touch::Changed,
-            });
+            self.touched.push(TouchedFile { path, fingerprint: MISSING, touch: Touch::Changed });
         }
     }
 }

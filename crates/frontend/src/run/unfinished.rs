@@ -67,8 +67,7 @@ impl UnfinishedRun {
                 run.submitted.insert(task.number, task.identity);
             } else if let RunEntry::Task(outcome) = entry {
                 run.succeeded.remove(&outcome.number);
-                run.succeeded
-                    .extend(outcome.failure.is_none().then_some(outcome.number));
+                run.succeeded.extend(outcome.failure.is_none().then_some(outcome.number));
             }
         })?;
         Ok(run)
@@ -119,17 +118,10 @@ impl UnfinishedRun {
         }
         let expected = self.start.tasks.saturating_sub(self.succeeded.len() as u64);
         if rows.len() as u64 != expected {
-            return Err(CannotFinish::OtherTasks {
-                run: self.number,
-                unfinished: expected,
-            }
-            .into());
+            return Err(CannotFinish::OtherTasks { run: self.number, unfinished: expected }.into());
         }
         plan.start.words.clone_from(&self.start.words);
-        let part = RunPart {
-            run: self.number,
-            read_at: Some(plan.start.file_time),
-        };
+        let part = RunPart { run: self.number, read_at: Some(plan.start.file_time) };
         plan.rest = Some(RestOfRun { part, rows });
         Ok(())
     }
@@ -144,9 +136,7 @@ pub fn count_older_results(run: u64, directory: &str) -> Result<usize, CommandEr
     let earlier = EarlierRuns::read(&dirs::state()?, directory)?;
     let unrepeated = earlier.tasks.values().filter(|task| {
         task.end.is_some()
-            && task
-                .unfinished_in_run
-                .is_some_and(|index| earlier.runs[index].number == run)
+            && task.unfinished_in_run.is_some_and(|index| earlier.runs[index].number == run)
     });
     Ok(unrepeated.count())
 }

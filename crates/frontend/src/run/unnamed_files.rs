@@ -52,17 +52,10 @@ impl UnnamedChanges {
         if plan.start.is_in_place && !kept.is_empty() {
             let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, command_runs));
             for (&(run, read_at), kept_count) in kept {
-                let part = RunPart {
-                    run: earlier.runs[run].number,
-                    read_at,
-                };
+                let part = RunPart { run: earlier.runs[run].number, read_at };
                 let [changed_after, changed_during] =
                     search.compare(&state, &earlier.runs[run], part)?;
-                changes.older_tasks += if changed_after.is_empty() {
-                    0
-                } else {
-                    *kept_count
-                };
+                changes.older_tasks += if changed_after.is_empty() { 0 } else { *kept_count };
                 changes.since_run.extend(changed_after);
                 changes
                     .during_runs
@@ -76,10 +69,7 @@ impl UnnamedChanges {
     /// once, because they are often log files or overwritten results.
     pub fn during_run(&self) -> BTreeSet<String> {
         let paths = self.during_runs.values().flatten();
-        paths
-            .filter(|path| !self.since_run.contains(*path))
-            .cloned()
-            .collect()
+        paths.filter(|path| !self.since_run.contains(*path)).cloned().collect()
     }
 
     /// Records that the files from [`UnnamedChanges::during_run`] have been reported.
@@ -121,10 +111,8 @@ impl<'a> Search<'a> {
         command_runs: &HashSet<usize>,
     ) -> Search<'a> {
         let starts = command_runs.iter().map(|run| &earlier.runs[*run].start);
-        let earlier_commands: HashSet<u64> = starts
-            .flat_map(|start| &start.earlier_steps.commands)
-            .copied()
-            .collect();
+        let earlier_commands: HashSet<u64> =
+            starts.flat_map(|start| &start.earlier_steps.commands).copied().collect();
         let mut search = Search {
             plan,
             earlier,
@@ -148,10 +136,7 @@ impl<'a> Search<'a> {
         }
         for task in earlier.tasks.values() {
             if let Some(last) = &task.last {
-                search.add_inputs(
-                    last.planned.files.as_ref(),
-                    command_runs.contains(&last.run),
-                );
+                search.add_inputs(last.planned.files.as_ref(), command_runs.contains(&last.run));
                 search.has_unfinished_related_tasks |=
                     task.open.is_some() && search.related_runs.contains(&last.run);
             }
@@ -182,11 +167,8 @@ impl<'a> Search<'a> {
                 *self.final_stamps.entry((path, *stamp)).or_default() |= is_related;
             }
         }
-        for path in run
-            .changes
-            .values()
-            .flat_map(|changes| changes.added.keys())
-            .chain(&run.undeclared)
+        for path in
+            run.changes.values().flat_map(|changes| changes.added.keys()).chain(&run.undeclared)
         {
             *self.is_creator_related.entry(path).or_default() |= is_related;
         }
@@ -207,21 +189,12 @@ impl<'a> Search<'a> {
         let Some(changes) = run.changes.get(&part.read_at) else {
             return Ok(Default::default());
         };
-        let written = Listing::from_iter(
-            changes
-                .added
-                .clone()
-                .into_iter()
-                .chain(changes.changed.clone()),
-        );
-        let untouched = snapshot
-            .files
-            .iter()
-            .filter(|(path, _)| !written.contains_key(*path));
+        let written =
+            Listing::from_iter(changes.added.clone().into_iter().chain(changes.changed.clone()));
+        let untouched = snapshot.files.iter().filter(|(path, _)| !written.contains_key(*path));
         let mut changed_after = self.find_rewritten_merge_inputs(run);
-        for (path, stamp_after_run) in untouched
-            .chain(&written)
-            .filter(|(_, stamp)| **stamp != UNCOMPARED)
+        for (path, stamp_after_run) in
+            untouched.chain(&written).filter(|(_, stamp)| **stamp != UNCOMPARED)
         {
             let current_stamp = *self
                 .current_stamps
@@ -265,10 +238,7 @@ impl<'a> Search<'a> {
         let written = reruns
             .flat_map(|run| run.changes.values())
             .flat_map(|changes| changes.added.keys().chain(changes.changed.keys()));
-        written
-            .filter(|path| !self.is_known(path))
-            .cloned()
-            .collect()
+        written.filter(|path| !self.is_known(path)).cloned().collect()
     }
 
     /// Finds changed files by modification time, for runs of earlier releases, which have no
@@ -277,17 +247,12 @@ impl<'a> Search<'a> {
         let ended_ms = run.start.to_file_clock(run.ended_ms);
         let old_results =
             HashSet::<&String>::from_iter(self.earlier.runs.iter().flat_map(|run| &run.undeclared));
-        let newer = snapshots::list(&self.plan.start)
-            .into_iter()
-            .filter(|(path, metadata)| {
-                is_after((metadata.mtime(), metadata.mtime_nsec()), ended_ms)
-                    && !self.is_result(path, snapshots::stamp(metadata))
-                    && !old_results.contains(path)
-            });
-        let deleted = run
-            .undeclared
-            .iter()
-            .filter(|path| !run.start.locate(path).exists());
+        let newer = snapshots::list(&self.plan.start).into_iter().filter(|(path, metadata)| {
+            is_after((metadata.mtime(), metadata.mtime_nsec()), ended_ms)
+                && !self.is_result(path, snapshots::stamp(metadata))
+                && !old_results.contains(path)
+        });
+        let deleted = run.undeclared.iter().filter(|path| !run.start.locate(path).exists());
         newer
             .map(|(path, _)| path)
             .chain(deleted.cloned())
@@ -303,9 +268,7 @@ impl<'a> Search<'a> {
     }
 
     fn is_named(&self, path: &str) -> bool {
-        with_directories(path)
-            .chain([""])
-            .any(|ancestor| self.named.contains(ancestor))
+        with_directories(path).chain([""]).any(|ancestor| self.named.contains(ancestor))
     }
 
     /// Returns whether a file first appeared during a run, and is unchanged since a run last wrote

@@ -64,17 +64,11 @@ impl UnplacedResults {
         }
         // For each task with local copies, also record the run result that describes those outputs.
         for outcome in outcomes {
-            if let (
-                Some(Some(kept)),
-                OutcomeKind::Ran {
-                    ran: run_result, ..
-                },
-            ) = (kept_by_task.get_mut(&outcome.task), &outcome.kind)
+            if let (Some(Some(kept)), OutcomeKind::Ran { ran: run_result, .. }) =
+                (kept_by_task.get_mut(&outcome.task), &outcome.kind)
             {
                 let is_kept = |output: &ReturnedFile| {
-                    kept.files
-                        .iter()
-                        .any(|(digest, _)| *digest == output.file.digest)
+                    kept.files.iter().any(|(digest, _)| *digest == output.file.digest)
                 };
                 *kept = KeptOutputs::of(run_result, kept.files.clone(), is_kept);
             }
@@ -87,15 +81,10 @@ impl UnplacedResults {
         client: &Client,
         result: &UnplacedResult,
     ) -> Result<PathBuf, CommandError> {
-        let dir = self
-            .dir
-            .clone()
-            .map_or_else(|| fallback_dir(wall_ms()), Ok)?;
+        let dir = self.dir.clone().map_or_else(|| fallback_dir(wall_ms()), Ok)?;
         self.dir = Some(dir.clone());
-        let (task_dir, places) = (
-            dir.join(result.task.to_string()),
-            Arc::new(ResultPlaces::default()),
-        );
+        let (task_dir, places) =
+            (dir.join(result.task.to_string()), Arc::new(ResultPlaces::default()));
         client
             .get_results(
                 &task_dir,

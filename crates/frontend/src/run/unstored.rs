@@ -26,26 +26,16 @@ use crate::records::submitted_tasks::{RunPart, add_to_run};
 /// Returns the outputs to record for a task that failed only because they could not be written to
 /// site storage.
 pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
-    let OutcomeKind::Ran {
-        ran: run_result, ..
-    } = &outcome.kind
-    else {
+    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
         return None;
     };
     // Only these failures are retried. If the site refused to overwrite an existing file, for
     // example, a retry could destroy that file.
     matches!(
         run_result.result,
-        Err(Failure::NotStored(
-            _,
-            NoRoom | Storage | CacheFull | NotWritable
-        ))
+        Err(Failure::NotStored(_, NoRoom | Storage | CacheFull | NotWritable))
     )
-    .then(|| {
-        KeptOutputs::of(run_result, Vec::new(), |output| {
-            output.location.is_at_site()
-        })
-    })
+    .then(|| KeptOutputs::of(run_result, Vec::new(), |output| output.location.is_at_site()))
 }
 
 /// Submits a new task for each of `tasks` whose write to site storage failed. Skips tasks that were
@@ -71,19 +61,13 @@ pub async fn store_again(
     };
     let failed_by_row =
         BTreeMap::from_iter(unstored.ranges().flat_map(tasks_of).filter_map(row_of));
-    let mut latest_tasks = records
-        .submitted
-        .last_tasks(client, &failed_by_row.keys().map(|(run, _)| *run).collect());
+    let mut latest_tasks =
+        records.submitted.last_tasks(client, &failed_by_row.keys().map(|(run, _)| *run).collect());
     latest_tasks.retain(|row, _| failed_by_row.contains_key(row));
     let mut deliveries = DeliveryFinder::new(records.state());
     for (row, (latest_task, _)) in latest_tasks {
-        let Some(
-            recorded @ TaskInRun {
-                run,
-                end: Some(end),
-                ..
-            },
-        ) = records.find(client, latest_task)?
+        let Some(recorded @ TaskInRun { run, end: Some(end), .. }) =
+            records.find(client, latest_task)?
         else {
             continue;
         };
@@ -103,10 +87,7 @@ pub async fn store_again(
         };
         add_to_run(
             client,
-            RunPart {
-                run: recorded.run.number,
-                read_at: recorded.read_at,
-            },
+            RunPart { run: recorded.run.number, read_at: recorded.read_at },
             [(new_task, recorded.number)],
         )?;
         records.submitted.note_retried(client, &[latest_task])?;
@@ -132,22 +113,14 @@ fn build_store_task(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let input = |output: &ReturnedFile| InputFile {
         name: output.name.clone(),
         file: output.file,
-        kind: if output.executable {
-            InputKind::Program
-        } else {
-            InputKind::Data
-        },
+        kind: if output.executable { InputKind::Program } else { InputKind::Data },
     };
     let (mut files, mut file_destinations) = (Vec::new(), Vec::new());
-    for (file, place) in destinations
-        .iter()
-        .flat_map(|destination| destination.files_of(&run_result))
+    for (file, place) in
+        destinations.iter().flat_map(|destination| destination.files_of(&run_result))
     {
         files.push(file);
-        file_destinations.push(SiteDestination {
-            name: file.name.clone(),
-            place: place?,
-        });
+        file_destinations.push(SiteDestination { name: file.name.clone(), place: place? });
     }
     let output = |file: &&ReturnedFile| OutputFile {
         name: file.name.clone(),

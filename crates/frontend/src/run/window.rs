@@ -76,8 +76,7 @@ impl Window {
 
     /// Moves the window, given the total number of `ended` tasks.
     pub fn advance(&self, ended: u64) {
-        self.end
-            .send_replace(ended + self.backlog + TASKS_PER_SLOT * self.slots);
+        self.end.send_replace(ended + self.backlog + TASKS_PER_SLOT * self.slots);
     }
 
     /// Widens the window enough to fill all slots of a large federation.

@@ -59,11 +59,9 @@ impl InputGroups {
             let mut failures = send_inputs(client, &tasks.paths(count), &[]).await?;
             if failures.is_empty() || count <= 1 {
                 let first_failure = failures.pop_first();
-                return Ok(
-                    first_failure.map_or(GroupUpload::Sent(count), |(_, error)| {
-                        GroupUpload::FirstRefused(error)
-                    }),
-                );
+                return Ok(first_failure.map_or(GroupUpload::Sent(count), |(_, error)| {
+                    GroupUpload::FirstRefused(error)
+                }));
             }
             // Keep only the files that fitted.
             files.retain(|digest, _| !failures.contains_key(digest));

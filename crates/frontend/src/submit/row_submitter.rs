@@ -61,24 +61,16 @@ impl<'a> RowSubmitter<'a> {
         let (positions, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
-            let first_request = tasks
-                .front()
-                .and_then(|(position, _)| self.request_of(*position));
-            let same_request = tasks
-                .iter()
-                .take_while(|task| self.request_of(task.0) == first_request);
+            let first_request = tasks.front().and_then(|(position, _)| self.request_of(*position));
+            let same_request =
+                tasks.iter().take_while(|task| self.request_of(task.0) == first_request);
             let (positions, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
-            let ranges = self
-                .submit_with_one_template(first_request, &positions, bodies)
-                .await?;
+            let ranges = self.submit_with_one_template(first_request, &positions, bodies).await?;
             (positions, ranges)
         };
         // `number_of` counts rows from 1 and the master counts from 0, so the highest number is the
         // master's next row.
-        let end = positions
-            .iter()
-            .map(|position| self.ensemble.number_of(*position))
-            .max();
+        let end = positions.iter().map(|position| self.ensemble.number_of(*position)).max();
         self.next_row = self.next_row.map(|next| next.max(end.unwrap_or(0)));
         Ok(join_parts(&positions, &ranges))
     }
@@ -103,22 +95,19 @@ impl<'a> RowSubmitter<'a> {
         }
         let template_bytes = self.template.weight();
         let (mut bytes, mut previous_request) = (0, None);
-        let fitting = tasks
-            .iter()
-            .zip(0..)
-            .take_while(|((position, body), offset)| {
-                let request = self.request_of(*position);
-                bytes += body.weight();
-                if std::mem::replace(&mut previous_request, request) != request {
-                    bytes += template_bytes;
-                }
-                // Rows matter only if the master records them under a submit. Add 1 because
-                // `number_of` counts from 1.
-                let is_next_row = self.template.submit.is_none()
-                    || self.next_row.map(|next| next + offset + 1)
-                        == Some(self.ensemble.number_of(*position));
-                is_next_row && bytes <= BODY_BYTES_MAX
-            });
+        let fitting = tasks.iter().zip(0..).take_while(|((position, body), offset)| {
+            let request = self.request_of(*position);
+            bytes += body.weight();
+            if std::mem::replace(&mut previous_request, request) != request {
+                bytes += template_bytes;
+            }
+            // Rows matter only if the master records them under a submit. Add 1 because
+            // `number_of` counts from 1.
+            let is_next_row = self.template.submit.is_none()
+                || self.next_row.map(|next| next + offset + 1)
+                    == Some(self.ensemble.number_of(*position));
+            is_next_row && bytes <= BODY_BYTES_MAX
+        });
         fitting.count()
     }
 
@@ -159,10 +148,7 @@ impl<'a> RowSubmitter<'a> {
             amends: positions
                 .iter()
                 .filter_map(|position| {
-                    options
-                        .tasks_to_amend
-                        .get(usize::try_from(*position).ok()?)
-                        .copied()
+                    options.tasks_to_amend.get(usize::try_from(*position).ok()?).copied()
                 })
                 .collect(),
             rows: row_numbers.collect(),

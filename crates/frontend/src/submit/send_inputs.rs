@@ -25,10 +25,8 @@ pub(crate) async fn send_inputs(
         let Err(error) = client.put_files(batch).await else {
             continue;
         };
-        let is_disk_full = matches!(
-            error,
-            ClientError::Transfer(TransferError::Refused(RefusalReason::Disk))
-        );
+        let is_disk_full =
+            matches!(error, ClientError::Transfer(TransferError::Refused(RefusalReason::Disk)));
         match batch {
             _ if !is_disk_full && error.changed_path().is_none() => return Err(error),
             [(digest, path)] if is_disk_full => {

@@ -45,20 +45,14 @@ impl InputBudget {
             tokio::time::sleep(GROUP_POLL_INTERVAL).await;
             self.submitted = client.pending(&self.submitted).await?.unwrap_or_default();
         }
-        let rows = UnsentRows {
-            template,
-            tasks,
-            paths: &self.paths,
-        };
+        let rows = UnsentRows { template, tasks, paths: &self.paths };
         let groups = self.groups.get_or_insert_default();
         let mut group = ReadableTasks::default();
         match groups.send_next(client, &rows).await? {
             GroupUpload::Sent(count) => group.tasks.extend(tasks.drain(..count)),
             GroupUpload::FirstRefused(error) => {
                 let (position, _) = tasks.remove(0);
-                group
-                    .unreadable
-                    .push((position, EnsembleError::NotSent(error.to_string())));
+                group.unreadable.push((position, EnsembleError::NotSent(error.to_string())));
             }
         }
         Ok(group)
@@ -73,24 +67,13 @@ struct UnsentRows<'a> {
 
 impl GroupedTasks for UnsentRows<'_> {
     fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
-        self.tasks
-            .iter()
-            .map(|(_, task)| task.files().map(|input| input.file))
+        self.tasks.iter().map(|(_, task)| task.files().map(|input| input.file))
     }
 
     fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)> {
-        let task_files = self.tasks[..count]
-            .iter()
-            .flat_map(|(_, task)| task.files());
-        let digests = self
-            .template
-            .files()
-            .chain(task_files)
-            .map(|input| input.file.digest);
+        let task_files = self.tasks[..count].iter().flat_map(|(_, task)| task.files());
+        let digests = self.template.files().chain(task_files).map(|input| input.file.digest);
         let with_path = |digest| Some((digest, self.paths.get(&digest)?.clone()));
-        BTreeSet::from_iter(digests)
-            .into_iter()
-            .filter_map(with_path)
-            .collect()
+        BTreeSet::from_iter(digests).into_iter().filter_map(with_path).collect()
     }
 }

@@ -41,9 +41,7 @@ impl SubmittedPart {
     /// Returns the part's tasks, each with its number in the ensemble.
     pub fn numbered(&self, ensemble: &Ensemble) -> Vec<(TaskId, u64)> {
         let tasks = self.ranges.iter().copied().flat_map(tasks_of);
-        tasks
-            .zip((self.first_row..).map(|at| ensemble.number_of(at)))
-            .collect()
+        tasks.zip((self.first_row..).map(|at| ensemble.number_of(at))).collect()
     }
 }
 
@@ -94,9 +92,7 @@ pub(crate) async fn submit_ensemble(
     let recorder = options.recorder.clone();
     let start_preparing = |files, rows| prepare(ensemble, recorder.clone(), files, rows);
     let mut submitter = RowSubmitter::new(client, ensemble, &template.value, options);
-    let mut rows = 0..ensemble
-        .unsubmitted_count()
-        .min(FIRST_PART_ROWS.min(part_rows_max));
+    let mut rows = 0..ensemble.unsubmitted_count().min(FIRST_PART_ROWS.min(part_rows_max));
     let clock = Clock::start();
     let mut template_sent_at = clock.now();
     let mut preparation = start_preparing(input_files, rows.clone());
@@ -112,10 +108,8 @@ pub(crate) async fn submit_ensemble(
         };
         let prepared = prepared?;
         let rows_max = ((rows.end - rows.start) * 2).min(part_rows_max);
-        let next_rows = rows.end
-            ..ensemble
-                .unsubmitted_count()
-                .min(rows.end.saturating_add(rows_max));
+        let next_rows =
+            rows.end..ensemble.unsubmitted_count().min(rows.end.saturating_add(rows_max));
         // The next part is prepared while this one is sent.
         preparation = start_preparing(files, next_rows.clone());
         let Some(send_result) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
@@ -170,9 +164,7 @@ async fn submit_group(
     if !group.unreadable.is_empty() {
         let unreadable = group.unreadable.into_iter();
         let part = SubmittedPart {
-            unreadable: unreadable
-                .map(|(row, error)| (row, error.to_string()))
-                .collect(),
+            unreadable: unreadable.map(|(row, error)| (row, error.to_string())).collect(),
             ..SubmittedPart::default()
         };
         let _sent = submitted.send(part).await;
@@ -234,11 +226,7 @@ impl FileSender<'_> {
             .as_mut()
             .filter(|budget| budget.groups.is_some() && !part.tasks.is_empty())
         {
-            Some(budget) => {
-                budget
-                    .send_group(self.client, template, &mut part.tasks)
-                    .await
-            }
+            Some(budget) => budget.send_group(self.client, template, &mut part.tasks).await,
             None => Ok(std::mem::take(part)),
         }
     }
@@ -259,8 +247,7 @@ impl FileSender<'_> {
     async fn send<T>(&mut self, prepared: &Prepared<T>) -> Result<Option<PathBuf>, ClientError> {
         self.add(prepared);
         let failures = send_inputs(self.client, &self.unsent, &prepared.source_urls).await?;
-        self.unsent
-            .retain(|(digest, _)| failures.contains_key(digest));
+        self.unsent.retain(|(digest, _)| failures.contains_key(digest));
         let Some(error) = failures.into_values().next() else {
             return Ok(None);
         };
@@ -271,11 +258,8 @@ impl FileSender<'_> {
             self.budget.as_mut().ok_or(error)?.groups = Some(InputGroups::default());
             return Ok(None);
         }
-        let changed_path = error
-            .changed_path()
-            .filter(|_| self.retries_left > 0)
-            .cloned()
-            .ok_or(error)?;
+        let changed_path =
+            error.changed_path().filter(|_| self.retries_left > 0).cloned().ok_or(error)?;
         self.retries_left -= 1;
         self.unsent.retain(|(_, path)| *path != changed_path);
         Ok(Some(changed_path))

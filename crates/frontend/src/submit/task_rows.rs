@@ -34,22 +34,12 @@ impl TaskRows {
         let mut row = submitted.first_row;
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
-            let next_index = self
-                .segments
-                .partition_point(|segment| segment.first_task < first);
-            match next_index
-                .checked_sub(1)
-                .map(|previous| &mut self.segments[previous])
-            {
+            let next_index = self.segments.partition_point(|segment| segment.first_task < first);
+            match next_index.checked_sub(1).map(|previous| &mut self.segments[previous]) {
                 Some(segment) if segment.is_followed_by(first, row) => segment.count += count,
                 Some(_) | None => self.segments.insert(
                     next_index,
-                    Segment {
-                        first_task: first,
-                        first_row: row,
-                        count,
-                        ended: 0,
-                    },
+                    Segment { first_task: first, first_row: row, count, ended: 0 },
                 ),
             }
             row += count;
@@ -59,9 +49,7 @@ impl TaskRows {
 
     /// Returns the row of a task, counted from 0.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let next_index = self
-            .segments
-            .partition_point(|segment| segment.first_task <= task);
+        let next_index = self.segments.partition_point(|segment| segment.first_task <= task);
         let segment = self.segments.get(next_index.checked_sub(1)?)?;
         let offset = task.0 - segment.first_task.0;
         (offset < segment.count).then(|| segment.first_row + offset)
@@ -70,9 +58,7 @@ impl TaskRows {
     /// Marks a task as ended. Call this only once per task. A segment is dropped when all its tasks
     /// have ended.
     pub fn mark_ended(&mut self, task: TaskId) {
-        let next_index = self
-            .segments
-            .partition_point(|segment| segment.first_task <= task);
+        let next_index = self.segments.partition_point(|segment| segment.first_task <= task);
         if let Some(index) = next_index.checked_sub(1) {
             self.segments[index].ended += 1;
             if self.segments[index].ended == self.segments[index].count {
@@ -125,14 +111,8 @@ mod tests {
             ..SubmittedPart::default()
         });
         let row_of = |task| rows.row(TaskId(task));
-        assert_eq!(
-            (row_of(4), row_of(5), row_of(8), row_of(9)),
-            (None, Some(0), Some(3), None)
-        );
-        assert_eq!(
-            (row_of(20), row_of(21), row_of(22)),
-            (Some(4), Some(5), None)
-        );
+        assert_eq!((row_of(4), row_of(5), row_of(8), row_of(9)), (None, Some(0), Some(3), None));
+        assert_eq!((row_of(20), row_of(21), row_of(22)), (Some(4), Some(5), None));
         assert_eq!(rows.ranges(), [range(5, 8), range(20, 21)]);
         for task in [21, 5, 20] {
             rows.mark_ended(TaskId(task));

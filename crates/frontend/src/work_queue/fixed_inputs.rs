@@ -43,9 +43,7 @@ impl FixedInputs {
             let is_small = metadata.is_file() && metadata.len() <= SMALL_BYTES_MAX;
             if let Some(bytes) = is_small.then(|| fs::read(path).ok()).flatten() {
                 input.source = InputSource::Bytes(self.share(path.clone(), bytes));
-                input
-                    .kind
-                    .get_or_insert(InputKind::File(attributes_of(&metadata)));
+                input.kind.get_or_insert(InputKind::File(attributes_of(&metadata)));
             } else {
                 must_wait |= metadata.is_dir() || self.must_wait_for(now_ms, &metadata);
             }
@@ -55,11 +53,7 @@ impl FixedInputs {
 
     /// Returns the cached buffer for `path` if it equals `bytes`, and caches `bytes` otherwise.
     fn share(&mut self, path: PathBuf, bytes: Vec<u8>) -> Bytes {
-        if let Some(cached) = self
-            .small_files
-            .get(&path)
-            .filter(|cached| **cached == bytes)
-        {
+        if let Some(cached) = self.small_files.get(&path).filter(|cached| **cached == bytes) {
             return cached.clone();
         }
         if self.small_files.len() >= CACHED_FILES_MAX {

@@ -47,11 +47,7 @@ impl QueueListener {
         ports: PortRange,
         name: Option<String>,
     ) -> Result<QueueListener, CallError> {
-        let ports = if ports == (0, 0) {
-            ports_from_env()?
-        } else {
-            ports
-        };
+        let ports = if ports == (0, 0) { ports_from_env()? } else { ports };
         let name = name.or_else(|| env_var("WORK_QUEUE_NAME"));
         let mut settings = MasterSettings::listening("work_queue", ports)?;
         if let Some(name) = &name {
@@ -100,11 +96,7 @@ impl QueueListener {
         } else {
             u64::MAX
         };
-        let window = DrainWindow {
-            name: name.clone(),
-            begins_ms,
-            ends_ms,
-        };
+        let window = DrainWindow { name: name.clone(), begins_ms, ends_ms };
         self.change_drains(DrainChange::Add, vec![window.clone()])?;
         self.blocked.insert(name, window);
         self.block_count += 1;
@@ -119,9 +111,7 @@ impl QueueListener {
             return self.change_drains(DrainChange::Remove, Vec::new());
         };
         let window = self.blocked.remove(name);
-        window.map_or(Ok(()), |window| {
-            self.change_drains(DrainChange::Remove, vec![window])
-        })
+        window.map_or(Ok(()), |window| self.change_drains(DrainChange::Remove, vec![window]))
     }
 
     fn change_drains(
@@ -129,9 +119,7 @@ impl QueueListener {
         change: DrainChange,
         windows: Vec<DrainWindow>,
     ) -> Result<(), CallError> {
-        self.queue
-            .request(|reply| QueueRequest::Drain(change, windows, reply))
-            .map(drop)
+        self.queue.request(|reply| QueueRequest::Drain(change, windows, reply)).map(drop)
     }
 }
 

@@ -44,10 +44,8 @@ impl Logs {
 
     pub(super) fn write_stats(&mut self, stats: &Stats) {
         self.stats_due_ms = wall_ms() + 1_000;
-        let values: Vec<String> = FIELDS
-            .split(' ')
-            .map(|name| stats.get(name).to_string())
-            .collect();
+        let values: Vec<String> =
+            FIELDS.split(' ').map(|name| stats.get(name).to_string()).collect();
         write_line(self.stats.as_ref(), format_args!("{}", values.join(" ")));
     }
 
@@ -61,10 +59,7 @@ impl Logs {
     }
 
     fn write_transaction(&self, text: Arguments<'_>) {
-        write_line(
-            self.transactions.as_ref(),
-            format_args!("{} {text}", std::process::id()),
-        );
+        write_line(self.transactions.as_ref(), format_args!("{} {text}", std::process::id()));
     }
 }
 
@@ -76,7 +71,6 @@ fn create(path: &Path, header: &str) -> Result<File, FileError> {
 
 fn write_line(file: Option<&File>, text: Arguments<'_>) {
     if let Some(mut file) = file {
-        file.write_all(format!("{} {text}\n", wall_ms() * 1_000).as_bytes())
-            .ok();
+        file.write_all(format!("{} {text}\n", wall_ms() * 1_000).as_bytes()).ok();
     }
 }

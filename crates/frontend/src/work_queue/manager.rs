@@ -109,10 +109,7 @@ impl SharedManager {
             outcome_channel: channel(),
             received_count: 0,
         };
-        Ok(SharedManager {
-            manager: Mutex::new(manager),
-            pid: std::process::id(),
-        })
+        Ok(SharedManager { manager: Mutex::new(manager), pid: std::process::id() })
     }
 
     /// Locks the manager, and processes the outcomes that have arrived.
@@ -154,9 +151,7 @@ impl SharedManager {
             drop(manager);
             let remaining =
                 timeout.saturating_sub(Duration::from_micros(clock.now().since(started_at).0));
-            queue
-                .state()
-                .wait_for_redirected(count, remaining.min(WAIT_POLL_INTERVAL))?;
+            queue.state().wait_for_redirected(count, remaining.min(WAIT_POLL_INTERVAL))?;
             if remaining.is_zero() {
                 return Ok(Waited::TimedOut);
             }
@@ -169,24 +164,16 @@ impl Manager {
     /// the task's result instead of as an error.
     pub fn submit(&mut self, spec: TaskSpec) -> Result<(u64, Amounts), CallError> {
         let (id, mut entry) = (self.next_id, self.entry_of(&spec));
-        let template = self
-            .settings
-            .template(wall_ms(), id, &spec, &entry.allocated)?;
+        let template = self.settings.template(wall_ms(), id, &spec, &entry.allocated)?;
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);
         let result = spec.translate().and_then(|(mut task, watched)| {
             let must_wait_for_upload = self.fixed_inputs.capture(wall_ms(), &mut task.inputs);
-            let ready = ReadyTask {
-                template,
-                task,
-                watched,
-            };
+            let ready = ReadyTask { template, task, watched };
             match self.category(&entry.category) {
                 category if category.is_full() => drop(category.held.insert(id, ready)),
                 _ => {
-                    entry.stage = Stage::Sent {
-                        number: self.send(id, ready)?,
-                    };
+                    entry.stage = Stage::Sent { number: self.send(id, ready)? };
                     if must_wait_for_upload {
                         self.listener.queue.request(QueueRequest::Flush)?;
                     }
@@ -235,9 +222,7 @@ impl Manager {
         let Some((entry, _)) = self.tasks.remove(id) else {
             return false;
         };
-        self.category(&entry.category)
-            .counters
-            .add("tasks_cancelled", 1);
+        self.category(&entry.category).counters.add("tasks_cancelled", 1);
         self.logs.write_task(id, format_args!("CANCELED"));
         self.send_held_tasks(&entry.category);
         true
@@ -263,11 +248,7 @@ impl Manager {
 
     /// Restarts the master to change how workers reach it. Fails once a task has been submitted.
     pub fn restart(&mut self, change: ListenerChange) -> Result<(), CallError> {
-        if self
-            .categories
-            .values()
-            .any(|category| !category.counters.is_empty())
-        {
+        if self.categories.values().any(|category| !category.counters.is_empty()) {
             return Err(CallError::invalid(
                 "set the name, password and catalog before the first task",
             ));
@@ -299,13 +280,8 @@ impl Manager {
     fn add(&mut self, entry: Entry) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        self.category(&entry.category)
-            .counters
-            .add("tasks_submitted", 1);
-        self.logs.write_task(
-            id,
-            format_args!("WAITING {}", entry.category.escape_debug()),
-        );
+        self.category(&entry.category).counters.add("tasks_submitted", 1);
+        self.logs.write_task(id, format_args!("WAITING {}", entry.category.escape_debug()));
         self.tasks.insert(id, entry);
         id
     }
@@ -314,9 +290,7 @@ impl Manager {
     fn send(&mut self, id: u64, ready: ReadyTask) -> Result<u64, CallError> {
         let queue = &self.listener.queue;
         let number = queue.state().reserve_number();
-        queue
-            .state()
-            .redirect(number, Some(self.outcome_channel.0.clone()));
+        queue.state().redirect(number, Some(self.outcome_channel.0.clone()));
         let result = queue.submit(number, &ready.template, ready.task);
         result.inspect_err(|_| queue.state().redirect(number, None))?;
         queue.watch(number, ready.watched)?;
@@ -378,10 +352,7 @@ impl Manager {
             category.sent_count -= 1;
             if self.ids_by_number.remove(&number).is_some() {
                 // Ignore errors: if the master has stopped, the task is not running anyway.
-                self.listener
-                    .queue
-                    .send(|reply| QueueRequest::Cancel(vec![number], reply))
-                    .ok();
+                self.listener.queue.send(|reply| QueueRequest::Cancel(vec![number], reply)).ok();
             }
         }
         Some(entry.category.clone())
@@ -398,10 +369,7 @@ impl Manager {
         let report = report?;
         self.category(&entry.category).counters.add_report(&report);
         let result = result_name(report.result).to_string_lossy();
-        self.logs.write_task(
-            report.id,
-            format_args!("DONE {result} {}", report.return_status),
-        );
+        self.logs.write_task(report.id, format_args!("DONE {result} {}", report.return_status));
         Some(report)
     }
 

@@ -35,14 +35,8 @@ impl OpenInputs {
                     (open_stat.dev(), open_stat.ino()) == (input_stat.dev(), input_stat.ino());
                 // The input may also be a directory that contains the open file.
                 if is_same_file || open_path.starts_with(&input_path) {
-                    let name = if is_same_file {
-                        &input_path
-                    } else {
-                        &*open_path
-                    };
-                    self.0
-                        .entry(name.clone())
-                        .or_insert_with(|| size_and_mtime(open_stat));
+                    let name = if is_same_file { &input_path } else { &*open_path };
+                    self.0.entry(name.clone()).or_insert_with(|| size_and_mtime(open_stat));
                 }
             }
         }
@@ -77,20 +71,12 @@ fn size_and_mtime(stat: &Metadata) -> SizeAndMtime {
 
 /// Returns the files that this process has open for writing.
 fn files_open_for_writing() -> Vec<(PathBuf, Metadata)> {
-    let descriptors = fs::read_dir("/proc/self/fd")
-        .into_iter()
-        .flatten()
-        .flatten();
+    let descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     // The permission bits of a link in `/proc/self/fd` show the descriptor's access mode.
     let writable_files =
         descriptors.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
     writable_files
-        .filter_map(|link| {
-            Some((
-                fs::metadata(link.path()).ok().filter(Metadata::is_file)?,
-                link,
-            ))
-        })
+        .filter_map(|link| Some((fs::metadata(link.path()).ok().filter(Metadata::is_file)?, link)))
         .filter_map(|(stat, link)| Some((fs::read_link(link.path()).ok()?, stat)))
         .collect()
 }

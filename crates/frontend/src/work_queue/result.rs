@@ -33,32 +33,19 @@ impl TaskReport {
     /// Creates the report for a task with an outcome.
     pub(super) fn of(ended: EndedTask) -> TaskReport {
         let files = &ended.downloaded;
-        let (result, return_status) = if files
-            .outputs
-            .iter()
-            .any(|output| output.name == INPUT_FAILED_MARKER)
-        {
-            // A command that creates one of the task's inputs has failed.
-            (INPUT_MISSING, 1)
-        } else {
-            result_and_status(ended.error.as_ref(), !files.missing.is_empty())
-        };
-        TaskReport {
-            result,
-            return_status,
-            ended: Some(ended),
-            ..TaskReport::default()
-        }
+        let (result, return_status) =
+            if files.outputs.iter().any(|output| output.name == INPUT_FAILED_MARKER) {
+                // A command that creates one of the task's inputs has failed.
+                (INPUT_MISSING, 1)
+            } else {
+                result_and_status(ended.error.as_ref(), !files.missing.is_empty())
+            };
+        TaskReport { result, return_status, ended: Some(ended), ..TaskReport::default() }
     }
 
     /// Creates the report for a task whose deadline has passed.
     pub(super) fn expired(ended: Option<EndedTask>) -> TaskReport {
-        TaskReport {
-            result: END_TIME,
-            return_status: KILLED,
-            ended,
-            ..TaskReport::default()
-        }
+        TaskReport { result: END_TIME, return_status: KILLED, ended, ..TaskReport::default() }
     }
 
     /// Creates the report for a task that never reached the master.
@@ -68,12 +55,7 @@ impl TaskReport {
         } else {
             (FORSAKEN, format!("{error}\n"))
         };
-        TaskReport {
-            result,
-            return_status: NOT_RUN,
-            reason: Some(reason),
-            ..TaskReport::default()
-        }
+        TaskReport { result, return_status: NOT_RUN, reason: Some(reason), ..TaskReport::default() }
     }
 
     /// Returns the task's standard output and error, or the reason why it did not run.
@@ -110,9 +92,7 @@ impl TaskReport {
             ("start", end - wall),
             ("end", end),
         ];
-        measured
-            .map(|(name, value)| (name.to_owned(), value))
-            .into()
+        measured.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
     /// Returns the limit that the task was stopped for exceeding, if any.
@@ -153,14 +133,7 @@ pub fn result_name(result: i32) -> &'static CStr {
 
 fn result_and_status(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
     if let Some(code) = error.map_or(Some(0), TaskError::exit_code) {
-        return (
-            if is_output_missing {
-                OUTPUT_MISSING
-            } else {
-                SUCCESS
-            },
-            code,
-        );
+        return (if is_output_missing { OUTPUT_MISSING } else { SUCCESS }, code);
     }
     match error {
         Some(TaskError::Failed(Failure::Signal(signal))) => (SIGNAL, *signal),
@@ -225,27 +198,15 @@ mod tests {
             (Some(Failure::Exit(7)), false, (SUCCESS, 7)),
             (Some(Failure::NotFound), false, (SUCCESS, 127)),
             (Some(Failure::Exit(7)), true, (OUTPUT_MISSING, 7)),
-            (
-                Some(Failure::OutputMissing(name())),
-                true,
-                (OUTPUT_MISSING, 0),
-            ),
-            (
-                Some(Failure::InputMissing(name())),
-                false,
-                (INPUT_MISSING, -1),
-            ),
+            (Some(Failure::OutputMissing(name())), true, (OUTPUT_MISSING, 0)),
+            (Some(Failure::InputMissing(name())), false, (INPUT_MISSING, -1)),
             (Some(Failure::TimeLimit), false, (MAX_RUN_TIME, 9)),
             (Some(Failure::Signal(15)), false, (SIGNAL, 15)),
             (Some(Failure::Cancelled), false, (UNKNOWN, -1)),
         ];
         for (failure, is_output_missing, expected) in cases {
             let error = failure.map(TaskError::Failed);
-            assert_eq!(
-                result_and_status(error.as_ref(), is_output_missing),
-                expected,
-                "{error:?}"
-            );
+            assert_eq!(result_and_status(error.as_ref(), is_output_missing), expected, "{error:?}");
         }
     }
 }

@@ -91,9 +91,7 @@ impl Settings {
 
     /// Sets the minimum, default or maximum resources.
     pub fn set_bound(&mut self, category: Option<String>, bound: Bound, amounts: &Amounts) {
-        self.scope_mut(category)
-            .bounds
-            .insert(bound, valid_amounts(amounts));
+        self.scope_mut(category).bounds.insert(bound, valid_amounts(amounts));
     }
 
     /// Sets a tuning parameter, and returns whether the name is known. The parameters listed in the
@@ -124,9 +122,7 @@ impl Settings {
             Some(_) => &[Bound::Max],
         };
         let amounts_for = |bound: &'static Bound| {
-            self.scopes(task)
-                .filter_map(move |scope| scope.bounds.get(bound))
-                .flatten()
+            self.scopes(task).filter_map(move |scope| scope.bounds.get(bound)).flatten()
         };
         for (name, value) in defaults.iter().flat_map(amounts_for) {
             amounts.entry(name.clone()).or_insert(*value);
@@ -136,14 +132,10 @@ impl Settings {
             *amount = amount.max(*minimum);
         }
         for (name, maximum) in amounts_for(&Bound::Max) {
-            amounts
-                .entry(name.clone())
-                .and_modify(|amount| *amount = amount.min(*maximum));
+            amounts.entry(name.clone()).and_modify(|amount| *amount = amount.min(*maximum));
         }
         let has_gpus = amounts.get("gpus").is_some_and(|gpus| *gpus > 0.0);
-        amounts
-            .entry("cores".to_owned())
-            .or_insert(if has_gpus { 0.0 } else { 1.0 });
+        amounts.entry("cores".to_owned()).or_insert(if has_gpus { 0.0 } else { 1.0 });
         amounts
     }
 
@@ -156,19 +148,14 @@ impl Settings {
         allocated: &Amounts,
     ) -> Result<Template, CallError> {
         let amount = |name: &str| allocated.get(name).copied().unwrap_or(0.0);
-        let until_deadline = task
-            .end_ms
-            .map(|end_ms| end_ms.saturating_sub(now_ms).div_ceil(1_000).max(1) as f64);
-        let limits = [task.time_limit_s, Some(amount("wall_time")), until_deadline]
-            .into_iter()
-            .flatten();
-        let limit = limits
-            .filter(|limit| *limit > 0.0 && *limit < TIME_LIMIT_MAX_S)
-            .reduce(f64::min);
-        let fast_abort = self
-            .scopes(task)
-            .find_map(|scope| scope.fast_abort)
-            .filter(|factor| *factor > 0.0);
+        let until_deadline =
+            task.end_ms.map(|end_ms| end_ms.saturating_sub(now_ms).div_ceil(1_000).max(1) as f64);
+        let limits =
+            [task.time_limit_s, Some(amount("wall_time")), until_deadline].into_iter().flatten();
+        let limit =
+            limits.filter(|limit| *limit > 0.0 && *limit < TIME_LIMIT_MAX_S).reduce(f64::min);
+        let fast_abort =
+            self.scopes(task).find_map(|scope| scope.fast_abort).filter(|factor| *factor > 0.0);
         let default_algorithm = if task.preferred.is_empty() {
             Algorithm::FirstCome
         } else {
@@ -200,10 +187,7 @@ impl Settings {
                 .flat_map(|feature| feature.split_ascii_whitespace())
                 .map(str::to_owned)
                 .collect(),
-            allocation: self
-                .allocation(task)
-                .and_then(AllocationMode::named)
-                .unwrap_or_default(),
+            allocation: self.allocation(task).and_then(AllocationMode::named).unwrap_or_default(),
             ..default_template()
         };
         if let Some(call) = &task.call {
@@ -214,10 +198,7 @@ impl Settings {
 
     fn environment(&self, task: &TaskSpec) -> Vec<(String, String)> {
         let variables = task.environment.clone();
-        variables
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
-            .collect()
+        variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
     /// Converts a Work Queue priority to an integer. Normally the result is in thousandths. In LIFO
@@ -237,10 +218,7 @@ impl Settings {
 
     /// Returns the settings of a task's category, followed by the queue-wide settings.
     fn scopes(&self, task: &TaskSpec) -> impl Iterator<Item = &CategorySettings> {
-        self.categories
-            .get(&task.category)
-            .into_iter()
-            .chain([&self.queue_wide])
+        self.categories.get(&task.category).into_iter().chain([&self.queue_wide])
     }
 
     fn scope_mut(&mut self, category: Option<String>) -> &mut CategorySettings {
@@ -288,10 +266,7 @@ mod tests {
     use super::*;
 
     fn template(settings: &Settings, category: &str) -> Template {
-        let task = TaskSpec {
-            category: category.to_owned(),
-            ..TaskSpec::default()
-        };
+        let task = TaskSpec { category: category.to_owned(), ..TaskSpec::default() };
         settings
             .template(0, 1, &task, &settings.allocate(&task))
             .expect("the settings give a valid template")

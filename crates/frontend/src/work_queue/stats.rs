@@ -53,10 +53,7 @@ impl Stats {
 
     /// Returns the fields without aliases.
     pub(super) fn fields(&self) -> Map<String, Value> {
-        FIELDS
-            .split(' ')
-            .map(|name| (name.to_owned(), self.get(name).into()))
-            .collect()
+        FIELDS.split(' ').map(|name| (name.to_owned(), self.get(name).into())).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -115,10 +112,7 @@ impl Stats {
         self.add("max_cores", slots().max().unwrap_or(0));
         self.add("min_cores", slots().min().unwrap_or(0));
         self.add("bytes_sent", links().map(|link| link.sent_bytes).sum());
-        self.add(
-            "bytes_received",
-            links().map(|link| link.received_bytes).sum(),
-        );
+        self.add("bytes_received", links().map(|link| link.received_bytes).sum());
     }
 }
 
@@ -129,11 +123,7 @@ impl Manager {
         }
         let status = self.listener.queue.request(QueueRequest::Status)?;
         let mut stats = Stats::default();
-        for (name, amount) in self
-            .categories
-            .values()
-            .flat_map(|category| &category.counters.0)
-        {
+        for (name, amount) in self.categories.values().flat_map(|category| &category.counters.0) {
             stats.add(name, *amount);
         }
         stats.add_workers(&status, scope);
@@ -145,10 +135,7 @@ impl Manager {
         stats.add("tasks_dispatched", status.tasks.attempts);
         stats.add("workers_blocked", self.listener.block_count);
         stats.add("time_when_started", self.started_ms * 1_000);
-        stats.add(
-            "time_application",
-            wall_ms().saturating_sub(self.started_ms) * 1_000,
-        );
+        stats.add("time_application", wall_ms().saturating_sub(self.started_ms) * 1_000);
         stats.add("port", self.listener.queue.address().port().into());
         Ok(stats)
     }
@@ -160,23 +147,14 @@ impl Manager {
             return Ok(minimum - self.tasks.open_count());
         }
         let stats = self.stats(StatsScope::Master)?;
-        Ok(minimum
-            .max(stats.get("total_cores"))
-            .saturating_sub(stats.get("tasks_waiting")))
+        Ok(minimum.max(stats.get("total_cores")).saturating_sub(stats.get("tasks_waiting")))
     }
 
     fn category_stats(&self, name: &str) -> Result<Stats, CallError> {
-        let counters = self
-            .categories
-            .get(name)
-            .map(|category| category.counters.0.clone());
+        let counters = self.categories.get(name).map(|category| category.counters.0.clone());
         let mut stats = Stats(counters.unwrap_or_default());
-        let category_tasks = || {
-            self.tasks
-                .entries()
-                .iter()
-                .filter(|(_, entry)| entry.category == name)
-        };
+        let category_tasks =
+            || self.tasks.entries().iter().filter(|(_, entry)| entry.category == name);
         let running = self.find_running(category_tasks().map(|(_, entry)| entry))?;
         for (id, entry) in category_tasks() {
             let fields = match entry.stage {
@@ -228,10 +206,7 @@ const ALIASES: [(&str, &str); 28] = [
     ("total_good_transfer_time", "time_send_good"),
     ("total_execute_time", "time_workers_execute"),
     ("total_good_execute_time", "time_workers_execute_good"),
-    (
-        "total_exhausted_execute_time",
-        "time_workers_execute_exhaustion",
-    ),
+    ("total_exhausted_execute_time", "time_workers_execute_exhaustion"),
     ("total_bytes_sent", "bytes_sent"),
     ("total_bytes_received", "bytes_received"),
 ];

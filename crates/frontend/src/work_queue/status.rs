@@ -15,10 +15,7 @@ impl Manager {
     pub fn task_state(&self, id: u64) -> Result<i32, CallError> {
         Ok(match self.tasks.entries().get(&id) {
             None => UNKNOWN,
-            Some(Entry {
-                stage: Stage::Ended { .. },
-                ..
-            }) => RETRIEVED,
+            Some(Entry { stage: Stage::Ended { .. }, .. }) => RETRIEVED,
             Some(entry) if self.find_running([entry])?.is_empty() => READY,
             Some(_) => RUNNING,
         })
@@ -37,10 +34,8 @@ impl Manager {
             "task" | "tasks" => self.task_rows(),
             "worker" | "workers" => Ok(self.worker_rows()?.into()),
             "category" | "categories" => {
-                let used_categories = self
-                    .categories
-                    .iter()
-                    .filter(|(_, category)| !category.counters.is_empty());
+                let used_categories =
+                    self.categories.iter().filter(|(_, category)| !category.counters.is_empty());
                 let rows = used_categories.map(|(name, _)| {
                     let mut row = Value::from(self.stats(StatsScope::Category(name))?.fields());
                     row["category"] = json!(name);
@@ -57,11 +52,7 @@ impl Manager {
     /// Counts the workers and foremen, grouped by their number of cores.
     pub fn workers_by_cores(&self) -> Result<BTreeMap<u64, u64>, CallError> {
         let mut counts = BTreeMap::new();
-        for cores in self
-            .worker_rows()?
-            .iter()
-            .filter_map(|row| row["cores_total"].as_u64())
-        {
+        for cores in self.worker_rows()?.iter().filter_map(|row| row["cores_total"].as_u64()) {
             *counts.entry(cores).or_default() += 1;
         }
         Ok(counts)
@@ -69,11 +60,7 @@ impl Manager {
 
     /// Returns the number of workers with this name.
     pub fn workers_named(&self, name: &str) -> Result<usize, CallError> {
-        Ok(self
-            .worker_rows()?
-            .iter()
-            .filter(|row| row["hostname"] == name)
-            .count())
+        Ok(self.worker_rows()?.iter().filter(|row| row["hostname"] == name).count())
     }
 
     /// Returns the ids of the tasks in `entries` that are leased to a worker or foreman.
@@ -90,10 +77,7 @@ impl Manager {
             .listener
             .queue
             .request(|reply| QueueRequest::FindRunning(numbers.collect(), reply))?;
-        Ok(running
-            .iter()
-            .filter_map(|number| self.ids_by_number.get(number).copied())
-            .collect())
+        Ok(running.iter().filter_map(|number| self.ids_by_number.get(number).copied()).collect())
     }
 
     fn task_rows(&self) -> Result<Value, CallError> {
@@ -119,26 +103,22 @@ impl Manager {
     /// Returns one JSON object for each worker or foreman directly below the master.
     fn worker_rows(&self) -> Result<Vec<Value>, CallError> {
         let status = self.listener.queue.request(QueueRequest::Status)?;
-        let rows = status
-            .links
-            .iter()
-            .filter(|link| link.is_below)
-            .map(|link| {
-                let mut row = json!({
-                    "hostname": link.peer.name,
-                    "site": link.peer.site,
-                    "foreman": link.peer.role == Role::Foreman,
-                    "cores_total": link.slots,
-                    "tasks_running": link.leased,
-                    "total_bytes_sent": link.sent_bytes,
-                    "total_bytes_received": link.received_bytes,
-                });
-                if link.peer.role == Role::Foreman {
-                    let site = status.sites.iter().find(|site| site.peer == link.peer);
-                    row["workers"] = json!(site.map_or(0, |site| site.below));
-                }
-                row
+        let rows = status.links.iter().filter(|link| link.is_below).map(|link| {
+            let mut row = json!({
+                "hostname": link.peer.name,
+                "site": link.peer.site,
+                "foreman": link.peer.role == Role::Foreman,
+                "cores_total": link.slots,
+                "tasks_running": link.leased,
+                "total_bytes_sent": link.sent_bytes,
+                "total_bytes_received": link.received_bytes,
             });
+            if link.peer.role == Role::Foreman {
+                let site = status.sites.iter().find(|site| site.peer == link.peer);
+                row["workers"] = json!(site.map_or(0, |site| site.below));
+            }
+            row
+        });
         Ok(rows.collect())
     }
 }

@@ -144,18 +144,15 @@ impl TaskSpec {
 /// # Errors
 /// Fails if the name is not within the sandbox.
 pub fn remote_name(local: &str, remote: Option<&str>) -> Result<String, CallError> {
-    let name = remote
-        .or_else(|| local.trim_end_matches('/').rsplit('/').next())
-        .unwrap_or_default();
+    let name =
+        remote.or_else(|| local.trim_end_matches('/').rsplit('/').next()).unwrap_or_default();
     if name.starts_with('/') {
         return Err(CallError::invalid(format!(
             "{name:?} is absolute; the name of a file in a task's directory is relative"
         )));
     }
     if name.is_empty() || name.split('/').any(|part| part == "..") {
-        return Err(CallError::invalid(format!(
-            "{name:?} leads out of a task's directory"
-        )));
+        return Err(CallError::invalid(format!("{name:?} leads out of a task's directory")));
     }
     Ok(name.to_owned())
 }
@@ -196,9 +193,7 @@ fn return_when(flags: i32) -> ReturnWhen {
 fn read_piece(path: &Path, first: u64, last: Option<u64>) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(first))?;
-    let length = last.map_or(u64::MAX, |last| {
-        last.saturating_sub(first).saturating_add(1)
-    });
+    let length = last.map_or(u64::MAX, |last| last.saturating_sub(first).saturating_add(1));
     let mut bytes = Vec::new();
     file.take(length).read_to_end(&mut bytes)?;
     Ok(bytes)

@@ -48,8 +48,7 @@ pub(super) enum Stage {
 impl TaskTable {
     pub fn insert(&mut self, id: u64, entry: Entry) {
         self.by_tag.extend(entry.tag.clone().map(|tag| (tag, id)));
-        self.by_deadline
-            .extend(entry.end_ms.map(|end_ms| (end_ms, id)));
+        self.by_deadline.extend(entry.end_ms.map(|end_ms| (end_ms, id)));
         self.entries.insert(id, entry);
     }
 
@@ -58,9 +57,7 @@ impl TaskTable {
     }
 
     pub fn mark_sent(&mut self, id: u64, number: u64) {
-        self.entries
-            .entry(id)
-            .and_modify(|entry| entry.stage = Stage::Sent { number });
+        self.entries.entry(id).and_modify(|entry| entry.stage = Stage::Sent { number });
     }
 
     /// Marks a task as ended, and stores its report until the application collects it.
@@ -72,17 +69,9 @@ impl TaskTable {
         let sequence = self.last_sequence;
         entry.stage = Stage::Ended { place: sequence };
         self.by_deadline.remove(&(entry.end_ms.unwrap_or(0), id));
-        self.sequences_by_tag
-            .extend(entry.tag.clone().map(|tag| (tag, sequence)));
+        self.sequences_by_tag.extend(entry.tag.clone().map(|tag| (tag, sequence)));
         let allocated = entry.allocated.clone();
-        self.reports.insert(
-            sequence,
-            TaskReport {
-                id,
-                allocated,
-                ..report
-            },
-        );
+        self.reports.insert(sequence, TaskReport { id, allocated, ..report });
     }
 
     /// Removes a task; returns it with its report, if it has ended.
@@ -109,9 +98,7 @@ impl TaskTable {
     /// Returns the task that ended first. If `tag` is given, only tasks with that tag count.
     pub fn first_ended(&self, tag: Option<&str>) -> Option<u64> {
         let report = match tag {
-            Some(tag) => self
-                .reports
-                .get(&first_with_tag(&self.sequences_by_tag, tag)?),
+            Some(tag) => self.reports.get(&first_with_tag(&self.sequences_by_tag, tag)?),
             None => self.reports.values().next(),
         };
         report.map(|report| report.id)

@@ -145,11 +145,7 @@ impl LeasesAhead {
             let threshold = (waiting_priority, TaskId(0));
             let unblocked = site.outranked.split_off(&threshold).into_iter();
             self.candidates.extend(unblocked.map(|(_, task)| task));
-            if site
-                .unrecalled
-                .first()
-                .is_some_and(|first| *first < threshold)
-            {
+            if site.unrecalled.first().is_some_and(|first| *first < threshold) {
                 let kept = site.unrecalled.split_off(&threshold);
                 let lower = std::mem::replace(&mut site.unrecalled, kept).into_iter();
                 recalled.push((*child, Vec::from_iter(lower.map(|(_, task)| task))));
@@ -221,10 +217,7 @@ fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -
     described.map_or((0, 0), |(template, open)| {
         let needs_template = predecessor_template != Some(open.template);
         let template_bytes = if needs_template { template.weight() } else { 0 };
-        (
-            template.policy.priority,
-            template_bytes + open.body.weight(),
-        )
+        (template.policy.priority, template_bytes + open.body.weight())
     })
 }
 

@@ -105,19 +105,12 @@ impl Histogram {
             AllocationMode::MinWaste => Some(totals.wall_ms),
             AllocationMode::MaxThroughput => Some(totals.tasks),
         };
-        let total: u64 = self
-            .counts
-            .values()
-            .filter_map(|counts| weight(*counts))
-            .sum();
+        let total: u64 = self.counts.values().filter_map(|counts| weight(*counts)).sum();
         let mut rerun_weight = total;
         let costs = self.counts.iter().filter_map(|(amount, counts)| {
             rerun_weight -= weight(*counts)?;
             let first_attempt_cost = u128::from(*amount) * u128::from(total);
-            Some((
-                first_attempt_cost + u128::from(greatest) * u128::from(rerun_weight),
-                *amount,
-            ))
+            Some((first_attempt_cost + u128::from(greatest) * u128::from(rerun_weight), *amount))
         });
         Some(costs.min().map_or(greatest, |(_, amount)| amount))
     }
@@ -161,10 +154,7 @@ mod tests {
     }
 
     fn memory(usage: &CategoryUsage, mode: AllocationMode, requested: u64) -> u64 {
-        let requested = Resources {
-            memory_bytes: requested * MIB,
-            ..Resources::cores(1)
-        };
+        let requested = Resources { memory_bytes: requested * MIB, ..Resources::cores(1) };
         usage.allocation(mode, &requested).memory_bytes / MIB
     }
 
@@ -190,24 +180,14 @@ mod tests {
     fn memory_is_capped_by_the_request_and_cores_follow_usage() {
         let mut usage = usage(&[(5, 300, 10)]);
         assert_eq!(memory(&usage, AllocationMode::Max, 200), 200);
-        assert_eq!(
-            usage
-                .allocation(AllocationMode::Max, &Resources::cores(4))
-                .cores_milli,
-            1_000
-        );
+        assert_eq!(usage.allocation(AllocationMode::Max, &Resources::cores(4)).cores_milli, 1_000);
         // So far every task has used one core. This task uses 3.5 cores, which rounds up to 4.
         usage.add(&ResourceUsage {
             wall: Span::secs(10),
             cpu: Span::secs(35),
             ..ResourceUsage::default()
         });
-        assert_eq!(
-            usage
-                .allocation(AllocationMode::Max, &Resources::cores(1))
-                .cores_milli,
-            4_000
-        );
+        assert_eq!(usage.allocation(AllocationMode::Max, &Resources::cores(1)).cores_milli, 4_000);
     }
 
     #[test]

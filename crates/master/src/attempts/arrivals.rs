@@ -131,8 +131,7 @@ impl Arrivals {
             {
                 let files = result.ran.files();
                 for file in files.filter(|file| result.missing.contains(&file.digest)) {
-                    self.fetches
-                        .start(result.link, file, Urgency::default(), Some(task), out);
+                    self.fetches.start(result.link, file, Urgency::default(), Some(task), out);
                 }
             }
         }

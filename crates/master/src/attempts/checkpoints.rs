@@ -44,10 +44,9 @@ impl BackOffs {
 
     /// Returns when the earliest back-off ends.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.0.first().map(|(at, _)| Deadline {
-            at: *at,
-            why: "a task without a new checkpoint runs again",
-        })
+        self.0
+            .first()
+            .map(|(at, _)| Deadline { at: *at, why: "a task without a new checkpoint runs again" })
     }
 
     /// Returns whether `task` is waiting for its back-off to end.
@@ -59,9 +58,7 @@ impl BackOffs {
 /// Returns whether a result is an interruption from which the task can resume.
 pub(crate) fn is_interruption(state: &DurableState, task: TaskId, run_result: &RunResult) -> bool {
     run_result.is_interrupted()
-        && state
-            .task_with_template(task)
-            .is_some_and(|(template, _)| template.checkpoint)
+        && state.task_with_template(task).is_some_and(|(template, _)| template.checkpoint)
 }
 
 /// Frees the slot of an interrupted attempt, records what it has saved, and lets its task run again.
@@ -80,9 +77,7 @@ pub(crate) fn continue_task(
     if leases.sched.is_aborted(attempt.key) {
         leases.counts.add_loss(Loss::FastAbort);
     }
-    leases
-        .sched
-        .interrupt(attempt.key, run_result.measured.wall);
+    leases.sched.interrupt(attempt.key, run_result.measured.wall);
     // If the task is being cancelled, end it with this result, so that the user gets the saved
     // files.
     if leases.stopping.contains(task) {
@@ -91,9 +86,8 @@ pub(crate) fn continue_task(
     let Some((template, open_task)) = journal.state().task_with_template(task) else {
         return Ok(());
     };
-    let checkpoint_name = declared_checkpoint_files(template, open_task)
-        .next()
-        .map(|file| file.name.clone());
+    let checkpoint_name =
+        declared_checkpoint_files(template, open_task).next().map(|file| file.name.clone());
     let CheckpointUpdate { next, has_saved } = next_checkpoint(template, open_task, run_result);
     record_checkpoint(journal, task, next, out)?;
     let live = leases.tasks.or_default(task);
@@ -114,11 +108,7 @@ pub(crate) fn continue_task(
         delay = Some(Span(FIRST_BACK_OFF.0 << live.unsaved_restarts));
         live.unsaved_restarts += 1;
     }
-    let event = if has_saved {
-        TaskEvent::Interrupted
-    } else {
-        TaskEvent::SavedNothing
-    };
+    let event = if has_saved { TaskEvent::Interrupted } else { TaskEvent::SavedNothing };
     leases.history.add(now, task, event(attempt.attempt_no));
     let cause = "interrupted";
     journal.log(LogEvent::Repeated { task, cause }, out);
@@ -141,10 +131,9 @@ pub(crate) fn keep_for_retry(
     };
     // Reset the time counted against the time limit, so that the next attempt gets the whole limit.
     let next = newer_checkpoint(open_task, run_result).or(open_task.body.checkpoint());
-    if let Some(next) = next.map(|checkpoint| Checkpoint {
-        charged_time: Span::ZERO,
-        ..checkpoint.clone()
-    }) {
+    if let Some(next) =
+        next.map(|checkpoint| Checkpoint { charged_time: Span::ZERO, ..checkpoint.clone() })
+    {
         // Ignore the error: if the new checkpoint is too large, the previous one is kept.
         record_checkpoint(journal, task, next, out).ok();
     }
@@ -168,10 +157,7 @@ pub(crate) fn finalize_checkpoint(
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
-    let saved = Checkpoint {
-        is_final: true,
-        ..saved.clone()
-    };
+    let saved = Checkpoint { is_final: true, ..saved.clone() };
     journal.record(MasterEvent::Checkpointed(task, Box::new(saved)), out);
     true
 }
@@ -184,14 +170,8 @@ pub(crate) fn cancelled_outcome(
 ) -> Option<OutcomeKind> {
     let saved = state.open.get(&task)?.body.checkpoint()?;
     let run_result = saved.layout.is_some().then(|| cancelled_run(saved))?;
-    let attempt_no = AttemptNo {
-        epoch: state.epoch,
-        n: attempts,
-    };
-    Some(OutcomeKind::Ran {
-        attempt_no,
-        ran: Arc::new(run_result),
-    })
+    let attempt_no = AttemptNo { epoch: state.epoch, n: attempts };
+    Some(OutcomeKind::Ran { attempt_no, ran: Arc::new(run_result) })
 }
 
 fn record_checkpoint(
@@ -229,10 +209,7 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
         RunResult::without_run(CHECKPOINT_WORKER_NAME.to_owned(), Err(Failure::Cancelled));
     run_result.measured.wall = saved.run_time;
     (run_result.stdout, run_result.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
-    run_result.outputs = saved.files[..returned_count]
-        .iter()
-        .map(returned_file)
-        .collect();
+    run_result.outputs = saved.files[..returned_count].iter().map(returned_file).collect();
     run_result
 }
 
@@ -244,10 +221,7 @@ fn returned_file(saved: &InputFile) -> ReturnedFile {
             ReturnedFile::archive(name, saved.file)
         }
         InputKind::File(attributes) => plain_file.with_attributes(attributes),
-        InputKind::Program => ReturnedFile {
-            executable: true,
-            ..plain_file
-        },
+        InputKind::Program => ReturnedFile { executable: true, ..plain_file },
         InputKind::Data => plain_file,
     }
 }
@@ -271,41 +245,25 @@ fn next_checkpoint(
         // progress. A task that runs in place (in the user's directory) returns no files in that
         // version, so always assume that it has made progress.
         let mut next = previous.clone();
-        next.merge(&Vec::from_iter(
-            run_result.outputs.iter().map(ReturnedFile::to_input),
-        ));
+        next.merge(&Vec::from_iter(run_result.outputs.iter().map(ReturnedFile::to_input)));
         let has_new_file = next.files.iter().any(|file| {
-            !previous
-                .files
-                .iter()
-                .any(|old| (&old.name, old.file) == (&file.name, file.file))
+            !previous.files.iter().any(|old| (&old.name, old.file) == (&file.name, file.file))
         });
         next.run_time = previous.run_time + wall;
         return if has_new_file {
-            CheckpointUpdate {
-                next,
-                has_saved: true,
-            }
+            CheckpointUpdate { next, has_saved: true }
         } else {
-            CheckpointUpdate {
-                next: previous,
-                has_saved: template.in_place.is_some(),
-            }
+            CheckpointUpdate { next: previous, has_saved: template.in_place.is_some() }
         };
     }
     let next = previous.after_interruption(template.checkpoint_interval, run_result);
-    CheckpointUpdate {
-        next,
-        has_saved: run_result.checkpoint().is_some(),
-    }
+    CheckpointUpdate { next, has_saved: run_result.checkpoint().is_some() }
 }
 
 /// Returns an attempt's snapshot if it is newer than the task's checkpoint. The check is needed
 /// because a report may be repeated after a restart.
 fn newer_checkpoint<'a>(open_task: &OpenTask, run_result: &'a RunResult) -> Option<&'a Checkpoint> {
-    run_result
-        .checkpoint()
-        .filter(|new| new.run_time > open_task.body.saved_time())
+    run_result.checkpoint().filter(|new| new.run_time > open_task.body.saved_time())
 }
 
 /// Returns a task's declared checkpoint files. Version 8 of the wire protocol declares them as

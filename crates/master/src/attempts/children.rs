@@ -136,9 +136,7 @@ impl Attempts {
         let live = leases.tasks.or_default(key.task);
         live.stage = TaskStage::Leased { attempt_no, child };
         live.clock = RunClock::start(now, reported.run_time);
-        leases
-            .history
-            .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
+        leases.history.add(now, key.task, TaskEvent::Adopted(attempt_no, child));
         leases.note_predecessor_at(journal.state(), key.task, child);
         leases.ahead.check_successors_of(key.task);
     }
@@ -188,9 +186,7 @@ impl Attempts {
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.hold_ahead(journal.state(), key.task, attempt_no, child);
-        leases
-            .history
-            .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
+        leases.history.add(now, key.task, TaskEvent::Adopted(attempt_no, child));
         if reported.run_time > Span::ZERO {
             self.promote_lease_ahead(now, journal, key.task, out);
             self.leases.tasks.or_default(key.task).clock = RunClock::start(now, reported.run_time);
@@ -212,9 +208,7 @@ pub(crate) fn disconnect_child(
         let live = leases.tasks.get(key.task);
         Span(live.map_or(0, |live| live.clock.read(now).0.saturating_sub(saved)))
     };
-    leases
-        .children
-        .disconnect(now, link, &mut leases.sched, unsaved_time_of)
+    leases.children.disconnect(now, link, &mut leases.sched, unsaved_time_of)
 }
 
 /// Journals that a removed child holds no leases, so that the master does not wait for it after a

@@ -97,10 +97,7 @@ pub(crate) fn unwritten_destinations<'a>(
 impl DataWrites {
     /// Queues a task, unless its writes have begun.
     pub(super) fn add(&mut self, task: TaskId, first_destination: &SiteDestination) {
-        let site = self
-            .sites
-            .entry(first_destination.place.site.clone())
-            .or_default();
+        let site = self.sites.entry(first_destination.place.site.clone()).or_default();
         if !site.active.contains_key(&task) {
             site.waiting.insert(task);
             self.next_request_at = Some(Time(0));
@@ -126,13 +123,8 @@ impl DataWrites {
         answer: DataWritten,
     ) -> Option<(FileRef, DataPlace)> {
         let (task, index) = *self.pending_requests.get(&answer.ask)?;
-        let files = self
-            .sites
-            .values_mut()
-            .find_map(|site| site.active.get_mut(&task))?;
-        let file = files
-            .get_mut(index)
-            .filter(|file| file.pending_link == Some(link))?;
+        let files = self.sites.values_mut().find_map(|site| site.active.get_mut(&task))?;
+        let file = files.get_mut(index).filter(|file| file.pending_link == Some(link))?;
         self.pending_requests.remove(&answer.ask);
         file.accept_answer(now, answer.result);
         (file.step == Step::Ended(Ok(())))
@@ -145,10 +137,7 @@ impl DataWrites {
             self.accept_answer(
                 now,
                 link,
-                DataWritten {
-                    ask: request_id,
-                    result: Err(WriteFailure::NoSite),
-                },
+                DataWritten { ask: request_id, result: Err(WriteFailure::NoSite) },
             );
         }
     }
@@ -162,10 +151,8 @@ impl DataWrites {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        self.next_request_at.map(|at| Deadline {
-            at,
-            why: "an output is to be written to a site's storage",
-        })
+        self.next_request_at
+            .map(|at| Deadline { at, why: "an output is to be written to a site's storage" })
     }
 }
 
@@ -178,12 +165,8 @@ impl Leases {
         out: &mut Vec<Effect>,
     ) -> Vec<TaskId> {
         let (state, mut ended) = (journal.state(), Vec::new());
-        let DataWrites {
-            sites,
-            pending_requests,
-            last_sequence,
-            next_request_at: due,
-        } = &mut self.writes;
+        let DataWrites { sites, pending_requests, last_sequence, next_request_at: due } =
+            &mut self.writes;
         *due = None;
         sites.retain(|_, site| !site.active.is_empty() || !site.waiting.is_empty());
         for site in sites.values_mut() {
@@ -233,10 +216,7 @@ impl Leases {
                         out.push(send_after(
                             journal.last(),
                             link,
-                            WriteData {
-                                ask: request_id,
-                                ..request
-                            },
+                            WriteData { ask: request_id, ..request },
                         ));
                     }
                 }
@@ -266,11 +246,8 @@ fn plan_writes(
     let mut writes = Vec::new();
     for destination in unwritten_destinations(state, task, &result.ran) {
         let is_other_site = children.link_to_site(&destination.place.site) != Some(result.link);
-        let first_step = if ran_under_foreman && is_other_site {
-            Step::Locate
-        } else {
-            Step::Write
-        };
+        let first_step =
+            if ran_under_foreman && is_other_site { Step::Locate } else { Step::Write };
         for (output, place) in destination.files_of(&result.ran) {
             let version = FileVersion {
                 file: output.file,
@@ -313,10 +290,7 @@ fn complete_result(
         let Step::Ended(Err(cause)) = file.step else {
             return None;
         };
-        Some(Failure::NotStored(
-            Box::new(file.destination.clone()),
-            cause,
-        ))
+        Some(Failure::NotStored(Box::new(file.destination.clone()), cause))
     });
     // A destination with no files is not an error if the result has an archive, because empty
     // directories and symbolic links are transferred in one.
@@ -360,10 +334,7 @@ impl OutputWrite {
             Step::Write => (&self.destination.site, Some(self.write.clone())),
             Step::WriteAtSource(bucket) => (
                 &children.peer_of(result.child)?.site,
-                Some(FileWrite {
-                    bucket: Some(bucket),
-                    ..self.write.clone()
-                }),
+                Some(FileWrite { bucket: Some(bucket), ..self.write.clone() }),
             ),
         };
         self.pending_link = children.link_to_site(site);
@@ -371,18 +342,14 @@ impl OutputWrite {
             self.last_failure = Some(WriteFailure::NoSite);
             return None;
         };
-        self.last_failure
-            .take_if(|failure| *failure == WriteFailure::NoSite);
+        self.last_failure.take_if(|failure| *failure == WriteFailure::NoSite);
         let request = WriteData {
             ask: 0,
             master: state.master,
             person: state
                 .task_with_template(version.task)
                 .and_then(|(template, _)| template.submitter.clone()),
-            place: DataPlace {
-                site: site.clone(),
-                path: self.destination.path.clone(),
-            },
+            place: DataPlace { site: site.clone(), path: self.destination.path.clone() },
             write: write.map(Box::new),
             check: None,
         };
@@ -403,11 +370,7 @@ impl OutputWrite {
             // ends.
             (step, Err(cause @ (NoSite | NoContents))) => {
                 (self.not_before, self.last_failure) = (now + RESEND_DELAY, Some(cause));
-                if cause == NoContents {
-                    Step::Relay
-                } else {
-                    step
-                }
+                if cause == NoContents { Step::Relay } else { step }
             }
             (step, Err(cause @ (NoRoom | Storage | CacheFull)))
                 if self.tries + 1 < WRITE_TRIES_MAX =>

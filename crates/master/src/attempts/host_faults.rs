@@ -31,17 +31,9 @@ impl Attempts {
         };
         // A task that is being cancelled must not move. Other tasks may move to any host of the
         // project.
-        let scope = if leases.stopping.contains(task) {
-            MoveScope::None
-        } else {
-            MoveScope::Project
-        };
-        let host_run = HostRun {
-            ran: &run.ran,
-            template,
-            body: &open_task.body,
-            scope,
-        };
+        let scope =
+            if leases.stopping.contains(task) { MoveScope::None } else { MoveScope::Project };
+        let host_run = HostRun { ran: &run.ran, template, body: &open_task.body, scope };
         let verdict = leases.sched.judge_host(now, key, host_run);
         let (HostVerdict::Move, Err(failure)) = (verdict, &run.ran.result) else {
             return false;

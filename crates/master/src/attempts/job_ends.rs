@@ -89,24 +89,15 @@ impl JobEndTracker {
     /// Queues the attempts that a job's end has interrupted.
     pub fn add(&mut self, frame: JobEnded) {
         // Either the worker announced its shutdown, or it just disappeared.
-        let loss = if frame.was_announced {
-            Loss::Evicted
-        } else {
-            Loss::LinkLost
-        };
-        self.pending.extend(
-            frame
-                .attempts
-                .into_iter()
-                .map(|attempt| PendingInterruption {
-                    attempt,
-                    end: frame.end,
-                    loss,
-                    was_foreseen: frame.was_foreseen,
-                    may_grow: frame.may_grow,
-                    running: frame.running,
-                }),
-        );
+        let loss = if frame.was_announced { Loss::Evicted } else { Loss::LinkLost };
+        self.pending.extend(frame.attempts.into_iter().map(|attempt| PendingInterruption {
+            attempt,
+            end: frame.end,
+            loss,
+            was_foreseen: frame.was_foreseen,
+            may_grow: frame.may_grow,
+            running: frame.running,
+        }));
     }
 
     /// Notes which attempts were running on the departing child at `link`.
@@ -147,25 +138,17 @@ impl JobEndTracker {
     pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
         let stalled = (self.used_up_jobs.iter())
             .filter(|(task, used_up)| state.saved_time(**task) == used_up.saved);
-        stalled
-            .take(1)
-            .map(|(task, used_up)| NoteKind::OutlastsJob {
-                task: *task,
-                job: used_up.job,
-                is_in_place: is_in_place(state, *task),
-            })
+        stalled.take(1).map(|(task, used_up)| NoteKind::OutlastsJob {
+            task: *task,
+            job: used_up.job,
+            is_in_place: is_in_place(state, *task),
+        })
     }
 
     /// Returns when to next check the tasks that wait for larger jobs.
     pub fn deadline(&self) -> Option<Deadline> {
-        let is_waiting = self
-            .used_up_jobs
-            .values()
-            .any(|used_up| used_up.next != NextJob::Same);
-        is_waiting.then_some(Deadline {
-            at: self.next_check,
-            why: "a task may get no larger job",
-        })
+        let is_waiting = self.used_up_jobs.values().any(|used_up| used_up.next != NextJob::Same);
+        is_waiting.then_some(Deadline { at: self.next_check, why: "a task may get no larger job" })
     }
 
     /// Counts a job that a task has used up, and returns the job that it gets next.
@@ -192,8 +175,7 @@ impl JobEndTracker {
             Some(_) => NextJob::None,
         };
         let job = interruption.end;
-        self.used_up_jobs
-            .insert(task, UsedUpJob { job, saved, next });
+        self.used_up_jobs.insert(task, UsedUpJob { job, saved, next });
         self.next_check = Time(0);
         next
     }
@@ -215,14 +197,9 @@ impl Attempts {
         }
         let mut outcomes = Vec::new();
         for interruption in std::mem::take(&mut job_ends.pending) {
-            let CutAttempt {
-                task, attempt_no, ..
-            } = interruption.attempt;
-            let current_attempt = self
-                .leases
-                .tasks
-                .stage_of(task)
-                .and_then(|stage| stage.attempt());
+            let CutAttempt { task, attempt_no, .. } = interruption.attempt;
+            let current_attempt =
+                self.leases.tasks.stage_of(task).and_then(|stage| stage.attempt());
             if current_attempt.is_some_and(|(current_no, _)| current_no == attempt_no) {
                 self.queues.job_ends.pending.push(interruption);
             } else if journal.state().open.contains_key(&task) {
@@ -247,9 +224,7 @@ impl Attempts {
         if state.saved_time(task) > interruption.attempt.saved {
             return None;
         }
-        self.leases
-            .counts
-            .explain_loss(interruption.loss, end.cause);
+        self.leases.counts.explain_loss(interruption.loss, end.cause);
         let run_time = interruption.attempt.run_time;
         let next = match end.cause {
             JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
@@ -309,9 +284,8 @@ impl Attempts {
         let mut outcomes = Vec::new();
         for (task, used_up) in job_ends.used_up_jobs.clone() {
             let (key, sched) = (state.key(task), &mut self.leases.sched);
-            let Some(task_kind) = sched
-                .kind_of_waiting(key)
-                .filter(|_| used_up.next != NextJob::Same)
+            let Some(task_kind) =
+                sched.kind_of_waiting(key).filter(|_| used_up.next != NextJob::Same)
             else {
                 continue;
             };
@@ -343,9 +317,9 @@ impl Attempts {
                 settings.resources.memory_bytes = match next {
                     NextJob::Same | NextJob::None => last_job.memory_bytes,
                     NextJob::Requested => last_job.memory_bytes.saturating_mul(2),
-                    NextJob::Offered => last_job
-                        .memory_bytes
-                        .saturating_add(last_job.memory_bytes / 8),
+                    NextJob::Offered => {
+                        last_job.memory_bytes.saturating_add(last_job.memory_bytes / 8)
+                    }
                 };
             } else if next == NextJob::Same {
                 // Ask for nearly the whole job, because the task fails if it uses up this job too.
@@ -376,9 +350,7 @@ impl Attempts {
         let Attempts { leases, queues } = self;
         let current_variant = leases.tasks.variant_of(task);
         let mut settings =
-            queues
-                .variants
-                .current_settings(current_variant, open_task.template, submitted);
+            queues.variants.current_settings(current_variant, open_task.template, submitted);
         change(&mut settings);
         let variant = (queues.variants).variant_of(state, open_task.template, submitted, settings);
         leases.tasks.or_default(task).variant = Some(variant);

@@ -115,9 +115,7 @@ impl Leases {
     ) -> PlacementProgress {
         let mut placements = Vec::new();
         let inputs = OpenTaskInputs(journal.state());
-        let progress = self
-            .sched
-            .place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
+        let progress = self.sched.place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
         let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
         for placement in placements {
             let (task, child) = (placement.key.task, placement.child);
@@ -143,8 +141,7 @@ impl Leases {
             live.clock = RunClock::start(now, open_task.body.saved_time());
             live.stage = TaskStage::Leased { attempt_no, child };
             self.counts.add_lease();
-            self.history
-                .add(now, task, TaskEvent::Leased(attempt_no, child));
+            self.history.add(now, task, TaskEvent::Leased(attempt_no, child));
             let assigned =
                 self.build_assigned(variants, state.attempt(task, attempt_no), open_task);
             batches.entry(child).or_default().push(assigned);
@@ -167,11 +164,7 @@ impl Leases {
         attempt: AttemptId,
         open_task: &OpenTask,
     ) -> Assigned {
-        let variant = if variants.is_empty() {
-            None
-        } else {
-            self.sched.template_of(attempt.key)
-        };
+        let variant = if variants.is_empty() { None } else { self.sched.template_of(attempt.key) };
         let mut body = open_task.body.clone();
         // Tell the child how often the task was moved away from a host that could not run it.
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
@@ -221,18 +214,14 @@ impl Leases {
             tasks,
         };
         let template_of = |task: &Assigned| {
-            let shared = state
-                .templates
-                .get(&task.template)
-                .map(|shared| &shared.template);
+            let shared = state.templates.get(&task.template).map(|shared| &shared.template);
             shared
                 .or_else(|| variants.get(task.template))
                 .map(|template| without_project_resources(template, self.sched.project_resources()))
         };
         // The frame is sent only after the journal is durable up to this position.
         let gate_lsn = journal.position().assign_after();
-        self.children
-            .assign(child, assignment, template_of, gate_lsn, out);
+        self.children.assign(child, assignment, template_of, gate_lsn, out);
     }
 
     /// Journals that a child may hold leases, before its first task is sent. A restarted master
@@ -244,9 +233,7 @@ impl Leases {
         out: &mut Vec<Effect>,
     ) {
         let lessees = &journal.state().lessees;
-        let lessee = self
-            .children
-            .unrecorded_lessee(child, |peer| lessees.contains(peer));
+        let lessee = self.children.unrecorded_lessee(child, |peer| lessees.contains(peer));
         if let Some(peer) = lessee {
             journal.record_before_assignments(MasterEvent::Leased(peer), out);
         }
@@ -348,10 +335,7 @@ impl Leases {
     pub fn check(&self, state: &DurableState) {
         let (mut arriving, mut leased, mut ahead) = (0, 0, 0);
         for (task, live) in self.tasks.iter() {
-            assert!(
-                state.open.contains_key(&task),
-                "{task} is live and has its outcome"
-            );
+            assert!(state.open.contains_key(&task), "{task} is live and has its outcome");
             let holder = self.sched.child_of(state.key(task));
             match &live.stage {
                 TaskStage::Ready => assert_eq!(holder, None, "{task} is not leased"),
@@ -363,11 +347,7 @@ impl Leases {
                     arriving += 1;
                     let is_holding = self.arrivals.holds_slot(task);
                     leased += u64::from(is_holding);
-                    assert_eq!(
-                        holder.is_some(),
-                        is_holding,
-                        "{task} has a slot only to continue"
-                    );
+                    assert_eq!(holder.is_some(), is_holding, "{task} has a slot only to continue");
                 }
                 TaskStage::Leased { child, .. } => {
                     leased += 1;
@@ -375,11 +355,7 @@ impl Leases {
                 }
             }
         }
-        assert_eq!(
-            arriving,
-            self.arrivals.count(),
-            "arriving results are counted"
-        );
+        assert_eq!(arriving, self.arrivals.count(), "arriving results are counted");
         assert_eq!(ahead, self.ahead.len(), "leases ahead are counted");
         let scheduler_leased = self.sched.counts().leased;
         assert_eq!(leased, scheduler_leased, "only open tasks are leased");

@@ -54,21 +54,12 @@ pub(crate) enum TaskStage {
     #[default]
     Ready,
     /// Leased in advance to the site that runs its unfinished predecessors. It has no slot yet.
-    Ahead {
-        attempt_no: AttemptNo,
-        child: ChildId,
-    },
+    Ahead { attempt_no: AttemptNo, child: ChildId },
     /// Held by a child.
-    Leased {
-        attempt_no: AttemptNo,
-        child: ChildId,
-    },
+    Leased { attempt_no: AttemptNo, child: ChildId },
     /// A child has reported a result. Its files are being fetched, or it waits for the outcomes of
     /// the task's predecessors.
-    Arriving {
-        attempt_no: AttemptNo,
-        result: Box<ArrivingResult>,
-    },
+    Arriving { attempt_no: AttemptNo, result: Box<ArrivingResult> },
 }
 
 impl LiveTasks {
@@ -127,12 +118,8 @@ impl LiveTasks {
             return false;
         }
         let attempts = self.get(key.task).map_or(0, |live| live.attempts);
-        let is_superseded = attempts > 0
-            && attempt_no
-                < AttemptNo {
-                    epoch: state.epoch,
-                    n: attempts,
-                };
+        let is_superseded =
+            attempts > 0 && attempt_no < AttemptNo { epoch: state.epoch, n: attempts };
         // Reject an older attempt at a task that runs in the user's directory, because the newer
         // attempt may already have overwritten its files.
         if is_superseded
@@ -212,17 +199,13 @@ impl LiveTask {
     /// Counts a new attempt, and returns its number.
     pub fn number_attempt(&mut self, epoch: Epoch) -> AttemptNo {
         self.attempts += 1;
-        AttemptNo {
-            epoch,
-            n: self.attempts,
-        }
+        AttemptNo { epoch, n: self.attempts }
     }
 
     /// Returns the number of attempts that a child may have begun.
     pub fn begun_attempts(&self) -> u32 {
         let is_ahead = matches!(self.stage, TaskStage::Ahead { .. });
-        self.attempts
-            .saturating_sub(self.returned + u32::from(is_ahead))
+        self.attempts.saturating_sub(self.returned + u32::from(is_ahead))
             + u32::from(self.site_runs)
     }
 }

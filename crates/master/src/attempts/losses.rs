@@ -31,25 +31,16 @@ impl Attempts {
     ) {
         let tasks = &mut self.leases.tasks;
         let is_worker_loss = |report: &&AttemptReport| {
-            matches!(
-                report.end,
-                AttemptEnd::Lost(Loss::LinkLost | Loss::Forgotten)
-            ) && tasks.is_leased(state.attempt(report.task, report.attempt_no), child)
+            matches!(report.end, AttemptEnd::Lost(Loss::LinkLost | Loss::Forgotten))
+                && tasks.is_leased(state.attempt(report.task, report.attempt_no), child)
         };
-        let lost = Vec::from_iter(
-            reports
-                .iter()
-                .filter(is_worker_loss)
-                .map(|report| report.task),
-        );
+        let lost = Vec::from_iter(reports.iter().filter(is_worker_loss).map(|report| report.task));
         self.queues.suspects.note_worker_death(tasks, lost);
     }
 
     /// Notes that a worker has ended abruptly while it had these tasks.
     pub fn note_worker_end(&mut self, held: impl IntoIterator<Item = TaskId>) {
-        self.queues
-            .suspects
-            .note_worker_death(&mut self.leases.tasks, held);
+        self.queues.suspects.note_worker_death(&mut self.leases.tasks, held);
     }
 
     /// Keeps a leased task away from a child whose disk is too small. The caller ends the attempt.
@@ -137,9 +128,7 @@ impl Attempts {
             let cause = loss.as_str();
             journal.log(LogEvent::Repeated { task, cause }, out);
         }
-        leases
-            .history
-            .add(now, task, TaskEvent::Lost(attempt_no, loss));
+        leases.history.add(now, task, TaskEvent::Lost(attempt_no, loss));
         // Do not fail a task whose predecessors have no outcomes yet. The task ran on outputs that
         // the master has not accepted, and these may have caused the losses.
         if should_give_up && !state.is_dependent(task) {
@@ -163,9 +152,8 @@ impl Attempts {
         let (attempt_no, child) = leases.tasks.lease_of(task)?;
         let link = leases.children.link_of(child)?;
         let attempt = state.attempt(task, attempt_no);
-        let can_checkpoint = state
-            .task_with_template(task)
-            .is_some_and(|(template, _)| template.checkpoint);
+        let can_checkpoint =
+            state.task_with_template(task).is_some_and(|(template, _)| template.checkpoint);
         if can_checkpoint && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
             // Let the task save a checkpoint. The lease ends when the child reports back.
             leases.outbox.vacate(link, attempt);
@@ -210,9 +198,7 @@ impl Attempts {
             if is_counted {
                 leases.counts.undo_lease();
             }
-            leases
-                .history
-                .add(now, task, TaskEvent::Returned(attempt_no));
+            leases.history.add(now, task, TaskEvent::Returned(attempt_no));
         }
         let avoid = leases.sched.take_back(key, child);
         self.queues.requeue(state, leases, task, avoid);
@@ -234,12 +220,5 @@ pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedR
 
 /// Builds an outcome that the master decided itself, without a result from a site.
 pub(crate) fn outcome_without_site(task: TaskId, kind: OutcomeKind, attempts: u32) -> Outcome {
-    Outcome {
-        task,
-        kind,
-        attempts,
-        site: Arc::default(),
-        output_dir: None,
-        mixed_input: None,
-    }
+    Outcome { task, kind, attempts, site: Arc::default(), output_dir: None, mixed_input: None }
 }

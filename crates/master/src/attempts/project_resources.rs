@@ -22,16 +22,9 @@ pub(crate) fn without_project_resources(
     template: &Arc<Template>,
     project_resources: &Counted,
 ) -> Arc<Template> {
-    if template
-        .counted
-        .iter()
-        .all(|(name, _)| project_resources.get(name) == 0)
-    {
+    if template.counted.iter().all(|(name, _)| project_resources.get(name) == 0) {
         return Arc::clone(template);
     }
     let (_, counted) = template.counted.split_by(project_resources);
-    Arc::new(Template {
-        counted,
-        ..Template::clone(template)
-    })
+    Arc::new(Template { counted, ..Template::clone(template) })
 }

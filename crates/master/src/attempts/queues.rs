@@ -136,11 +136,7 @@ impl Queues {
         if state.is_dependent(task) {
             return;
         }
-        if let Some(recovery) = self
-            .recovery
-            .as_mut()
-            .filter(|recovery| recovery.holds(task))
-        {
+        if let Some(recovery) = self.recovery.as_mut().filter(|recovery| recovery.holds(task)) {
             return recovery.avoid(task, avoid);
         }
         if state.open.contains_key(&task) && !self.suspects.hold_back(&leases.tasks, task, avoid) {
@@ -195,8 +191,7 @@ impl Queues {
     ) -> Option<TemplateId> {
         let workers = self.workers(&leases.sched, &leases.children);
         let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
-        self.second_tries
-            .cap_request(state, workers, variants, tasks, task);
+        self.second_tries.cap_request(state, workers, variants, tasks, task);
         variants.for_task(state, tasks, task)
     }
 
@@ -232,10 +227,8 @@ impl Queues {
             let old_class = self.classes.get(self.variants.for_first_attempt(origin));
             if let Some(first_variant) =
                 self.variants.set_first_allocation(state, origin, resources)
-                && let (Some(from), Some(to)) = (
-                    old_class,
-                    self.class_of(state, &mut leases.sched, first_variant),
-                )
+                && let (Some(from), Some(to)) =
+                    (old_class, self.class_of(state, &mut leases.sched, first_variant))
             {
                 leases.sched.move_waiting(from, to);
             }
@@ -277,9 +270,7 @@ impl Queues {
                 && awaited_outputs.awaited_input_of(state, task).is_none()
             {
                 self.enqueue(state, leases, task, avoid);
-                leases
-                    .reserves
-                    .set_placement_hint(state, &mut leases.sched, task);
+                leases.reserves.set_placement_hint(state, &mut leases.sched, task);
             } else {
                 leases.reserves.withdraw(state, task);
             }
@@ -335,16 +326,14 @@ impl Queues {
         state: &DurableState,
         leases: &mut Leases,
     ) -> Vec<Outcome> {
-        self.too_large
-            .take_failed(now, state, &mut leases.sched, &mut leases.tasks)
+        self.too_large.take_failed(now, state, &mut leases.sched, &mut leases.tasks)
     }
 
     /// Tells children which templates are no longer used by any task.
     pub fn retire_templates(&mut self, journal: &mut MasterJournal, leases: &mut Leases) {
         let mut unused = journal.take_unused_templates();
-        let variants = unused
-            .iter()
-            .flat_map(|template| self.variants.remove_variants_of(*template));
+        let variants =
+            unused.iter().flat_map(|template| self.variants.remove_variants_of(*template));
         let variants: Vec<_> = variants.collect();
         unused.extend(variants);
         let master = journal.state().master;
@@ -357,10 +346,6 @@ impl Queues {
     }
 
     fn workers<'a>(&self, sched: &'a Scheduler, children: &'a ChildRegistry) -> KnownWorkers<'a> {
-        KnownWorkers {
-            sched,
-            children,
-            may_return: self.recovery.is_some(),
-        }
+        KnownWorkers { sched, children, may_return: self.recovery.is_some() }
     }
 }

@@ -29,10 +29,7 @@ pub(crate) struct RecoveryWait {
 impl RecoveryWait {
     /// Starts recovery for `state`. Returns `None` if there are no unfinished tasks.
     pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<RecoveryWait> {
-        let grace_periods = state
-            .lessees
-            .iter()
-            .map(|peer| children.site_grace(&peer.site));
+        let grace_periods = state.lessees.iter().map(|peer| children.site_grace(&peer.site));
         let grace = grace_periods.fold(FOREMAN_GRACE, Ord::max);
         let last = state.open.keys().next_back()?;
         let lessees = state.lessees.iter().cloned();
@@ -71,7 +68,6 @@ impl RecoveryWait {
     }
 
     pub fn deadline(&self) -> Deadline {
-        self.awaited
-            .deadline("tasks of an earlier epoch go back to the queue")
+        self.awaited.deadline("tasks of an earlier epoch go back to the queue")
     }
 }

@@ -99,15 +99,9 @@ impl Reserves {
     /// Restores the state at startup. Every foreman with a recorded reserve starts as disconnected.
     pub fn of(now: Time, state: &DurableState) -> Reserves {
         let holders = BTreeSet::from_iter(state.reserves.iter().map(|(_, entry)| &*entry.holder));
-        let absent_site = || ReserveSite {
-            absent_since: Some(now),
-            ..ReserveSite::default()
-        };
+        let absent_site = || ReserveSite { absent_since: Some(now), ..ReserveSite::default() };
         Reserves {
-            sites: holders
-                .into_iter()
-                .map(|holder| (holder.clone(), absent_site()))
-                .collect(),
+            sites: holders.into_iter().map(|holder| (holder.clone(), absent_site())).collect(),
             ..Reserves::default()
         }
     }
@@ -169,38 +163,28 @@ impl Reserves {
         link: LinkId,
         inventory: &Inventory,
     ) {
-        let Some((foreman, site)) = self
-            .site_at(link)
-            .filter(|(_, site)| site.absent_since.is_some())
+        let Some((foreman, site)) =
+            self.site_at(link).filter(|(_, site)| site.absent_since.is_some())
         else {
             return;
         };
-        let our_entries = inventory
-            .reserved
-            .iter()
-            .filter(|attempt| attempt.key.master == state.master);
+        let our_entries =
+            inventory.reserved.iter().filter(|attempt| attempt.key.master == state.master);
         // Bound the memory that a site's inventory can take.
         let capacity_left = (2 * RESERVED_TASKS_MAX).saturating_sub(site.inventory_entries.len());
         site.inventory_entries.extend(
-            our_entries
-                .take(capacity_left)
-                .map(|attempt| (attempt.key.task, attempt.attempt_no)),
+            our_entries.take(capacity_left).map(|attempt| (attempt.key.task, attempt.attempt_no)),
         );
         // An inventory comes in several frames. Compare only when it is complete.
         if !(inventory.last && inventory.settled) {
             return;
         }
-        let (kept, missing): (Vec<_>, Vec<_>) = state
-            .reserves
-            .held_by(foreman)
-            .partition(|entry| site.inventory_entries.remove(entry));
-        site.pending_withdrawals = std::mem::take(&mut site.inventory_entries)
-            .into_iter()
-            .map(|(task, _)| task)
-            .collect();
+        let (kept, missing): (Vec<_>, Vec<_>) =
+            state.reserves.held_by(foreman).partition(|entry| site.inventory_entries.remove(entry));
+        site.pending_withdrawals =
+            std::mem::take(&mut site.inventory_entries).into_iter().map(|(task, _)| task).collect();
         site.absent_since = None;
-        self.entries_to_remove
-            .extend(missing.into_iter().map(|(task, _)| task));
+        self.entries_to_remove.extend(missing.into_iter().map(|(task, _)| task));
         for (task, _) in kept {
             self.set_placement_hint(state, sched, task);
         }
@@ -212,15 +196,9 @@ impl Reserves {
         let Some(entry) = state.reserves.get(task) else {
             return;
         };
-        let has_inputs = state
-            .open
-            .get(&task)
-            .is_some_and(|open_task| open_task.body.files().next().is_some());
-        let hint = match self
-            .sites
-            .get(&*entry.holder)
-            .and_then(ReserveSite::reconciled)
-        {
+        let has_inputs =
+            state.open.get(&task).is_some_and(|open_task| open_task.body.files().next().is_some());
+        let hint = match self.sites.get(&*entry.holder).and_then(ReserveSite::reconciled) {
             Some((child, _)) if has_inputs => ReserveHint::InputsAt(child),
             Some(_) => ReserveHint::Anywhere,
             None => ReserveHint::Last,
@@ -232,11 +210,7 @@ impl Reserves {
     /// reconciled.
     pub fn absent_holder(&self, state: &DurableState, task: TaskId) -> Option<String> {
         let holder = &*state.reserves.get(task)?.holder;
-        self.sites
-            .get(holder)?
-            .reconciled()
-            .is_none()
-            .then(|| holder.site.clone())
+        self.sites.get(holder)?.reconciled().is_none().then(|| holder.site.clone())
     }
 
     /// Returns until when reconnecting sites may still report results from their reserves.
@@ -283,11 +257,8 @@ impl Reserves {
     pub fn note_status(&mut self, link: LinkId, reported: &[ReserveStatus]) {
         if let Some((_, site)) = self.site_at(link) {
             site.has_reported_empty = reported.is_empty();
-            site.ready_tasks = reported
-                .iter()
-                .map(|reserve| reserve.ready_tasks)
-                .max()
-                .unwrap_or(0);
+            site.ready_tasks =
+                reported.iter().map(|reserve| reserve.ready_tasks).max().unwrap_or(0);
         }
     }
 
@@ -324,16 +295,8 @@ impl Reserves {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let at = self
-            .timer
-            .due()
-            .into_iter()
-            .chain(self.suspended_until)
-            .min()?;
-        Some(Deadline {
-            at,
-            why: "the reserves of sites are refilled",
-        })
+        let at = self.timer.due().into_iter().chain(self.suspended_until).min()?;
+        Some(Deadline { at, why: "the reserves of sites are refilled" })
     }
 
     /// Returns the reason why a site cannot have a reserve at all, or `None` if it can.
@@ -367,9 +330,7 @@ impl Reserves {
     fn forget_absent(&mut self, state: &DurableState, is_gone: impl Fn(&Peer, Time) -> bool) {
         self.sites.retain(|foreman, site| {
             let should_forget = site.connection.is_none()
-                && site
-                    .absent_since
-                    .is_some_and(|since| is_gone(foreman, since));
+                && site.absent_since.is_some_and(|since| is_gone(foreman, since));
             if should_forget {
                 self.entries_to_remove
                     .extend(state.reserves.held_by(foreman).map(|(task, _)| task));
@@ -379,10 +340,9 @@ impl Reserves {
     }
 
     fn site_at(&mut self, link: LinkId) -> Option<(&Peer, &mut ReserveSite)> {
-        self.sites.iter_mut().find(|(_, site)| {
-            site.connection
-                .is_some_and(|(_, site_link)| site_link == link)
-        })
+        self.sites
+            .iter_mut()
+            .find(|(_, site)| site.connection.is_some_and(|(_, site_link)| site_link == link))
     }
 }
 

@@ -114,8 +114,7 @@ impl Leases {
                 self.sched.hold_slot(key);
             } else {
                 let wall = state.saved_time(key.task) + run_result.measured.wall;
-                self.sched
-                    .begin_upload(key, files.values().copied().fold(0, u64::saturating_add));
+                self.sched.begin_upload(key, files.values().copied().fold(0, u64::saturating_add));
                 self.sched.complete(key, wall);
             }
         }
@@ -150,12 +149,7 @@ impl Leases {
         files: BTreeMap<Digest, u64>,
         out: &mut Vec<Effect>,
     ) {
-        let ReportedRun {
-            link,
-            child,
-            ran: run_result,
-            ..
-        } = run;
+        let ReportedRun { link, child, ran: run_result, .. } = run;
         let AttemptId { key, attempt_no } = run.attempt;
         if is_interruption(state, key.task, &run_result) && self.sched.child_of(key).is_some() {
             self.arrivals.hold_slot(key.task);
@@ -170,8 +164,7 @@ impl Leases {
         self.tasks.or_default(key.task).stage = TaskStage::Arriving { attempt_no, result };
         // Register the task at the child, so that the result is given up if the child is lost.
         self.children.hold_without_slot(child, key);
-        self.history
-            .add(now, key.task, TaskEvent::Arriving(attempt_no));
+        self.history.add(now, key.task, TaskEvent::Arriving(attempt_no));
         let with_template = state.task_with_template(key.task);
         let urgency =
             Urgency::of(with_template.map_or(0, |(template, _)| template.policy.priority));
@@ -205,10 +198,8 @@ impl Leases {
         // child.
         if !is_reported_again {
             self.cancel_attempt(state, task);
-        } else if let Some(LiveTask {
-            stage: TaskStage::Arriving { result, .. },
-            ..
-        }) = self.tasks.remove(task)
+        } else if let Some(LiveTask { stage: TaskStage::Arriving { result, .. }, .. }) =
+            self.tasks.remove(task)
         {
             self.end_arrival(attempt, &result);
         }
@@ -218,11 +209,7 @@ impl Leases {
     /// Notes that a file from `link` is stored. Returns whether the result of `task` was missing
     /// it.
     pub fn add_arrived_file(&mut self, link: LinkId, digest: Digest, task: TaskId) -> bool {
-        match self
-            .tasks
-            .get_mut(task)
-            .map(|task_state| &mut task_state.stage)
-        {
+        match self.tasks.get_mut(task).map(|task_state| &mut task_state.stage) {
             Some(TaskStage::Arriving { result, .. }) => {
                 result.link == link && result.missing.remove(&digest)
             }
@@ -257,31 +244,21 @@ impl Leases {
 
     /// Resumes the deferred results that are next in line. Returns whether there were any.
     pub fn resume_deferred(&mut self, out: &mut Vec<Effect>) -> bool {
-        self.arrivals
-            .resume_deferred(&self.tasks, &self.children, out)
+        self.arrivals.resume_deferred(&self.tasks, &self.children, out)
     }
 
     /// Builds a task's outcome from its final run, and cancels any other attempt at the task.
     pub fn conclude(&mut self, state: &DurableState, run: ReportedRun, attempts: u32) -> Outcome {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
-        let ReportedRun {
-            child,
-            ran: run_result,
-            ..
-        } = run;
+        let ReportedRun { child, ran: run_result, .. } = run;
         if !self.tasks.is_leased(run.attempt, child) {
             self.cancel_attempt(state, task);
         }
-        let site = run_result
-            .site
-            .as_deref()
-            .map_or_else(|| self.children.site_of(child), Into::into);
+        let site =
+            run_result.site.as_deref().map_or_else(|| self.children.site_of(child), Into::into);
         Outcome {
             task,
-            kind: OutcomeKind::Ran {
-                attempt_no,
-                ran: run_result,
-            },
+            kind: OutcomeKind::Ran { attempt_no, ran: run_result },
             attempts,
             site,
             output_dir: None,
@@ -330,12 +307,7 @@ impl Attempts {
             return None;
         };
         leases.end_arrival(attempt, &result);
-        Some(ReportedRun {
-            link: result.link,
-            child: result.child,
-            attempt,
-            ran: result.ran,
-        })
+        Some(ReportedRun { link: result.link, child: result.child, attempt, ran: result.ran })
     }
 
     /// Acknowledges a fully downloaded run. Returns `None` if the task continues or is retried.
@@ -354,11 +326,7 @@ impl Attempts {
         // Read the saved time now, because the code below replaces the checkpoint.
         let open_task = journal.state().open.get(&task)?;
         let (template, saved_time) = (open_task.template, open_task.body.saved_time());
-        let failures = open_task
-            .body
-            .progress
-            .as_ref()
-            .map_or(0, |progress| progress.failures);
+        let failures = open_task.body.progress.as_ref().map_or(0, |progress| progress.failures);
         if is_interruption(journal.state(), task, &run.ran) {
             let Attempts { leases, queues } = self;
             let continued = continue_task(now, journal, leases, queues, run, out);
@@ -385,8 +353,7 @@ impl Attempts {
         }
         // The attempt count resets on a restart, so use the journaled failures as a lower bound.
         let begun_attempts = self.leases.tasks.or_default(task).begun_attempts();
-        self.queues
-            .note_usage(journal.state(), &mut self.leases, template, run_result);
+        self.queues.note_usage(journal.state(), &mut self.leases, template, run_result);
         Some(begun_attempts.max(u32::from(failures) + 1))
     }
 
@@ -436,8 +403,7 @@ impl Attempts {
         // Dequeue the task first. After a late result, it may still be queued with the resources
         // that proved too small.
         leases.sched.remove(run.attempt.key);
-        self.queues
-            .requeue(journal.state(), leases, task, child_to_avoid);
+        self.queues.requeue(journal.state(), leases, task, child_to_avoid);
         true
     }
 
@@ -481,16 +447,10 @@ fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult
     let is_outdated = || {
         attempt.attempt_no.epoch < state.epoch
             || state.open.get(&task).is_some_and(|open_task| {
-                !state
-                    .recomputed
-                    .new_input_versions(&open_task.body)
-                    .is_empty()
+                !state.recomputed.new_input_versions(&open_task.body).is_empty()
             })
     };
-    match (
-        &run_result.result,
-        missing_site_output(state, task, run_result),
-    ) {
+    match (&run_result.result, missing_site_output(state, task, run_result)) {
         (Ok(()), _) => RunEnd::Success,
         (_, Some(file)) => RunEnd::LacksSiteOutput(file),
         (Err(Failure::InputMissing(_)), None) if is_outdated() => RunEnd::LacksOutdatedInput,
@@ -503,11 +463,8 @@ fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
     let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
-    let saved_time = |run_result: &RunResult| {
-        run_result
-            .checkpoint()
-            .map(|checkpoint| checkpoint.run_time)
-    };
+    let saved_time =
+        |run_result: &RunResult| run_result.checkpoint().map(|checkpoint| checkpoint.run_time);
     // `other` loses if it was interrupted, and this run has succeeded or saved more progress.
     let is_behind = |other: &RunResult| {
         is_interruption(state, task, other)

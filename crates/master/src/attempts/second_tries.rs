@@ -67,10 +67,7 @@ impl SecondTries {
     ) -> Option<TaskEvent> {
         let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
         let failure = run.ran.result.as_ref().err()?;
-        if let Failure::Exhausted {
-            resource, limit, ..
-        } = *failure
-        {
+        if let Failure::Exhausted { resource, limit, .. } = *failure {
             let granted = granted_amount(state, variants, tasks, run.attempt, resource);
             let failed_amount = granted.unwrap_or(0).max(limit);
             let (submitted_id, submitted) = submitted_template(state, task)?;
@@ -90,14 +87,7 @@ impl SecondTries {
             {
                 return None;
             }
-            self.tasks.insert(
-                task,
-                SecondTry {
-                    resource,
-                    failed_amount,
-                    wanted,
-                },
-            );
+            self.tasks.insert(task, SecondTry { resource, failed_amount, wanted });
             Some(TaskEvent::NeedsMore(attempt_no, resource))
         } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_EXIT_CODE) = failure {
             let level = run.ran.measured.processor_level;
@@ -118,11 +108,7 @@ impl SecondTries {
         tasks: &mut LiveTasks,
         task: TaskId,
     ) -> Option<()> {
-        let SecondTry {
-            resource,
-            failed_amount,
-            wanted,
-        } = *self.tasks.get(&task)?;
+        let SecondTry { resource, failed_amount, wanted } = *self.tasks.get(&task)?;
         let (submitted_id, submitted) = submitted_template(state, task)?;
         let mut settings =
             variants.current_settings(tasks.variant_of(task), submitted_id, submitted);
@@ -150,9 +136,7 @@ fn granted_amount(
     let AttemptId { key, attempt_no } = attempt;
     let live = tasks.get(key.task)?;
     let is_latest_attempt = (attempt_no.epoch, attempt_no.n) == (state.epoch, live.attempts);
-    let mut resources = variants
-        .get(live.variant.filter(|_| is_latest_attempt)?)?
-        .resources;
+    let mut resources = variants.get(live.variant.filter(|_| is_latest_attempt)?)?.resources;
     growable_amount(&mut resources, resource).copied()
 }
 
@@ -174,11 +158,7 @@ fn wanted_amount(
     let usage = variants.usage_of(&submitted.category);
     let peak = usage.map_or(0, |usage| usage.greatest(resource));
     let wanted = failed_amount.saturating_mul(2).max(peak);
-    Some(if failed_amount < requested {
-        wanted.min(requested)
-    } else {
-        wanted
-    })
+    Some(if failed_amount < requested { wanted.min(requested) } else { wanted })
 }
 
 /// Gives a task a variant that requires a CPU level above `level`, if any worker can run it. A

@@ -41,11 +41,7 @@ impl Start {
     /// Chooses the identifiers for a master that starts from `state`.
     pub fn new(now: Time, config: &MasterConfig, state: &DurableState) -> Start {
         let is_first_start = state.epoch == Epoch(0);
-        let master = if is_first_start {
-            config.new_id
-        } else {
-            state.master
-        };
+        let master = if is_first_start { config.new_id } else { state.master };
         let epoch = match config.take_over {
             Some(replaced_epoch) => {
                 take_over_epoch(state.epoch.max(replaced_epoch), config.wall.ms)
@@ -55,20 +51,14 @@ impl Start {
         // A state found at a new location may be an outdated copy. A promoted standby is an
         // exception, because its journal is known to have every acknowledged record.
         let has_moved = !config.is_promoted
-            && state
-                .starts
-                .location
-                .is_some_and(|location| location != config.location);
+            && state.starts.location.is_some_and(|location| location != config.location);
         let mut rng = Rng::new(config.seed).fork(epoch.0.into());
         let (skipped_tasks, skipped_templates) = if is_first_start {
             (0, 0)
         } else if has_moved || config.take_over.is_some() {
             // Skip between about 17 million and 2 billion template numbers.
             let templates = rng.between(1 << 24, 1 << 31);
-            (
-                draw_skipped_tasks(state.numbering.last_used.0, &mut rng),
-                templates,
-            )
+            (draw_skipped_tasks(state.numbering.last_used.0, &mut rng), templates)
         } else {
             // Skip some template numbers even on a plain restart. The master cannot tell a restart
             // from a file system that was rolled back, in which case the next numbers may already
@@ -118,23 +108,11 @@ impl Start {
         // Task numbers are skipped only when the master starts from a copied state.
         if self.incarnation.skipped_tasks > 0 {
             let take_over_age = self.took_over_at.map(|at| now.since(at));
-            let copy = CopyStarted {
-                master,
-                epoch,
-                take_over_age,
-            };
+            let copy = CopyStarted { master, epoch, take_over_age };
             out.push(send_after(journal.last(), link, copy));
         }
         if role == Role::Foreman {
-            out.push(send_after(
-                journal.last(),
-                link,
-                MasterProcess {
-                    master,
-                    epoch,
-                    process,
-                },
-            ));
+            out.push(send_after(journal.last(), link, MasterProcess { master, epoch, process }));
         }
     }
 

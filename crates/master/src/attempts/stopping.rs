@@ -22,14 +22,8 @@ impl StoppingTasks {
     pub fn deadline(&self, tasks: &LiveTasks) -> Option<Deadline> {
         // A task that has reported its result has no lease any more. Its deadline no longer
         // applies, because downloading its files may take longer.
-        let running = self
-            .0
-            .iter()
-            .filter(|(task, _)| tasks.lease_of(**task).is_some());
-        Some(Deadline {
-            at: running.map(|(_, at)| *at).min()?,
-            why: "a task does not exit",
-        })
+        let running = self.0.iter().filter(|(task, _)| tasks.lease_of(**task).is_some());
+        Some(Deadline { at: running.map(|(_, at)| *at).min()?, why: "a task does not exit" })
     }
 
     pub(super) fn add(&mut self, now: Time, task: TaskId, grace: Span) {

@@ -24,10 +24,7 @@ impl Leases {
     /// Allows a foreman to start the speculative runs that it asks for, up to each submit's limit
     /// on speculation.
     pub fn permit_speculation(&mut self, state: &DurableState, link: LinkId, frame: &Speculate) {
-        let child = self
-            .children
-            .child_at(link)
-            .filter(|_| frame.master == state.master);
+        let child = self.children.child_at(link).filter(|_| frame.master == state.master);
         for (task, attempt_no) in &frame.attempts {
             let attempt = state.attempt(*task, *attempt_no);
             if child.is_some_and(|child| self.tasks.is_leased(attempt, child))
@@ -71,8 +68,7 @@ impl Leases {
             let assigned =
                 self.build_assigned(variants, state.attempt(task, attempt_no), open_task);
             self.counts.add_lease();
-            self.history
-                .add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
+            self.history.add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
             self.assign(journal, variants, child, vec![assigned], out);
         }
     }
@@ -156,10 +152,8 @@ impl Leases {
                 (speculative_child, task_state.stage.attempt())
         {
             task_state.clock = task_state.speculative_clock;
-            let old_stage = std::mem::replace(
-                &mut task_state.stage,
-                TaskStage::Leased { attempt_no, child },
-            );
+            let old_stage =
+                std::mem::replace(&mut task_state.stage, TaskStage::Leased { attempt_no, child });
             if let TaskStage::Arriving { result, .. } = old_stage {
                 self.end_arrival(AttemptId { key, attempt_no }, &result);
             }

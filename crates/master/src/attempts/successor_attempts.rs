@@ -70,9 +70,7 @@ impl Leases {
         while let Some(task) = to_visit.pop() {
             let successors = Vec::from_iter(state.successors_of(task));
             to_visit.extend(
-                successors
-                    .into_iter()
-                    .filter(|successor| self.withdraw(state, *successor)),
+                successors.into_iter().filter(|successor| self.withdraw(state, *successor)),
             );
         }
     }
@@ -82,10 +80,8 @@ impl Leases {
     fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
         let key = state.key(task);
         self.end_speculative_run(key);
-        let stage = self
-            .tasks
-            .get_mut(task)
-            .map(|task_state| std::mem::take(&mut task_state.stage));
+        let stage =
+            self.tasks.get_mut(task).map(|task_state| std::mem::take(&mut task_state.stage));
         let Some((attempt_no, child)) = stage.and_then(|stage| self.end_stage(state, task, stage))
         else {
             return false;
@@ -152,9 +148,7 @@ impl Attempts {
         if attempt_no.epoch == state.epoch {
             leases.counts.add_lease();
         }
-        leases
-            .history
-            .add(now, task, TaskEvent::Leased(attempt_no, child));
+        leases.history.add(now, task, TaskEvent::Leased(attempt_no, child));
         log_started(journal, &leases.children, child, [task], out);
         Some(child)
     }
@@ -171,9 +165,7 @@ impl Attempts {
         let task = attempt.key.task;
         leases.withdraw(state, task);
         leases.tasks.or_default(task).closed_attempt = Some(attempt.attempt_no);
-        leases
-            .history
-            .add(now, task, TaskEvent::Discarded(attempt.attempt_no));
+        leases.history.add(now, task, TaskEvent::Discarded(attempt.attempt_no));
         let cause = "predecessor";
         journal.log(LogEvent::Repeated { task, cause }, out);
         self.queues.requeue(state, leases, task, None);
@@ -195,9 +187,7 @@ impl Attempts {
             leases.counts.undo_lease();
         }
         leases.sched.forget(state.key(task));
-        leases
-            .history
-            .add(now, task, TaskEvent::Returned(attempt_no));
+        leases.history.add(now, task, TaskEvent::Returned(attempt_no));
         leases.withdraw_successors(state, task);
         if !self.queues.is_recovering(task) && !state.is_dependent(task) {
             self.queues.enqueue(state, leases, task, None);

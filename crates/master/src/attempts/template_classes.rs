@@ -46,10 +46,8 @@ impl TemplateClasses {
         let definition = journaled.map(|journaled| &journaled.template);
         let definition = definition.or_else(|| variants.get(template))?;
         let project_resources = sched.project_resources();
-        let mut spec = ClassSpec::of(
-            state.master,
-            &without_project_resources(definition, project_resources),
-        );
+        let mut spec =
+            ClassSpec::of(state.master, &without_project_resources(definition, project_resources));
         // Project-wide resources, such as licences, are counted apart from a worker's resources.
         (spec.project_resources, _) = definition.counted.split_by(project_resources);
         let submitted_id = variants.origin(template);

@@ -32,10 +32,7 @@ struct TooLarge {
 impl TooLargeTasks {
     /// Notes that a task was too large for a child.
     pub(super) fn add(&mut self, now: Time, task: TaskId, bytes: u64) {
-        let bytes = self
-            .tasks
-            .get(&task)
-            .map_or(bytes, |entry| entry.bytes.max(bytes));
+        let bytes = self.tasks.get(&task).map_or(bytes, |entry| entry.bytes.max(bytes));
         let fails_at = now + LARGER_DISK_GRACE;
         self.tasks.insert(task, TooLarge { bytes, fails_at });
     }
@@ -80,10 +77,8 @@ impl TooLargeTasks {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        (!self.tasks.is_empty()).then_some(Deadline {
-            at: self.next_check,
-            why: "a task may have no disk left to try",
-        })
+        (!self.tasks.is_empty())
+            .then_some(Deadline { at: self.next_check, why: "a task may have no disk left to try" })
     }
 }
 

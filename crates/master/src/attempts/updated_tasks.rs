@@ -62,9 +62,7 @@ impl Attempts {
             queues.enqueue(state, leases, task, None);
         }
         match disconnected_site {
-            Some(_) => leases
-                .reserves
-                .set_placement_hint(state, &mut leases.sched, task),
+            Some(_) => leases.reserves.set_placement_hint(state, &mut leases.sched, task),
             None => leases.reserves.withdraw(state, task),
         }
         disconnected_site
@@ -78,9 +76,7 @@ impl Leases {
         if (state.held.contains(task) || self.is_outdated(state, task, attempt.attempt_no))
             && let Some((template, _)) = state.task_with_template(task)
         {
-            let children = [child]
-                .into_iter()
-                .chain(self.sched.speculative_child_of(attempt.key));
+            let children = [child].into_iter().chain(self.sched.speculative_child_of(attempt.key));
             for link in children.filter_map(|child| self.children.link_of(child)) {
                 self.outbox.revise(link, attempt, template.policy.wall_max);
             }
@@ -90,10 +86,7 @@ impl Leases {
     /// Withdraws tasks from a reconnected site's reserve if they were changed or put on hold while
     /// the site was disconnected.
     pub fn withdraw_outdated(&mut self, state: &DurableState, child: ChildId) {
-        let Some(foreman) = self
-            .children
-            .peer_of(child)
-            .filter(|_| self.sched.is_foreman(child))
+        let Some(foreman) = self.children.peer_of(child).filter(|_| self.sched.is_foreman(child))
         else {
             return;
         };
@@ -127,25 +120,19 @@ impl Leases {
             && match run.ran.result {
                 Err(Failure::TimeLimit) => {
                     // Earlier attempts may have used part of the time limit.
-                    let time_used = open_task
-                        .body
-                        .checkpoint()
-                        .map_or(Span::ZERO, |saved| saved.charged_time);
+                    let time_used =
+                        open_task.body.checkpoint().map_or(Span::ZERO, |saved| saved.charged_time);
                     template
                         .policy
                         .wall_max
                         .is_none_or(|limit| time_used + run.ran.measured.wall < limit)
                 }
-                Err(Failure::Exhausted {
-                    resource: Resource::Memory,
-                    limit,
-                    ..
-                }) => is_raised(limit, template.resources.memory_bytes),
-                Err(Failure::Exhausted {
-                    resource: Resource::Disk,
-                    limit,
-                    ..
-                }) => is_raised(limit, template.resources.disk_bytes),
+                Err(Failure::Exhausted { resource: Resource::Memory, limit, .. }) => {
+                    is_raised(limit, template.resources.memory_bytes)
+                }
+                Err(Failure::Exhausted { resource: Resource::Disk, limit, .. }) => {
+                    is_raised(limit, template.resources.disk_bytes)
+                }
                 Ok(()) | Err(_) => false,
             }
     }
@@ -158,10 +145,7 @@ impl Leases {
     fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
         let last_outdated = AttemptNo {
             epoch: state.epoch,
-            n: self
-                .tasks
-                .get(task)
-                .map_or(0, |task_state| task_state.outdated_attempts),
+            n: self.tasks.get(task).map_or(0, |task_state| task_state.outdated_attempts),
         };
         attempt_no <= last_outdated
             && state

@@ -100,25 +100,18 @@ impl Variants {
     }
 
     pub fn get(&self, template: TemplateId) -> Option<&Arc<Template>> {
-        self.variants
-            .get(&template)
-            .map(|variant| &variant.template)
+        self.variants.get(&template).map(|variant| &variant.template)
     }
 
     /// Returns the submitted template that a variant derives from, or `template` itself if it is
     /// not a variant.
     pub fn origin(&self, template: TemplateId) -> TemplateId {
-        self.variants
-            .get(&template)
-            .map_or(template, |variant| variant.origin)
+        self.variants.get(&template).map_or(template, |variant| variant.origin)
     }
 
     /// Returns the variant for first attempts with a submitted template, or the template itself.
     pub fn for_first_attempt(&self, template: TemplateId) -> TemplateId {
-        self.for_first_attempts
-            .get(&template)
-            .copied()
-            .unwrap_or(template)
+        self.for_first_attempts.get(&template).copied().unwrap_or(template)
     }
 
     /// Returns the template or variant for the next attempt at an open task.
@@ -130,11 +123,7 @@ impl Variants {
     ) -> Option<TemplateId> {
         let open_task = state.open.get(&task)?;
         let (origin, task_variant) = (open_task.template, tasks.variant_of(task));
-        let has_archive = open_task
-            .body
-            .made_inputs()
-            .iter()
-            .any(|input| input.pack.is_some());
+        let has_archive = open_task.body.made_inputs().iter().any(|input| input.pack.is_some());
         // Without `progress`, the task has received no inputs since it was submitted.
         if open_task.body.progress.is_none() {
             return Some(task_variant.unwrap_or(origin));
@@ -147,21 +136,14 @@ impl Variants {
         if has_archive {
             needs = needs | Capabilities::PACKED_INPUTS;
         }
-        if open_task
-            .body
-            .made_inputs()
-            .iter()
-            .any(|input| input.overlay.is_some())
-        {
+        if open_task.body.made_inputs().iter().any(|input| input.overlay.is_some()) {
             needs = needs | Capabilities::OVERLAYS;
         }
         if needs == Capabilities::NONE {
             return Some(task_variant.unwrap_or(origin));
         }
-        let settings = VariantSettings {
-            needs,
-            ..self.current_settings(task_variant, origin, submitted)
-        };
+        let settings =
+            VariantSettings { needs, ..self.current_settings(task_variant, origin, submitted) };
         Some(self.variant_of(state, origin, submitted, settings))
     }
 
@@ -238,16 +220,11 @@ impl Variants {
             if template.category != category || mode == AllocationMode::Fixed {
                 return None;
             }
-            let mut resources = self
-                .usage_of(category)?
-                .allocation(mode, &template.resources);
+            let mut resources = self.usage_of(category)?.allocation(mode, &template.resources);
             // Take both caps, memory and cores, from a single worker, so that at least that worker
             // can run the tasks.
             let largest = workers.shapes_for(template).max_by_key(|shape| {
-                (
-                    shape.memory_bytes.min(resources.memory_bytes),
-                    shape.cores_milli,
-                )
+                (shape.memory_bytes.min(resources.memory_bytes), shape.cores_milli)
             })?;
             resources.cores_milli = resources.cores_milli.min(largest.cores_milli);
             resources.memory_bytes = resources.memory_bytes.min(largest.memory_bytes);
@@ -267,11 +244,7 @@ impl Variants {
         origin: TemplateId,
         resources: Resources,
     ) -> Option<TemplateId> {
-        let settings = VariantSettings {
-            resources,
-            is_first: true,
-            ..VariantSettings::MIN
-        };
+        let settings = VariantSettings { resources, is_first: true, ..VariantSettings::MIN };
         let template = &state.templates.get(&origin)?.template;
         let first = self.variant_of(state, origin, template, settings);
         (self.for_first_attempts.insert(origin, first) != Some(first)).then_some(first)
@@ -284,12 +257,10 @@ impl Variants {
         }
         self.for_first_attempts.remove(&origin);
         let next = TemplateId(origin.0 + 1);
-        let origin_variants = self
-            .numbers
-            .range((origin, VariantSettings::MIN)..(next, VariantSettings::MIN));
-        let removed: Vec<((TemplateId, VariantSettings), TemplateId)> = origin_variants
-            .map(|(key, number)| (*key, *number))
-            .collect();
+        let origin_variants =
+            self.numbers.range((origin, VariantSettings::MIN)..(next, VariantSettings::MIN));
+        let removed: Vec<((TemplateId, VariantSettings), TemplateId)> =
+            origin_variants.map(|(key, number)| (*key, *number)).collect();
         for (key, number) in &removed {
             self.numbers.remove(key);
             self.variants.remove(number);
@@ -317,14 +288,12 @@ impl<'a> KnownWorkers<'a> {
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
         let workers_with_features =
-            self.children
-                .featured_workers()
-                .filter(move |(child, worker)| {
-                    !template.features.is_empty()
-                        && !self.sched.is_excluded(*child, &template.excluded)
-                        && suffice(&worker.features, template)
-                        && needed.times_in(&worker.counted) > 0
-                });
+            self.children.featured_workers().filter(move |(child, worker)| {
+                !template.features.is_empty()
+                    && !self.sched.is_excluded(*child, &template.excluded)
+                    && suffice(&worker.features, template)
+                    && needed.times_in(&worker.counted) > 0
+            });
         let has_counted = move |shape: &&Resources| {
             counted.is_empty()
                 || self
@@ -354,9 +323,7 @@ impl VariantSettings {
         template.time_need = self.time_need;
         template.body_needs = template.body_needs | self.needs;
         if self.processor_level > 0 {
-            template
-                .features
-                .push(format!("{PROCESSOR}{}", self.processor_level));
+            template.features.push(format!("{PROCESSOR}{}", self.processor_level));
         }
         template
     }

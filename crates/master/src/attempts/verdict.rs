@@ -111,11 +111,7 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
         Rival::UnfinishedWork => facts.end == RunEnd::Success || late.has_later_checkpoint,
         Rival::OtherResult => false,
     };
-    if is_accepted {
-        Verdict::AcceptLate
-    } else {
-        Verdict::Ignore
-    }
+    if is_accepted { Verdict::AcceptLate } else { Verdict::Ignore }
 }
 
 #[cfg(test)]
@@ -125,16 +121,9 @@ mod tests {
     use super::Verdict::{Accept, AcceptLate, AwaitOutput, Discard, Ignore, Restage};
     use super::*;
 
-    const FILE: FileRef = FileRef {
-        digest: muster_proto::Digest([7; 32]),
-        bytes: 1,
-    };
-    const CURRENT: RunFacts = RunFacts {
-        end: Success,
-        is_dependent: false,
-        has_valid_basis: true,
-        late: None,
-    };
+    const FILE: FileRef = FileRef { digest: muster_proto::Digest([7; 32]), bytes: 1 };
+    const CURRENT: RunFacts =
+        RunFacts { end: Success, is_dependent: false, has_valid_basis: true, late: None };
     const LATE: LateFacts = LateFacts {
         may_exist: true,
         is_held_elsewhere: false,
@@ -174,16 +163,8 @@ mod tests {
             (Failure, false, UnfinishedWork, Ignore),
             (Success, false, OtherResult, Ignore),
         ] {
-            let late = Some(LateFacts {
-                has_later_checkpoint,
-                rival,
-                ..LATE
-            });
-            let facts = RunFacts {
-                end,
-                late,
-                ..CURRENT
-            };
+            let late = Some(LateFacts { has_later_checkpoint, rival, ..LATE });
+            let facts = RunFacts { end, late, ..CURRENT };
             assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }
@@ -196,16 +177,8 @@ mod tests {
             (true, true, false, AcceptLate),
             (true, false, true, AcceptLate),
         ] {
-            let late = Some(LateFacts {
-                may_exist: is_plausible,
-                is_held_elsewhere,
-                ..LATE
-            });
-            let facts = RunFacts {
-                is_dependent: awaits_predecessor,
-                late,
-                ..CURRENT
-            };
+            let late = Some(LateFacts { may_exist: is_plausible, is_held_elsewhere, ..LATE });
+            let facts = RunFacts { is_dependent: awaits_predecessor, late, ..CURRENT };
             assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }

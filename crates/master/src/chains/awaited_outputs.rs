@@ -35,9 +35,7 @@ impl AwaitedOutputs {
     pub fn requeue(&mut self, state: &DurableState, attempts: &mut Attempts, digest: Digest) {
         for task in self.tasks.remove(&digest).unwrap_or_default() {
             if state.open.contains_key(&task) {
-                attempts
-                    .queues
-                    .requeue(state, &mut attempts.leases, task, None);
+                attempts.queues.requeue(state, &mut attempts.leases, task, None);
             }
         }
     }
@@ -48,9 +46,7 @@ impl AwaitedOutputs {
         state: &'a DurableState,
         task: TaskId,
     ) -> Option<&'a InputFile> {
-        state
-            .inputs(task)
-            .find(|input| self.is_waiting(input.file.digest, task))
+        state.inputs(task).find(|input| self.is_waiting(input.file.digest, task))
     }
 
     /// Starts the timeout after which an output is recomputed, if its site is disconnected.
@@ -77,9 +73,7 @@ impl AwaitedOutputs {
 
     /// Returns whether a task waits for an output.
     fn is_waiting(&self, digest: Digest, task: TaskId) -> bool {
-        self.tasks
-            .get(&digest)
-            .is_some_and(|tasks| tasks.contains(&task))
+        self.tasks.get(&digest).is_some_and(|tasks| tasks.contains(&task))
     }
 
     /// Returns all outputs for which a task waits.
@@ -94,9 +88,7 @@ impl AwaitedOutputs {
 
     /// Postpones all timeouts by `extension`.
     pub fn extend_waits(&mut self, extension: muster_proto::Span) {
-        self.disconnected_at
-            .values_mut()
-            .for_each(|since| *since = *since + extension);
+        self.disconnected_at.values_mut().for_each(|since| *since = *since + extension);
         let mut old_timeouts = std::mem::take(&mut self.timeouts);
         while let Some(Deadline { at, .. }) = old_timeouts.deadline()
             && let Some(digest) = old_timeouts.pop_due(at)

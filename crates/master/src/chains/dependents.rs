@@ -78,10 +78,7 @@ impl Dependents {
     /// Registers a task's dependencies. Returns whether it has any.
     fn add(&mut self, task: TaskId, dependencies: &[Dependency]) -> bool {
         for dependency in dependencies {
-            self.waiting
-                .entry(dependency.clone())
-                .or_default()
-                .push(task);
+            self.waiting.entry(dependency.clone()).or_default().push(task);
             self.to_check.insert(dependency.clone());
         }
         if !dependencies.is_empty() {
@@ -115,8 +112,7 @@ impl Dependents {
 
     /// Schedules a check of the dependencies on the watched `task`, which now has an outcome.
     pub fn note_end(&mut self, task: TaskId) {
-        self.to_check
-            .extend(self.watched.remove(&task).unwrap_or_default());
+        self.to_check.extend(self.watched.remove(&task).unwrap_or_default());
         self.unmet_counts.remove(&task);
     }
 
@@ -228,9 +224,7 @@ impl DurableState {
 
     /// Returns what an open task waits for.
     fn dependencies(&self, task: TaskId) -> &[Dependency] {
-        self.open
-            .get(&task)
-            .map_or(&[], |open| &open.body.dependencies)
+        self.open.get(&task).map_or(&[], |open| &open.body.dependencies)
     }
 
     /// Returns an open predecessor that `task` is waiting for, if any.
@@ -252,10 +246,7 @@ impl DurableState {
         for (task, failed) in self.failed.iter() {
             let mut dependencies = failed.body.dependencies.iter();
             let depends_on_affected = dependencies.any(|dependency| {
-                affected
-                    .range(dependency.first..=dependency.last)
-                    .next()
-                    .is_some()
+                affected.range(dependency.first..=dependency.last).next().is_some()
             });
             if depends_on_affected && affected.insert(task) {
                 dependents.push(task);
@@ -276,8 +267,7 @@ impl DurableState {
         if let Some(task) = self.open_in(dependency).next() {
             return DependencyState::Waiting(task);
         }
-        self.blocking_task(dependency)
-            .map_or(DependencyState::Met, DependencyState::Impossible)
+        self.blocking_task(dependency).map_or(DependencyState::Met, DependencyState::Impossible)
     }
 
     /// Returns the latest retry of each retried task in a dependency's range.
@@ -290,32 +280,20 @@ impl DurableState {
     fn open_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
         let originals = self.open.range(dependency.first..=dependency.last);
         let retries = self.retries_in(dependency);
-        originals
-            .map(|(task, _)| task)
-            .chain(retries.filter(|task| self.open.contains_key(task)))
+        originals.map(|(task, _)| task).chain(retries.filter(|task| self.open.contains_key(task)))
     }
 
     /// Returns a task whose outcome makes one of the dependencies of `body` impossible.
     pub(crate) fn prevented_by(&self, body: &TaskBody) -> Option<TaskId> {
-        body.dependencies
-            .iter()
-            .find_map(|dependency| self.blocking_task(dependency))
+        body.dependencies.iter().find_map(|dependency| self.blocking_task(dependency))
     }
 
     /// Returns a task whose outcome keeps a dependency from being met.
     fn blocking_task(&self, dependency: &Dependency) -> Option<TaskId> {
-        let &Dependency {
-            first,
-            last,
-            ref kind,
-        } = dependency;
-        let ended_retries = self
-            .retries_in(dependency)
-            .filter(|task| !self.open.contains_key(task));
-        let existing_ranges = self
-            .numbering
-            .issued_in((first, last))
-            .map(IssuedRange::range);
+        let &Dependency { first, last, ref kind } = dependency;
+        let ended_retries =
+            self.retries_in(dependency).filter(|task| !self.open.contains_key(task));
+        let existing_ranges = self.numbering.issued_in((first, last)).map(IssuedRange::range);
         match kind {
             DependencyKind::Ended => None,
             DependencyKind::Succeeded
@@ -331,14 +309,10 @@ impl DurableState {
                     .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
-                let mut all = existing_ranges
-                    .flat_map(tasks_of)
-                    .map(|task| self.latest_retry(task));
+                let mut all =
+                    existing_ranges.flat_map(tasks_of).map(|task| self.latest_retry(task));
                 all.find(|task| {
-                    !matches!(
-                        self.end_state(*task),
-                        KnownState::Failed | KnownState::Cancelled
-                    )
+                    !matches!(self.end_state(*task), KnownState::Failed | KnownState::Cancelled)
                 })
             }
         }
@@ -353,9 +327,7 @@ pub(crate) fn await_or_enqueue(
     task: TaskId,
 ) {
     if !dependents.add(task, state.dependencies(task)) {
-        attempts
-            .queues
-            .enqueue(state, &mut attempts.leases, task, None);
+        attempts.queues.enqueue(state, &mut attempts.leases, task, None);
     }
 }
 
@@ -401,10 +373,7 @@ pub(crate) fn give_outputs(
         return Err(Failure::TooMuchOutput);
     }
     let template_id = open.template;
-    let digests = new_inputs
-        .iter()
-        .flat_map(|input| &input.files)
-        .map(|input| input.file.digest);
+    let digests = new_inputs.iter().flat_map(|input| &input.files).map(|input| input.file.digest);
     for digest in digests.filter(|digest| state.site_outputs.contains_key(digest)) {
         classes.place_near_outputs(template_id);
         intermediate_outputs.add_reader(digest);

@@ -141,19 +141,14 @@ fn check_candidate(
         && has_no_side_effects(task)
         && has_fixed_allocation
         && predecessors.iter().all(is_held_by_child);
-    let template = queues
-        .variant_for(state, leases, task)
-        .filter(|_| is_eligible)?;
+    let template = queues.variant_for(state, leases, task).filter(|_| is_eligible)?;
     let class = queues.class_of(state, &mut leases.sched, template)?;
-    leases
-        .sched
-        .may_start_without_master(class, child)
-        .then(|| Successor {
-            task,
-            child,
-            dependencies,
-            predecessors: predecessors.into_iter().collect(),
-        })
+    leases.sched.may_start_without_master(class, child).then(|| Successor {
+        task,
+        child,
+        dependencies,
+        predecessors: predecessors.into_iter().collect(),
+    })
 }
 
 /// Journals that a task is leased ahead. Returns the assignment to send to the site.
@@ -169,27 +164,16 @@ fn grant(
     update_inputs(journal, leases.tasks(), task, out);
     let template = queues.variant_for(journal.state(), leases, task)?;
     let attempt_no = leases.number_attempt(journal.state(), task);
-    let leased = LeasedAhead {
-        task,
-        attempt_no,
-        awaited: successor.predecessors,
-    };
+    let leased = LeasedAhead { task, attempt_no, awaited: successor.predecessors };
     // Journal the lease before sending it. A restarted master needs the record to check that the
     // attempt used the accepted results of its predecessors.
     journal.record_before_assignments(MasterEvent::LeasedAhead(leased), out);
     leases.hold_ahead(journal.state(), task, attempt_no, child);
-    leases
-        .history
-        .add(now, task, TaskEvent::LeasedAhead(attempt_no, child));
+    leases.history.add(now, task, TaskEvent::LeasedAhead(attempt_no, child));
     let mut body = journal.state().open.get(&task)?.body.clone();
     // Send only the open dependencies, because the site knows nothing about tasks that have ended.
     body.dependencies = successor.dependencies.into();
-    Some(Assigned {
-        task,
-        attempt_no,
-        template,
-        body,
-    })
+    Some(Assigned { task, attempt_no, template, body })
 }
 
 /// Even a site with few slots may get this many successors of one task.

@@ -36,11 +36,7 @@ impl DurableState {
     pub(crate) fn maker_of(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let has_recomputed_input = |(_, maker): &(TaskId, &Maker)| {
             let body = self.with_new_inputs(&maker.body);
-            maker
-                .template
-                .files()
-                .chain(body.files())
-                .all(|input| input.file.digest != digest)
+            maker.template.files().chain(body.files()).all(|input| input.file.digest != digest)
         };
         self.lineage
             .maker(digest)
@@ -50,11 +46,7 @@ impl DurableState {
     /// Returns a copy of `body` whose inputs refer to the latest recomputed outputs.
     fn with_new_inputs(&self, body: &TaskBody) -> TaskBody {
         let mut body = body.clone();
-        for received in body
-            .progress
-            .iter_mut()
-            .flat_map(|progress| &mut progress.made_inputs)
-        {
+        for received in body.progress.iter_mut().flat_map(|progress| &mut progress.made_inputs) {
             if let Some(new) = self.recomputed.new_version_of(received) {
                 *received = new;
             }
@@ -84,10 +76,7 @@ pub(crate) fn plan_recomputation(
     let existing = templates.find(|(_, journaled)| journaled.template == maker.template);
     let (template, contents) = match existing {
         Some((existing, _)) => (*existing, None),
-        None => (
-            variants.number_template(state),
-            Some(Arc::clone(&maker.template)),
-        ),
+        None => (variants.number_template(state), Some(Arc::clone(&maker.template))),
     };
     Some(Submitted {
         session: RECOMPUTE_SESSION,
@@ -113,11 +102,7 @@ pub(crate) fn missing_site_output(
     };
     // If the task's inputs have been recomputed, it needs the new contents. Do not wait for the old
     // file, even if that still exists as another task's output.
-    if !state
-        .recomputed
-        .new_input_versions(&state.open.get(&task)?.body)
-        .is_empty()
-    {
+    if !state.recomputed.new_input_versions(&state.open.get(&task)?.body).is_empty() {
         return None;
     }
     let may_recover = |input: &&InputFile| {
@@ -129,16 +114,9 @@ pub(crate) fn missing_site_output(
     };
     // Two inputs can have this name: one received from a predecessor, and one submitted by the
     // user. The received input takes precedence, even if the submitted file is also a site output.
-    let received_files = state
-        .open
-        .get(&task)?
-        .body
-        .made_inputs()
-        .iter()
-        .flat_map(|received| &received.files);
-    let mut received_with_name = received_files
-        .filter(|input| input.name == *name)
-        .peekable();
+    let received_files =
+        state.open.get(&task)?.body.made_inputs().iter().flat_map(|received| &received.files);
+    let mut received_with_name = received_files.filter(|input| input.name == *name).peekable();
     let input = if received_with_name.peek().is_some() {
         received_with_name.find(may_recover)
     } else {
@@ -156,11 +134,7 @@ pub(crate) fn update_inputs(
     out: &mut Vec<Effect>,
 ) {
     let state = journal.state();
-    let Some(open_task) = state
-        .open
-        .get(&task)
-        .filter(|_| !state.recomputed.is_empty())
-    else {
+    let Some(open_task) = state.open.get(&task).filter(|_| !state.recomputed.is_empty()) else {
         return;
     };
     let new_inputs = state.recomputed.new_input_versions(&open_task.body);
@@ -168,10 +142,8 @@ pub(crate) fn update_inputs(
         return;
     }
     let has_checkpoint = open_task.body.checkpoint().is_some();
-    let last_attempt = AttemptNo {
-        epoch: state.epoch,
-        n: tasks.get(task).map_or(0, |live| live.attempts),
-    };
+    let last_attempt =
+        AttemptNo { epoch: state.epoch, n: tasks.get(task).map_or(0, |live| live.attempts) };
     journal.record(MasterEvent::Outdated(task, last_attempt), out);
     if has_checkpoint {
         // An empty checkpoint erases the saved one.
@@ -197,11 +169,7 @@ pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) 
 
 /// Returns status notes on the outputs that tasks have read in two different versions.
 pub(crate) fn mixed_input_notes(state: &DurableState) -> impl Iterator<Item = NoteKind> {
-    state
-        .recomputed
-        .mixed()
-        .take(MIXED_INPUT_NOTES_MAX)
-        .map(NoteKind::MixedInput)
+    state.recomputed.mixed().take(MIXED_INPUT_NOTES_MAX).map(NoteKind::MixedInput)
 }
 
 /// Returns a status note on how many tasks are recomputing outputs, if any are.

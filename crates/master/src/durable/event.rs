@@ -276,12 +276,12 @@ impl Record for MasterEvent {
 
     fn files(&self) -> Vec<Digest> {
         match self {
-            MasterEvent::Submitted(Submitted {
-                contents, tasks, ..
-            }) => task_files(contents.as_deref(), tasks.iter()),
-            MasterEvent::Amended(Amended {
-                contents, tasks, ..
-            }) => task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body)),
+            MasterEvent::Submitted(Submitted { contents, tasks, .. }) => {
+                task_files(contents.as_deref(), tasks.iter())
+            }
+            MasterEvent::Amended(Amended { contents, tasks, .. }) => {
+                task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body))
+            }
             MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
             MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
             MasterEvent::StreamsPacked(digest, _) => vec![*digest],
@@ -335,12 +335,7 @@ fn task_files<'a>(
     template: Option<&'a Template>,
     bodies: impl Iterator<Item = &'a TaskBody>,
 ) -> Vec<Digest> {
-    digests(
-        template
-            .into_iter()
-            .flat_map(Template::files)
-            .chain(bodies.flat_map(TaskBody::files)),
-    )
+    digests(template.into_iter().flat_map(Template::files).chain(bodies.flat_map(TaskBody::files)))
 }
 
 fn outcome_files(outcome: &Outcome) -> Vec<Digest> {

@@ -44,9 +44,7 @@ impl FailedTasks {
 
     /// Iterates over the tasks that can be retried, in order.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &OpenTask)> {
-        self.tasks
-            .iter()
-            .map(|(task, failed_task)| (*task, failed_task))
+        self.tasks.iter().map(|(task, failed_task)| (*task, failed_task))
     }
 
     pub fn contains(&self, task: TaskId) -> bool {
@@ -129,19 +127,10 @@ impl FailedTasks {
         // If `task` was retried before, cut it out of its old range.
         if let Some((first, range)) = self.range_of(task) {
             let offset = task - first;
-            let tail = RetriedRange {
-                new: range.new + offset + 1,
-                count: range.count - offset - 1,
-            };
-            self.retried.insert(
-                first,
-                RetriedRange {
-                    count: offset,
-                    ..range
-                },
-            );
-            self.retried
-                .extend((tail.count > 0).then_some((task + 1, tail)));
+            let tail =
+                RetriedRange { new: range.new + offset + 1, count: range.count - offset - 1 };
+            self.retried.insert(first, RetriedRange { count: offset, ..range });
+            self.retried.extend((tail.count > 0).then_some((task + 1, tail)));
         }
         self.retried.insert(task, RetriedRange { new, count: 1 });
         self.merge_at(task.saturating_add(1));
@@ -191,19 +180,12 @@ mod tests {
             assert_eq!(BTreeMap::from_iter(failed.retried()), model);
             let (first, last) = (TaskId(rng.below(15)), TaskId(15 + rng.below(20)));
             assert!(
-                failed
-                    .retried_in(first, last)
-                    .eq(model.range(first..=last).map(|entry| *entry.0))
+                failed.retried_in(first, last).eq(model.range(first..=last).map(|entry| *entry.0))
             );
             assert_eq!(failed.retried_as(last), model.get(&last).copied());
             let mut in_order = FailedTasks::default();
-            model
-                .iter()
-                .for_each(|(task, new)| drop(in_order.take(*task, Some(*new))));
-            assert_eq!(
-                in_order, failed,
-                "the ranges do not depend on insertion order"
-            );
+            model.iter().for_each(|(task, new)| drop(in_order.take(*task, Some(*new))));
+            assert_eq!(in_order, failed, "the ranges do not depend on insertion order");
         }
     }
 }

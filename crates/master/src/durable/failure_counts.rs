@@ -54,8 +54,6 @@ impl FailureCounts {
     }
 
     pub fn is_exceeded(&self, limit: &FailureLimit) -> bool {
-        self.failed
-            .get(limit)
-            .is_some_and(|failed| *failed > limit.tolerated)
+        self.failed.get(limit).is_some_and(|failed| *failed > limit.tolerated)
     }
 }

@@ -75,9 +75,7 @@ impl FanIn {
 
     /// Returns whether another dependency of `body` provides an input with the same name.
     pub fn has_name_conflict(&self, body: &TaskBody, dependency: &Dependency) -> bool {
-        let same_name = dependency
-            .input_name()
-            .and_then(|name| self.awaited.get(name));
+        let same_name = dependency.input_name().and_then(|name| self.awaited.get(name));
         (same_name.into_iter().flatten())
             .any(|position| body.dependencies[*position] != *dependency)
     }
@@ -95,11 +93,7 @@ impl FanIn {
         // Received inputs are stored in `body.progress`, which has some weight even when empty.
         let is_progress_new = body.progress.is_none();
         let progress = body.progress.get_or_insert_default();
-        self.weight += if is_progress_new {
-            progress.weight()
-        } else {
-            0
-        };
+        self.weight += if is_progress_new { progress.weight() } else { 0 };
         let mut replaced = Vec::new();
         if names.iter().any(|name| self.received.contains(*name)) {
             let is_replaced = |input: &mut MadeInput| names.contains(&input.name);
@@ -115,10 +109,7 @@ impl FanIn {
     /// Swap-removes a dependency, and updates the position of the one that moved.
     fn remove_dependency(&mut self, body: &mut TaskBody, position: usize) {
         self.weight -= body.dependencies.swap_remove(position).weight();
-        let moved = body
-            .dependencies
-            .get(position)
-            .and_then(Dependency::input_name);
+        let moved = body.dependencies.get(position).and_then(Dependency::input_name);
         if let Some(positions) = moved.and_then(|name| self.awaited.get_mut(name)) {
             positions.remove(&body.dependencies.len());
             positions.insert(position);
@@ -151,10 +142,7 @@ mod tests {
                     _ => DependencyKind::Output(name(number)),
                 },
             });
-            let mut body = TaskBody {
-                dependencies: dependencies.collect(),
-                ..TaskBody::default()
-            };
+            let mut body = TaskBody { dependencies: dependencies.collect(), ..TaskBody::default() };
             let mut expected = body.dependencies.to_vec();
             let (mut index, mut received) = (FanIn::of(&body), BTreeSet::new());
             for _ in 0..80 {

@@ -65,21 +65,14 @@ impl DurableState {
     /// waits for other tasks, or reads another task's output that is stored at a site. If the site
     /// loses that file, the file is recomputed, possibly with different contents.
     fn may_get_other_inputs(&self, task: TaskId) -> bool {
-        let received = self
-            .open
-            .get(&task)
-            .map_or(&[][..], |open| open.body.made_inputs());
-        let mut digests = received
-            .iter()
-            .flat_map(|received| &received.files)
-            .map(|input| input.file.digest);
+        let received = self.open.get(&task).map_or(&[][..], |open| open.body.made_inputs());
+        let mut digests =
+            received.iter().flat_map(|received| &received.files).map(|input| input.file.digest);
         self.is_dependent(task)
             || digests.any(|digest| {
                 self.lineage.maker(digest).is_some() || self.lineage.is_being_recomputed(digest)
             })
-            || received
-                .iter()
-                .any(|input| self.recomputed.new_version_of(input).is_some())
+            || received.iter().any(|input| self.recomputed.new_version_of(input).is_some())
     }
 
     pub(crate) fn begin_epoch(&mut self, opened: Opened) {
@@ -126,10 +119,7 @@ impl DurableState {
         let mut dependent: TaskSet = unfinished_ranges.collect();
         if new.skipped_tasks > 0 {
             self.starts.copy_epoch = self.epoch;
-            let not_final = self
-                .open
-                .keys()
-                .filter(|task| self.may_get_other_inputs(*task));
+            let not_final = self.open.keys().filter(|task| self.may_get_other_inputs(*task));
             dependent.extend(not_final.map(|task| (task, task)));
         }
         self.dependent_in_copy = dependent;

@@ -45,9 +45,7 @@ pub(crate) struct KeyTable {
 impl KeyTable {
     /// Returns the tasks that `person` submitted under `key`.
     pub fn find(&self, person: Option<&str>, key: &WorkKey) -> &[TaskId] {
-        self.by_name
-            .get(&(key.name, person.map(str::to_owned)))
-            .map_or(&[], Vec::as_slice)
+        self.by_name.get(&(key.name, person.map(str::to_owned))).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the existing task that is replaced when `key` is submitted again from `directory`.
@@ -64,10 +62,7 @@ impl KeyTable {
                 .zip(directory)
                 .is_none_or(|(task_directory, other)| *task_directory == other)
         };
-        self.find(person, key)
-            .iter()
-            .copied()
-            .find(has_same_directory)
+        self.find(person, key).iter().copied().find(has_same_directory)
     }
 
     pub fn get(&self, task: TaskId) -> Option<&KeyEntry> {
@@ -83,10 +78,7 @@ impl KeyTable {
 /// were submitted.
 pub(crate) fn directory_of(template: &Template) -> Option<u64> {
     let hash = blake3::hash(template.output_dir.as_ref()?.base.as_bytes());
-    hash.as_bytes()
-        .first_chunk()
-        .copied()
-        .map(u64::from_le_bytes)
+    hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Returns `template` reduced to the options that a user cannot change after submission. Inputs and
@@ -123,9 +115,7 @@ impl DurableState {
         let name = (entry.key.name, entry.person.clone());
         let mut others = self.keys.by_name.remove(&name).unwrap_or_default();
         others.retain(|other| *other != task);
-        self.keys
-            .by_name
-            .extend((!others.is_empty()).then_some((name, others)));
+        self.keys.by_name.extend((!others.is_empty()).then_some((name, others)));
         self.keys.directories.remove(&task);
         if let Some(outcome) = entry.held.take() {
             for_each_file(&outcome, |digest| self.remove_reference(digest));
@@ -142,10 +132,7 @@ impl DurableState {
         let with_template = self.task_with_template(task);
         let inputs = with_template
             .map(|(template, open_task)| self.inputs_digest(template, &open_task.body));
-        self.keys
-            .entries
-            .entry(task)
-            .and_modify(|entry| entry.inputs = inputs);
+        self.keys.entries.entry(task).and_modify(|entry| entry.inputs = inputs);
     }
 
     /// Keeps a delivered outcome if the task succeeded and has a key.
@@ -198,10 +185,8 @@ impl DurableState {
         // The input digest does not cover dependencies that pass no file. `earlier` is outdated if
         // such a dependency has a higher task number. For example, if `earlier` is task 5 and the
         // new task depends on task 9, then `earlier` cannot have waited for that dependency.
-        let mut ordering_only = body
-            .dependencies
-            .iter()
-            .filter(|dependency| dependency.output().is_none());
+        let mut ordering_only =
+            body.dependencies.iter().filter(|dependency| dependency.output().is_none());
         let is_up_to_date = ordering_only.all(|dependency| dependency.last < earlier)
             && earlier_inputs == Some(self.inputs_digest(template, body));
         let state = match (self.open.contains_key(&earlier), is_up_to_date) {

@@ -97,13 +97,7 @@ impl From<LegacyStatePart> for StatePart {
     fn from(part: LegacyStatePart) -> StatePart {
         let open_tasks = |tasks: OpenTasks| {
             let open = |(task, template, body): (_, _, TaskBody)| {
-                (
-                    task,
-                    OpenTask {
-                        template,
-                        body: body.into(),
-                    },
-                )
+                (task, OpenTask { template, body: body.into() })
             };
             tasks.into_iter().map(open).collect()
         };
@@ -122,14 +116,7 @@ impl From<LegacyStatePart> for StatePart {
             LegacyStatePart::SurplusCopies(copies) => StatePart::SurplusCopies(copies),
             LegacyStatePart::Makers(template, makers) => {
                 let makers = makers.into_iter().map(|(task, body, wall, outputs)| {
-                    (
-                        task,
-                        MadeOutputs {
-                            body: body.into(),
-                            wall,
-                            outputs,
-                        },
-                    )
+                    (task, MadeOutputs { body: body.into(), wall, outputs })
                 });
                 StatePart::Makers((*template).into(), makers.collect())
             }

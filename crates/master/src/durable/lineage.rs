@@ -98,9 +98,7 @@ impl Lineage {
 
     /// Returns the tasks that have `digest` both as an input and as an output.
     pub(crate) fn passed_on_by(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
-        let entries = self
-            .passed_on
-            .range((digest, TaskId(0))..=(digest, TaskId(u64::MAX)));
+        let entries = self.passed_on.range((digest, TaskId(0))..=(digest, TaskId(u64::MAX)));
         entries.filter_map(|(_, task)| Some((*task, self.makers.get(task)?)))
     }
 
@@ -148,10 +146,7 @@ impl Lineage {
             .collect();
         outputs.retain(|digest| {
             !inputs.contains(digest)
-                && self
-                    .sources
-                    .get(digest)
-                    .is_none_or(|source| *source == original)
+                && self.sources.get(digest).is_none_or(|source| *source == original)
         });
         self.being_recomputed.extend(&outputs);
         self.recomputing.insert(task, outputs);
@@ -169,10 +164,7 @@ impl Lineage {
         is_kept: impl Fn(&Digest) -> bool,
     ) -> Option<Recomputed> {
         let to_recompute = self.recomputing.remove(&outcome.task);
-        let OutcomeKind::Ran {
-            ran: run_result, ..
-        } = &outcome.kind
-        else {
+        let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
             // The task was cancelled or given up, so it has produced nothing.
             for digest in to_recompute.iter().flatten() {
                 self.being_recomputed.remove(digest);
@@ -196,17 +188,11 @@ impl Lineage {
         // site and sent `summary` to the master. After a rerun, the old `summary` may not match the
         // new `data`. To report this, count the original task as a reader of the lost `data`.
         let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
-        let original = body
-            .progress
-            .as_ref()
-            .and_then(|progress| progress.recomputes);
+        let original = body.progress.as_ref().and_then(|progress| progress.recomputes);
         let original_as_reader =
             original.filter(|_| run_result.outputs.iter().any(is_sent_to_master));
-        let kept_outputs: Vec<Digest> = run_result
-            .staying()
-            .map(|file| file.digest)
-            .filter(is_kept)
-            .collect();
+        let kept_outputs: Vec<Digest> =
+            run_result.staying().map(|file| file.digest).filter(is_kept).collect();
         if !kept_outputs.is_empty() && run_result.result.is_ok() {
             let maker = Maker {
                 template: Arc::clone(template),
@@ -214,11 +200,7 @@ impl Lineage {
                 wall: run_result.measured.wall,
                 outputs: kept_outputs,
             };
-            self.add_maker(
-                outcome.task,
-                maker,
-                to_recompute.as_deref().unwrap_or_default(),
-            );
+            self.add_maker(outcome.task, maker, to_recompute.as_deref().unwrap_or_default());
         }
         let mut changed = Recomputed::default();
         for digest in to_recompute? {
@@ -228,9 +210,7 @@ impl Lineage {
                 changed.reader = changed.reader.or(self.first_readers.get(&digest).copied());
                 // Report the old contents as lost only after a successful rerun. After a failed
                 // one, the site may still reconnect with them.
-                changed
-                    .lost
-                    .extend(run_result.result.is_ok().then_some(digest));
+                changed.lost.extend(run_result.result.is_ok().then_some(digest));
                 match original.filter(|_| run_result.result.is_ok()) {
                     Some(original) => self.forget_for_original(digest, original),
                     None => self.forget(digest),
@@ -274,10 +254,7 @@ impl Lineage {
         if maker.outputs.is_empty() {
             return;
         }
-        let produced = maker
-            .outputs
-            .iter()
-            .filter(|digest| !inputs.contains(digest));
+        let produced = maker.outputs.iter().filter(|digest| !inputs.contains(digest));
         let replaced = Vec::from_iter(
             produced.filter_map(|digest| Some((*digest, *self.sources.get(digest)?))),
         );
@@ -319,21 +296,12 @@ impl Lineage {
     fn forget_for_original(&mut self, digest: Digest, original: TaskId) {
         // Select the file's source, `original` itself, and the reruns of `original`.
         let belongs_to_original = |(_, task): &(Digest, TaskId)| {
-            let progress = self
-                .makers
-                .get(task)
-                .and_then(|maker| maker.body.progress.as_ref());
+            let progress = self.makers.get(task).and_then(|maker| maker.body.progress.as_ref());
             self.sources.get(&digest) == Some(task)
-                || progress
-                    .and_then(|progress| progress.recomputes)
-                    .unwrap_or(*task)
-                    == original
+                || progress.and_then(|progress| progress.recomputes).unwrap_or(*task) == original
         };
         self.remove_entries(
-            self.entries_of(digest)
-                .into_iter()
-                .filter(belongs_to_original)
-                .collect(),
+            self.entries_of(digest).into_iter().filter(belongs_to_original).collect(),
         );
         self.drop_reader(digest);
     }
@@ -412,9 +380,7 @@ impl Lineage {
             let Some((_, first)) = same_template.first() else {
                 continue;
             };
-            let batches = cut(same_template.iter().map(to_stored), |(_, made)| {
-                made.weight()
-            });
+            let batches = cut(same_template.iter().map(to_stored), |(_, made)| made.weight());
             let template = || Arc::clone(&first.template);
             let batches = batches.into_iter();
             parts.extend(batches.map(|makers| StatePart::Makers(template(), makers)));
@@ -423,15 +389,8 @@ impl Lineage {
         let recomputing = recomputing.map(|(task, outputs)| (*task, outputs.clone()));
         let batches = cut(recomputing, |(_, outputs)| weight_of(outputs)).into_iter();
         parts.extend(batches.map(StatePart::Recomputing));
-        let readers = self
-            .first_readers
-            .iter()
-            .map(|(digest, task)| (*digest, *task));
-        parts.extend(
-            cut(readers, |_| ITEM_BYTES)
-                .into_iter()
-                .map(StatePart::Readers),
-        );
+        let readers = self.first_readers.iter().map(|(digest, task)| (*digest, *task));
+        parts.extend(cut(readers, |_| ITEM_BYTES).into_iter().map(StatePart::Readers));
     }
 
     /// Restores a maker from a snapshot.
@@ -452,8 +411,7 @@ impl Lineage {
 
     /// Marks one output of a restored maker as freed.
     pub(crate) fn restore_freed(&mut self, digest: Digest) {
-        self.freed_but_needed
-            .extend(self.sources.contains_key(&digest).then_some(digest));
+        self.freed_but_needed.extend(self.sources.contains_key(&digest).then_some(digest));
     }
 
     /// Restores a recomputing task from a snapshot.

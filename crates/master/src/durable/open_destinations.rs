@@ -36,10 +36,7 @@ impl OpenDestinations {
         if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
             // Look for a path inside `place`. No file name sorts before a space, so the paths
             // inside `out` start at `"out/ "` in the sorted map.
-            let first = DataPlace {
-                site: place.site.clone(),
-                path,
-            };
+            let first = DataPlace { site: place.site.clone(), path };
             let next = self.0.range(first..).next();
             if next.is_some_and(|(other, _)| {
                 other.site == place.site && other.path.below(&place.path).is_some()
@@ -48,16 +45,8 @@ impl OpenDestinations {
             }
         }
         // Look for `place` and its ancestors: for `a/b/c`, try `a`, `a/b` and `a/b/c`.
-        let prefix_ends = text
-            .match_indices('/')
-            .map(|(index, _)| index)
-            .chain([text.len()]);
+        let prefix_ends = text.match_indices('/').map(|(index, _)| index).chain([text.len()]);
         let mut paths = prefix_ends.filter_map(|end| RelPath::new(&text[..end]).ok());
-        paths.any(|path| {
-            self.0.contains_key(&DataPlace {
-                site: place.site.clone(),
-                path,
-            })
-        })
+        paths.any(|path| self.0.contains_key(&DataPlace { site: place.site.clone(), path }))
     }
 }

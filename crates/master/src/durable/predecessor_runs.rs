@@ -47,17 +47,12 @@ impl DurableState {
     /// Returns the successors of `task` that are leased ahead.
     pub(crate) fn successors_of(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let range = (task, TaskId(0))..=(task, TaskId(u64::MAX));
-        self.successors
-            .range(range)
-            .map(|(_, successor)| *successor)
+        self.successors.range(range).map(|(_, successor)| *successor)
     }
 
     /// Returns the open predecessors of a task that was leased ahead.
     pub(crate) fn open_predecessors_of(&self, task: TaskId) -> &[TaskId] {
-        let lease = self
-            .open
-            .get(&task)
-            .and_then(|open_task| open_task.body.lease_ahead());
+        let lease = self.open.get(&task).and_then(|open_task| open_task.body.lease_ahead());
         lease.map_or(&[], |lease| &lease.awaited)
     }
 
@@ -70,11 +65,8 @@ impl DurableState {
             return;
         };
         let (old_weight, basis) = (open_task.body.weight(), open_task.body.basis());
-        let lease = LeaseAhead {
-            attempt_no: leased.attempt_no,
-            awaited: leased.awaited.clone(),
-            basis,
-        };
+        let lease =
+            LeaseAhead { attempt_no: leased.attempt_no, awaited: leased.awaited.clone(), basis };
         let progress = open_task.body.progress.get_or_insert_default();
         let old_lease = progress.lease_ahead.replace(lease);
         self.open_weight = self.open_weight + open_task.body.weight() - old_weight;

@@ -24,14 +24,8 @@ impl DurableState {
 
     /// Discards an open task's checkpoint, so that it starts from scratch.
     pub(crate) fn drop_checkpoint(&mut self, task: TaskId) {
-        if self
-            .open
-            .get(&task)
-            .is_some_and(|open| open.body.checkpoint().is_some())
-        {
-            self.change_task(task, |body| {
-                body.progress.get_or_insert_default().checkpoint = None
-            });
+        if self.open.get(&task).is_some_and(|open| open.body.checkpoint().is_some()) {
+            self.change_task(task, |body| body.progress.get_or_insert_default().checkpoint = None);
         }
     }
 
@@ -71,10 +65,7 @@ impl DurableState {
             // predecessor is retried.
             let met = mem::take(&mut body.dependencies).into_iter();
             let met = met.filter(|dependency| {
-                matches!(
-                    dependency.kind,
-                    DependencyKind::Succeeded | DependencyKind::Ended
-                )
+                matches!(dependency.kind, DependencyKind::Succeeded | DependencyKind::Ended)
             });
             body.progress.get_or_insert_default().met.extend(met);
         });
@@ -89,8 +80,7 @@ impl DurableState {
                 return progress.checkpoint.get_or_insert_default().merge(files);
             }
             let is_given = |name: &RelPath| files.iter().any(|file| file.name == *name);
-            body.dependencies
-                .retain(|dependency| !dependency.input_name().is_some_and(is_given));
+            body.dependencies.retain(|dependency| !dependency.input_name().is_some_and(is_given));
             let mut inputs = mem::take(&mut body.inputs).into();
             replace_inputs(&mut inputs, files);
             body.inputs = inputs.into();
@@ -100,39 +90,27 @@ impl DurableState {
     /// Makes `task`, the retry of `failed_task`, wait for any predecessors that are also being
     /// retried.
     pub(crate) fn wait_for_retries(&mut self, failed_task: TaskId, task: TaskId) {
-        let Some(progress) = self
-            .open
-            .get(&task)
-            .and_then(|open| open.body.progress.as_ref())
+        let Some(progress) = self.open.get(&task).and_then(|open| open.body.progress.as_ref())
         else {
             return;
         };
         // The dependencies that were already met are in two places: in `met`, or turned into a made
         // input.
         let made_inputs = progress.made_inputs.iter().map(MadeInput::dependency);
-        let reopened = progress
-            .met
-            .iter()
-            .cloned()
-            .chain(made_inputs)
-            .filter(|dependency| {
-                let mut retried = self.failed.retried_in(dependency.first, dependency.last);
-                // Wait only for retries that were created after `failed_task`, and therefore have
-                // higher task numbers.
-                retried.any(|predecessor| self.latest_retry(predecessor) > failed_task)
-            });
+        let reopened = progress.met.iter().cloned().chain(made_inputs).filter(|dependency| {
+            let mut retried = self.failed.retried_in(dependency.first, dependency.last);
+            // Wait only for retries that were created after `failed_task`, and therefore have
+            // higher task numbers.
+            retried.any(|predecessor| self.latest_retry(predecessor) > failed_task)
+        });
         let reopened: BTreeSet<_> = reopened.collect();
         if reopened.is_empty() {
             return;
         }
         self.change_task(task, |body| {
             let progress = body.progress.get_or_insert_default();
-            progress
-                .met
-                .retain(|dependency| !reopened.contains(dependency));
-            progress
-                .made_inputs
-                .retain(|input| !reopened.contains(&input.dependency()));
+            progress.met.retain(|dependency| !reopened.contains(dependency));
+            progress.made_inputs.retain(|input| !reopened.contains(&input.dependency()));
             body.dependencies.extend(reopened);
         });
     }
@@ -146,13 +124,7 @@ impl DurableState {
         }
         for (task, body) in &amended.tasks {
             if let Some(old_task) = self.failed.take(*task, None) {
-                self.keep_failed(
-                    *task,
-                    OpenTask {
-                        template,
-                        body: body.clone(),
-                    },
-                );
+                self.keep_failed(*task, OpenTask { template, body: body.clone() });
                 self.release_failed(&old_task);
             }
         }
@@ -177,11 +149,7 @@ impl DurableState {
 /// Returns `body` for a fresh run: with its made inputs, but without the state of earlier attempts.
 pub(crate) fn without_attempts(mut body: TaskBody) -> TaskBody {
     if let Some(progress) = &mut body.progress {
-        (
-            progress.checkpoint,
-            progress.failures,
-            progress.last_failure,
-        ) = (None, 0, None);
+        (progress.checkpoint, progress.failures, progress.last_failure) = (None, 0, None);
         progress.lease_ahead = None;
     }
     body

@@ -43,9 +43,7 @@ impl RecomputedOutputs {
     pub fn add(&mut self, producer: TaskId, new: Recomputed) {
         let entry = self.0.entry(producer).or_default();
         entry.lost.extend(new.lost);
-        entry
-            .lost
-            .drain(..entry.lost.len().saturating_sub(FILES_PER_TASK_MAX));
+        entry.lost.drain(..entry.lost.len().saturating_sub(FILES_PER_TASK_MAX));
         (entry.outputs, entry.reader) = (new.outputs, entry.reader.or(new.reader));
         if self.0.len() > RECOMPUTED_TASKS_MAX {
             self.0.pop_first();
@@ -77,18 +75,12 @@ impl RecomputedOutputs {
             !is_lost(input) && !names.contains(&input.name) && !digests.contains(&input.file.digest)
         };
         files.extend(made_input.files.iter().filter(is_sent_to_master).cloned());
-        (files != made_input.files).then(|| MadeInput {
-            files,
-            ..made_input.clone()
-        })
+        (files != made_input.files).then(|| MadeInput { files, ..made_input.clone() })
     }
 
     /// Returns the new versions of a task's inputs that were lost and recomputed.
     pub fn new_input_versions(&self, body: &TaskBody) -> Vec<MadeInput> {
-        body.made_inputs()
-            .iter()
-            .filter_map(|made_input| self.new_version_of(made_input))
-            .collect()
+        body.made_inputs().iter().filter_map(|made_input| self.new_version_of(made_input)).collect()
     }
 
     /// Looks for an input of the finished `task` that was recomputed with different contents.
@@ -98,15 +90,8 @@ impl RecomputedOutputs {
         body.made_inputs().iter().find_map(|made_input| {
             // If a newer version of this input exists, `task` itself has read the lost version.
             let self_as_reader = self.new_version_of(made_input).map(|_| task);
-            let earlier_reader = self
-                .0
-                .get(&made_input.producer)?
-                .reader
-                .or(self_as_reader)?;
-            Some(MixedInput {
-                producer: made_input.producer,
-                earlier_reader,
-            })
+            let earlier_reader = self.0.get(&made_input.producer)?.reader.or(self_as_reader)?;
+            Some(MixedInput { producer: made_input.producer, earlier_reader })
         })
     }
 
@@ -133,10 +118,7 @@ impl RecomputedOutputs {
     /// Returns the producers whose lost outputs some task has read, highest task number first.
     pub fn mixed(&self) -> impl Iterator<Item = MixedInput> {
         self.0.iter().rev().filter_map(|(producer, changed)| {
-            Some(MixedInput {
-                producer: *producer,
-                earlier_reader: changed.reader?,
-            })
+            Some(MixedInput { producer: *producer, earlier_reader: changed.reader? })
         })
     }
 }

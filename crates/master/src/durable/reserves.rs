@@ -36,22 +36,14 @@ impl ReserveTable {
 
     /// Returns the reserve of one foreman. Costs O(all reserves).
     pub fn held_by(&self, holder: &Peer) -> impl Iterator<Item = (TaskId, AttemptNo)> {
-        let held = self
-            .iter()
-            .filter(move |(_, entry)| *entry.holder == *holder);
+        let held = self.iter().filter(move |(_, entry)| *entry.holder == *holder);
         held.map(|(task, entry)| (task, entry.attempt_no))
     }
 
     pub fn add(&mut self, holder: &Peer, attempts: &[(TaskId, AttemptNo)]) {
         let holder = Arc::new(holder.clone());
         for &(task, attempt_no) in attempts {
-            self.0.insert(
-                task,
-                ReserveEntry {
-                    holder: Arc::clone(&holder),
-                    attempt_no,
-                },
-            );
+            self.0.insert(task, ReserveEntry { holder: Arc::clone(&holder), attempt_no });
         }
     }
 
@@ -65,10 +57,7 @@ impl ReserveTable {
     pub fn to_records(&self) -> impl Iterator<Item = MasterEvent> {
         let mut by_holder: BTreeMap<&Peer, Vec<_>> = BTreeMap::new();
         for (task, entry) in self.iter() {
-            by_holder
-                .entry(&entry.holder)
-                .or_default()
-                .push((task, entry.attempt_no));
+            by_holder.entry(&entry.holder).or_default().push((task, entry.attempt_no));
         }
         by_holder.into_iter().flat_map(|(holder, attempts)| {
             let batches = cut(attempts, |_| ITEM_BYTES).into_iter();

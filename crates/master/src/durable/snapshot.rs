@@ -122,10 +122,7 @@ impl DurableState {
             delivered: self.delivered,
             template_count: self.template_count,
         })];
-        first_parts.push(StatePart::Identity(
-            self.numbering.clone(),
-            self.starts.clone(),
-        ));
+        first_parts.push(StatePart::Identity(self.numbering.clone(), self.starts.clone()));
         let batches = cut(self.dependent_in_copy.ranges(), |_| ITEM_BYTES).into_iter();
         first_parts.extend(batches.map(StatePart::DependentInCopy));
         let ends = self.unsuccessful.parts_of((TaskId(1), TaskId(u64::MAX)));
@@ -161,18 +158,9 @@ impl DurableState {
             .chain(self.control_records().chain(submitters))
             .chain(ended_sessions.map(MasterEvent::SessionsEnded))
             .chain(self.data_records().chain(self.pack_records()))
-            .chain(
-                self.outdated
-                    .iter()
-                    .map(|(task, last)| MasterEvent::Outdated(*task, *last)),
-            )
+            .chain(self.outdated.iter().map(|(task, last)| MasterEvent::Outdated(*task, *last)))
             .chain(drained)
-            .chain(
-                self.known_sites
-                    .iter()
-                    .cloned()
-                    .map(MasterEvent::SiteLinked),
-            )
+            .chain(self.known_sites.iter().cloned().map(MasterEvent::SiteLinked))
             .chain(lease_holders.chain(self.reserves.to_records()))
     }
 
@@ -206,14 +194,10 @@ impl DurableState {
             .failed
             .iter()
             .map(|(limit, count)| MasterEvent::Restored(StatePart::Failures(*limit, *count)));
-        let held = cut(self.held.ranges(), |_| ITEM_BYTES)
-            .into_iter()
-            .map(MasterEvent::Held);
-        failures.chain(held).chain(
-            UsageRow::cut(self.usage.rows())
-                .into_iter()
-                .map(MasterEvent::Used),
-        )
+        let held = cut(self.held.ranges(), |_| ITEM_BYTES).into_iter().map(MasterEvent::Held);
+        failures
+            .chain(held)
+            .chain(UsageRow::cut(self.usage.rows()).into_iter().map(MasterEvent::Used))
     }
 
     /// Returns the records of the files that sites have read from their data directories.
@@ -230,16 +214,16 @@ impl DurableState {
             StatePart::Identity(numbering, starts) => {
                 (self.numbering, self.starts) = (numbering.clone(), starts.clone());
             }
-            StatePart::CachedOutputs(tasks) => tasks
-                .iter()
-                .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
+            StatePart::CachedOutputs(tasks) => {
+                tasks.iter().for_each(|(task, outputs)| self.cache_outputs(*task, outputs))
+            }
             StatePart::Readers(readers) => self.lineage.first_readers.extend(readers.clone()),
             StatePart::Failures(limit, count) => self.failure_counts.restore(*limit, *count),
             StatePart::Overlapped(task) => drop(self.overlapped.insert(*task)),
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
-            StatePart::Keys(keys) => keys
-                .iter()
-                .for_each(|(task, entry)| self.bind_key(*task, entry.clone())),
+            StatePart::Keys(keys) => {
+                keys.iter().for_each(|(task, entry)| self.bind_key(*task, entry.clone()))
+            }
             StatePart::KeyDirectories(tasks) => self.keys.directories.extend(tasks.iter().copied()),
             StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
@@ -266,9 +250,7 @@ impl DurableState {
                 }
             }
             StatePart::Undelivered(outcomes) => {
-                outcomes
-                    .iter()
-                    .for_each(|outcome| self.keep_outcome(outcome.clone()));
+                outcomes.iter().for_each(|outcome| self.keep_outcome(outcome.clone()));
             }
             StatePart::Retried(tasks) => {
                 for (task, new) in tasks {
@@ -299,15 +281,9 @@ impl DurableState {
 
     /// Appends the delivered outputs, the keys and the recomputed outputs to a snapshot.
     fn add_output_parts(&self, parts: &mut Vec<StatePart>) {
-        let cached = self
-            .output_cache
-            .iter()
-            .map(|(task, outputs)| (task, outputs.to_vec()));
+        let cached = self.output_cache.iter().map(|(task, outputs)| (task, outputs.to_vec()));
         let batches = cut(cached, |(_, outputs)| {
-            outputs
-                .iter()
-                .map(|output| output.name.as_str().len() + 2 * ITEM_BYTES)
-                .sum()
+            outputs.iter().map(|output| output.name.as_str().len() + 2 * ITEM_BYTES).sum()
         });
         parts.extend(batches.into_iter().map(StatePart::CachedOutputs));
         let keys = self.keys.iter().map(|(task, entry)| (task, entry.clone()));
@@ -315,16 +291,8 @@ impl DurableState {
             entry.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
         };
         parts.extend(cut(keys, weight).into_iter().map(StatePart::Keys));
-        let directories = self
-            .keys
-            .directories
-            .iter()
-            .map(|(task, directory)| (*task, *directory));
-        parts.extend(
-            cut(directories, |_| ITEM_BYTES)
-                .into_iter()
-                .map(StatePart::KeyDirectories),
-        );
+        let directories = self.keys.directories.iter().map(|(task, directory)| (*task, *directory));
+        parts.extend(cut(directories, |_| ITEM_BYTES).into_iter().map(StatePart::KeyDirectories));
         parts.extend(self.overlapped.iter().copied().map(StatePart::Overlapped));
         parts.extend(
             self.recomputed

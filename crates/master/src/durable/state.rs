@@ -191,9 +191,7 @@ impl DurableState {
             MasterEvent::SessionsEnded(ended) => ended.iter().for_each(|id| self.end_session(*id)),
             MasterEvent::Submitted(submitted) => self.submit(submitted),
             MasterEvent::Accounted(outcomes) => {
-                outcomes
-                    .iter()
-                    .for_each(|outcome| self.apply_outcome(outcome));
+                outcomes.iter().for_each(|outcome| self.apply_outcome(outcome));
             }
             MasterEvent::Delivered(tasks) => tasks.iter().for_each(|task| self.deliver(*task)),
             MasterEvent::Leased(peer) => drop(self.lessees.insert(peer.clone())),
@@ -262,10 +260,7 @@ impl DurableState {
 
     /// Returns the names of the sites that hold tasks to start while the master is unreachable.
     pub fn sites_with_reserve(&self) -> BTreeSet<String> {
-        self.reserves
-            .iter()
-            .map(|(_, entry)| entry.holder.site.clone())
-            .collect()
+        self.reserves.iter().map(|(_, entry)| entry.holder.site.clone()).collect()
     }
 
     /// Returns the number and the estimated memory use of the open tasks.
@@ -275,17 +270,11 @@ impl DurableState {
 
     /// Returns a task's identifier across all masters. This is unrelated to idempotency keys.
     pub(crate) fn key(&self, task: TaskId) -> TaskKey {
-        TaskKey {
-            master: self.master,
-            task,
-        }
+        TaskKey { master: self.master, task }
     }
 
     pub(crate) fn attempt(&self, task: TaskId, attempt_no: AttemptNo) -> AttemptId {
-        AttemptId {
-            key: self.key(task),
-            attempt_no,
-        }
+        AttemptId { key: self.key(task), attempt_no }
     }
 
     /// Returns an open task with its template.
@@ -304,9 +293,7 @@ impl DurableState {
     pub fn inputs(&self, task: TaskId) -> impl Iterator<Item = &InputFile> {
         let open = self.open.get(&task);
         let shared = open.and_then(|open| self.templates.get(&open.template));
-        let shared = shared
-            .into_iter()
-            .flat_map(|shared| shared.template.files());
+        let shared = shared.into_iter().flat_map(|shared| shared.template.files());
         shared.chain(open.into_iter().flat_map(|open| open.body.files()))
     }
 
@@ -347,30 +334,17 @@ impl DurableState {
             "submitted = open + accounted"
         );
         for task in self.open.values() {
-            assert!(
-                self.templates.contains_key(&task.template),
-                "an open task's template is kept"
-            );
+            assert!(self.templates.contains_key(&task.template), "an open task's template is kept");
         }
         assert!(
-            self.open
-                .keys()
-                .all(|task| !self.undelivered.contains_key(&task)),
+            self.open.keys().all(|task| !self.undelivered.contains_key(&task)),
             "an open task has no outcome"
         );
     }
 
     fn submit(&mut self, submitted: &Submitted) {
-        let Submitted {
-            session,
-            sequence,
-            template,
-            contents,
-            first,
-            tasks,
-            part,
-            keys,
-        } = submitted;
+        let Submitted { session, sequence, template, contents, first, tasks, part, keys } =
+            submitted;
         if let Some(contents) = contents {
             self.template_count = template.0;
             self.add_template(*template, contents);
@@ -393,33 +367,25 @@ impl DurableState {
             let directory = self
                 .task_with_template(task)
                 .and_then(|(template, _)| super::key_table::directory_of(template));
-            if let Some(earlier) = self
-                .keys
-                .find_replaced(entry.person.as_deref(), key, directory)
+            if let Some(earlier) = self.keys.find_replaced(entry.person.as_deref(), key, directory)
             {
                 self.release_key(earlier);
             }
-            self.keys
-                .directories
-                .extend(directory.map(|directory| (task, directory)));
+            self.keys.directories.extend(directory.map(|directory| (task, directory)));
             self.bind_key(task, entry);
         }
         // The master submitted this task itself, to recompute lost outputs. `sequence` then holds
         // the number of the task that is rerun.
         if *session == RECOMPUTE_SESSION {
             self.add_template_refs(*template, tasks.len() as u64);
-            return self
-                .lineage
-                .begin_recomputation(*first, TaskId(*sequence), tasks);
+            return self.lineage.begin_recomputation(*first, TaskId(*sequence), tasks);
         }
         // The `+ 1` is the session's own reference. Add it before releasing the session's previous
         // submit, which may hold the only other reference to the same template.
         self.add_template_refs(*template, tasks.len() as u64 + 1);
         // One submit may span several records, so merge those with the same sequence number.
-        let same_submit = self
-            .sessions
-            .get(session)
-            .filter(|previous| previous.sequence == *sequence);
+        let same_submit =
+            self.sessions.get(session).filter(|previous| previous.sequence == *sequence);
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let last_submit = Session {
             sequence: *sequence,
@@ -443,13 +409,8 @@ impl DurableState {
             // too.
             let (cached, first_producer) =
                 (self.output_cache.first_task(), self.lineage.first_maker());
-            let oldest = [
-                open,
-                self.undelivered.by_task().keys().next(),
-                failed,
-                cached,
-                first_producer,
-            ];
+            let oldest =
+                [open, self.undelivered.by_task().keys().next(), failed, cached, first_producer];
             let oldest = oldest.into_iter().flatten().min();
             self.submitters.forget_before(oldest.unwrap_or(first));
         }
@@ -458,10 +419,7 @@ impl DurableState {
 
     fn keep_at_site(&mut self, peer: &Peer, files: &[FileRef]) {
         for file in files {
-            let output = SiteOutput {
-                holder: peer.clone(),
-                bytes: file.bytes,
-            };
+            let output = SiteOutput { holder: peer.clone(), bytes: file.bytes };
             self.lineage.note_kept(file.digest);
             let replaced = self.site_outputs.insert(file.digest, output);
             // Record the previous holder's copy as redundant. Skip this if the file moved to the
@@ -501,13 +459,7 @@ impl DurableState {
         self.open_weight += template.weight();
         self.failure_counts.add_template(template);
         let template = Arc::clone(template);
-        self.templates.insert(
-            id,
-            SharedTemplate {
-                template,
-                ref_count: 0,
-            },
-        );
+        self.templates.insert(id, SharedTemplate { template, ref_count: 0 });
     }
 
     /// Adds an open task. The caller counts the task's reference to its template.
@@ -516,18 +468,14 @@ impl DurableState {
         self.open_weight += open.body.weight();
         self.destinations.add(&open.body);
         if let Some(lease) = open.body.lease_ahead() {
-            self.successors
-                .extend(lease.awaited.iter().map(|awaited| (*awaited, task)));
+            self.successors.extend(lease.awaited.iter().map(|awaited| (*awaited, task)));
         }
         self.open.insert(task, open);
     }
 
     fn drop_oldest_session(&mut self) {
-        let oldest = self
-            .sessions
-            .iter()
-            .min_by_key(|(_, session)| session.last_used)
-            .map(|(id, _)| *id);
+        let oldest =
+            self.sessions.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
         if let Some(oldest) = oldest {
             self.remove_session(oldest);
         }
@@ -554,21 +502,13 @@ impl DurableState {
         let retryable = task_to_retry(&open_task, outcome);
         self.remove_references(open_task.body.files());
         let shared = &self.templates[&open_task.template];
-        let output_dir = open_task
-            .body
-            .output_dir
-            .as_ref()
-            .or(shared.template.output_dir.as_ref())
-            .cloned();
+        let output_dir =
+            open_task.body.output_dir.as_ref().or(shared.template.output_dir.as_ref()).cloned();
         if let Some(mixed) = &outcome.mixed_input {
             self.recomputed.add_reader(**mixed);
         }
         // If this task is a recomputation, `producer` is the user's task that it reruns.
-        let producer = open_task
-            .body
-            .progress
-            .as_ref()
-            .and_then(|progress| progress.recomputes);
+        let producer = open_task.body.progress.as_ref().and_then(|progress| progress.recomputes);
         if is_failed && producer.is_none() {
             self.failure_counts.add_failure(&shared.template);
         }
@@ -578,18 +518,13 @@ impl DurableState {
         body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
         // The lineage returns `Some` only for a recomputation.
-        if let Some(changed) = self
-            .lineage
-            .record_outcome(outcome, &shared.template, body, is_kept)
+        if let Some(changed) = self.lineage.record_outcome(outcome, &shared.template, body, is_kept)
         {
             self.abandon_lost_outputs(producer, changed);
             // Count a recomputation as delivered, because no user is waiting for it.
             self.delivered += 1;
         } else {
-            self.keep_outcome(Outcome {
-                output_dir,
-                ..outcome.clone()
-            });
+            self.keep_outcome(Outcome { output_dir, ..outcome.clone() });
             if let Some(retryable) = retryable {
                 self.keep_failed(outcome.task, retryable);
             }
@@ -614,10 +549,7 @@ impl DurableState {
     /// with these outputs deletes them.
     fn abandon_lost_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
         for digest in &changed.lost {
-            let copy = self
-                .site_outputs
-                .remove(digest)
-                .map(|output| (output.holder, *digest));
+            let copy = self.site_outputs.remove(digest).map(|output| (output.holder, *digest));
             self.surplus_copies.extend(copy);
         }
         if let Some(producer) = producer.filter(|_| !changed.lost.is_empty()) {
@@ -628,8 +560,7 @@ impl DurableState {
     /// Keeps an outcome and its files until it is delivered.
     pub(crate) fn keep_outcome(&mut self, outcome: Outcome) {
         for_each_file(&outcome, |digest| self.add_reference(digest));
-        self.unsuccessful
-            .add((outcome.task, outcome.task), state_of(&outcome));
+        self.unsuccessful.add((outcome.task, outcome.task), state_of(&outcome));
         self.undelivered.insert(outcome);
     }
 
@@ -656,8 +587,7 @@ impl DurableState {
                 }
                 self.count_new_tasks(1);
                 self.submits.add_retry(task, new);
-                self.failure_counts
-                    .reset(&self.templates[&failed.template].template);
+                self.failure_counts.reset(&self.templates[&failed.template].template);
                 self.open_weight += failed.body.weight();
                 self.destinations.add(&failed.body);
                 self.open.insert(new, failed);
@@ -754,10 +684,7 @@ fn task_to_retry(task: &OpenTask, outcome: &Outcome) -> Option<OpenTask> {
     if let Some(progress) = &mut body.progress {
         progress.checkpoint = saved.cloned();
     }
-    Some(OpenTask {
-        template: task.template,
-        body,
-    })
+    Some(OpenTask { template: task.template, body })
 }
 
 /// Visits the files of an outcome.

@@ -73,14 +73,12 @@ impl UndeliveredOutcomes {
     }
 
     pub(crate) fn insert(&mut self, outcome: Outcome) {
-        self.0
-            .insert(outcome.task, UndeliveredOutcome::Decoded(outcome));
+        self.0.insert(outcome.task, UndeliveredOutcome::Decoded(outcome));
     }
 
     /// Adds an outcome in encoded form. Use this if it is unlikely to be delivered soon.
     pub(crate) fn insert_encoded(&mut self, outcome: Outcome) {
-        self.0
-            .insert(outcome.task, UndeliveredOutcome::encode(outcome));
+        self.0.insert(outcome.task, UndeliveredOutcome::encode(outcome));
     }
 
     pub(crate) fn remove(&mut self, task: &TaskId) -> Option<Outcome> {
@@ -98,9 +96,9 @@ impl UndeliveredOutcome {
     /// `list_layout`). Its outputs cannot be split off, so it is not encoded.
     fn encode(mut outcome: Outcome) -> UndeliveredOutcome {
         let outputs = match &mut outcome.kind {
-            OutcomeKind::Ran {
-                ran: run_result, ..
-            } if run_result.list_layout == Default::default() => {
+            OutcomeKind::Ran { ran: run_result, .. }
+                if run_result.list_layout == Default::default() =>
+            {
                 take(&mut Arc::make_mut(run_result).outputs)
             }
             OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
@@ -157,10 +155,7 @@ impl EncodedOutcome {
         let mut outcome: Outcome =
             tagged::read(&self.bytes).expect("the journal's encoding of an outcome decodes");
         outcome.output_dir.clone_from(&self.output_dir);
-        if let OutcomeKind::Ran {
-            ran: run_result, ..
-        } = &mut outcome.kind
-        {
+        if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
             Arc::make_mut(run_result).outputs = self.outputs.to_vec();
         }
         outcome
@@ -170,9 +165,7 @@ impl EncodedOutcome {
 /// Returns a task's outputs, or `None` if it ended without an accepted run.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     match &outcome.kind {
-        OutcomeKind::Ran {
-            ran: run_result, ..
-        } => Some(&run_result.outputs),
+        OutcomeKind::Ran { ran: run_result, .. } => Some(&run_result.outputs),
         OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
     }
 }
@@ -190,19 +183,12 @@ mod tests {
     fn outcome(number: u64) -> Outcome {
         let has_bit = |bit: u32| number >> bit & 1 == 1;
         let name = |text| RelPath::new(text).expect("the path is valid");
-        let result = if has_bit(0) {
-            Ok(())
-        } else {
-            Err(Failure::Exit(3))
-        };
+        let result = if has_bit(0) { Ok(()) } else { Err(Failure::Exit(3)) };
         let mut run_result = RunResult::without_run("worker".to_owned(), result);
         run_result.stderr.tail = b"its last line".to_vec();
         run_result.outputs.extend(has_bit(1).then(|| ReturnedFile {
             name: name("out"),
-            file: FileRef {
-                digest: Digest([7; 32]),
-                bytes: 5,
-            },
+            file: FileRef { digest: Digest([7; 32]), bytes: 5 },
             executable: true,
             location: OutputLocation::Site,
             packing: Packing::Single,
@@ -210,19 +196,14 @@ mod tests {
             is_unchanged: false,
             direct_number: None,
         }));
-        run_result
-            .dropped_files
-            .extend(has_bit(2).then(|| DroppedFile {
-                name: name("core"),
-                bytes: 9,
-                reason: DropReason::Unnamed,
-            }));
+        run_result.dropped_files.extend(has_bit(2).then(|| DroppedFile {
+            name: name("core"),
+            bytes: 9,
+            reason: DropReason::Unnamed,
+        }));
         let kind = match (has_bit(3), has_bit(4)) {
             (false, _) => OutcomeKind::Ran {
-                attempt_no: AttemptNo {
-                    epoch: Epoch(1),
-                    n: 2,
-                },
+                attempt_no: AttemptNo { epoch: Epoch(1), n: 2 },
                 ran: Arc::new(run_result),
             },
             (true, false) => OutcomeKind::GivenUp(Failure::LostTooOften),
@@ -249,10 +230,7 @@ mod tests {
         let mut outcomes = UndeliveredOutcomes::default();
         for original in (0..32).map(outcome) {
             outcomes.insert_encoded(original.clone());
-            let stored = outcomes
-                .by_task()
-                .get(&original.task)
-                .expect("the outcome is stored");
+            let stored = outcomes.by_task().get(&original.task).expect("the outcome is stored");
             assert_eq!(*stored.outcome(), original);
             assert_eq!(stored.state(), state_of(&original));
             assert_eq!(stored.outputs(), outputs_of(&original));

@@ -29,9 +29,7 @@ impl UnsuccessfulTasks {
         }
         if self.failed.range_count() + self.cancelled.range_count() > UNSUCCESSFUL_RANGES_MAX {
             let sets = [&mut self.failed, &mut self.cancelled].into_iter();
-            let oldest = sets
-                .filter(|set| !set.is_empty())
-                .min_by_key(|set| set.ranges().next());
+            let oldest = sets.filter(|set| !set.is_empty()).min_by_key(|set| set.ranges().next());
             if let Some((_, end_of_oldest)) = oldest.and_then(TaskSet::pop_first) {
                 self.forgotten_up_to = end_of_oldest;
             }
@@ -67,10 +65,9 @@ impl UnsuccessfulTasks {
         if first <= self.forgotten_up_to {
             return (KnownState::Forgotten, last.min(self.forgotten_up_to));
         }
-        for (set, state) in [
-            (&self.failed, KnownState::Failed),
-            (&self.cancelled, KnownState::Cancelled),
-        ] {
+        for (set, state) in
+            [(&self.failed, KnownState::Failed), (&self.cancelled, KnownState::Cancelled)]
+        {
             match set.present_in((first, last)).next() {
                 Some((begin, end)) if begin == first => return (state, end),
                 Some((begin, _)) => last = TaskId(begin.0 - 1),

@@ -27,10 +27,8 @@ impl Files {
         sites: &mut Sites<'_>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        self.disk
-            .adjust_grace(now, sites.arrivals, &mut self.collector);
-        self.collector
-            .add_candidates(sites.arrivals.take_released());
+        self.disk.adjust_grace(now, sites.arrivals, &mut self.collector);
+        self.collector.add_candidates(sites.arrivals.take_released());
         self.start_grace_periods(now, journal);
         // Check each file again, because it may have gained a reference during its grace period.
         let mut has_freed = false;
@@ -123,8 +121,7 @@ impl Files {
         } else if let Some((_, link)) = sites.children.find(&output.holder) {
             sites.end_retention(journal.state(), link, [digest]);
         } else {
-            self.collector
-                .schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
+            self.collector.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
             return false;
         }
         journal.record(MasterEvent::Freed(vec![digest]), out);

@@ -34,10 +34,7 @@ pub(crate) struct FileCollector {
 impl FileCollector {
     /// Creates a collector for which all `stored` files are candidates.
     pub fn new(stored: Vec<Digest>) -> FileCollector {
-        FileCollector {
-            candidates: stored,
-            ..FileCollector::default()
-        }
+        FileCollector { candidates: stored, ..FileCollector::default() }
     }
 
     /// Protects an announced file until a submit refers to it. The client on this connection was
@@ -53,10 +50,7 @@ impl FileCollector {
     /// is full.
     pub fn end_connection(&mut self, connection: u64, may_reconnect: bool) {
         let announcements = Vec::from_iter(
-            self.announcements
-                .iter()
-                .filter(|(_, other)| *other == connection)
-                .copied(),
+            self.announcements.iter().filter(|(_, other)| *other == connection).copied(),
         );
         for (digest, connection) in announcements {
             self.announcements.remove(&(digest, connection));
@@ -99,10 +93,7 @@ impl FileCollector {
     }
 
     fn first_announcement(&self, digest: Digest) -> Option<(Digest, u64)> {
-        self.announcements
-            .range((digest, 0)..=(digest, u64::MAX))
-            .next()
-            .copied()
+        self.announcements.range((digest, 0)..=(digest, u64::MAX)).next().copied()
     }
 
     /// Shortens a file's protection now that a submit refers to it. Protection does not end at
@@ -165,14 +156,10 @@ impl FileCollector {
             at: Time(deadline.at.0 - self.grace_reduction.0),
             ..deadline
         });
-        [
-            local,
-            self.protected_until.deadline(),
-            self.due_at_sites.deadline(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        [local, self.protected_until.deadline(), self.due_at_sites.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 

@@ -41,9 +41,6 @@ impl FileTimers {
 
     /// Returns the time at which the first file is due.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.queue.first().map(|(at, _)| Deadline {
-            at: *at,
-            why: "a file's timer ends",
-        })
+        self.queue.first().map(|(at, _)| Deadline { at: *at, why: "a file's timer ends" })
     }
 }

@@ -26,11 +26,7 @@ pub(crate) struct OwnDisk {
 
 impl Default for OwnDisk {
     fn default() -> OwnDisk {
-        OwnDisk {
-            space: DiskSpace::UNKNOWN,
-            cache_bytes_max: u64::MAX,
-            full_until: Time(0),
-        }
+        OwnDisk { space: DiskSpace::UNKNOWN, cache_bytes_max: u64::MAX, full_until: Time(0) }
     }
 }
 
@@ -68,11 +64,7 @@ impl OwnDisk {
         // used.
         let is_low = space.free_bytes < (space.total_bytes / 4 * 3).min(LOW_SPACE_BYTES);
         let use_short_grace = is_full || is_low;
-        collector.set_grace(if use_short_grace {
-            SHORT_GRACE
-        } else {
-            UNNEEDED_GRACE
-        });
+        collector.set_grace(if use_short_grace { SHORT_GRACE } else { UNNEEDED_GRACE });
     }
 }
 

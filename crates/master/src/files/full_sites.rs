@@ -104,11 +104,8 @@ impl FullSites {
             .and_then(|output| sites.children.find(&output.holder));
         if let Some((file, (child, holder_link))) = stored.zip(holder) {
             // Record the master itself as the file's new holder.
-            let master_peer = Peer {
-                role: Role::Master,
-                site: "home".to_owned(),
-                name: "master".to_owned(),
-            };
+            let master_peer =
+                Peer { role: Role::Master, site: "home".to_owned(), name: "master".to_owned() };
             journal.record(MasterEvent::Kept(master_peer, vec![file]), out);
             sites.sched.remove_file(child, file);
             sites.end_retention(journal.state(), holder_link, [digest]);
@@ -124,20 +121,12 @@ pub(crate) fn free_unknown_outputs(
     link: LinkId,
     retained: &[(MasterId, Digest)],
 ) {
-    let site = sites
-        .children
-        .child_at(link)
-        .and_then(|child| sites.children.peer_of(child));
+    let site = sites.children.child_at(link).and_then(|child| sites.children.peer_of(child));
     let is_unknown = |(master, digest): &&(MasterId, Digest)| {
         *master == state.master
             && state.site_outputs.get(digest).map(|output| &output.holder) != site
     };
-    let unknown = Vec::from_iter(
-        retained
-            .iter()
-            .filter(is_unknown)
-            .map(|(_, digest)| *digest),
-    );
+    let unknown = Vec::from_iter(retained.iter().filter(is_unknown).map(|(_, digest)| *digest));
     sites.end_retention(state, link, unknown);
 }
 

@@ -43,9 +43,7 @@ impl IntermediateOutputs {
         // If the file was released before, move it to the newest position without counting it
         // twice.
         self.last_release_number += 1;
-        if let Some(old_number) = self
-            .release_numbers
-            .insert(file.digest, self.last_release_number)
+        if let Some(old_number) = self.release_numbers.insert(file.digest, self.last_release_number)
         {
             self.unused.remove(&old_number);
         } else {
@@ -89,12 +87,7 @@ impl IntermediateOutputs {
         let is_at_full_site = |file: &FileRef| {
             holder_of(file.digest).is_some_and(|holder| self.full_sites.contains(holder))
         };
-        let evicted: Vec<FileRef> = self
-            .unused
-            .values()
-            .copied()
-            .filter(is_at_full_site)
-            .collect();
+        let evicted: Vec<FileRef> = self.unused.values().copied().filter(is_at_full_site).collect();
         for file in &evicted {
             if let Some(number) = self.release_numbers.remove(&file.digest) {
                 self.unused.remove(&number);
@@ -106,10 +99,7 @@ impl IntermediateOutputs {
 }
 
 fn disk_bytes(file: FileRef) -> u64 {
-    file.bytes
-        .max(1)
-        .div_ceil(DISK_BLOCK_BYTES)
-        .saturating_mul(DISK_BLOCK_BYTES)
+    file.bytes.max(1).div_ceil(DISK_BLOCK_BYTES).saturating_mul(DISK_BLOCK_BYTES)
 }
 
 #[cfg(test)]
@@ -148,13 +138,7 @@ mod tests {
         // sites.
         let read = |outputs: &mut IntermediateOutputs, n| {
             outputs.add_reader(Digest([n; 32]));
-            outputs.release(
-                FileRef {
-                    digest: Digest([n; 32]),
-                    bytes: 1,
-                },
-                u64::MAX,
-            );
+            outputs.release(FileRef { digest: Digest([n; 32]), bytes: 1 }, u64::MAX);
             outputs.take_at_full_sites(holder_of)
         };
         let mut outputs = IntermediateOutputs::default();

@@ -56,9 +56,7 @@ impl OutputCache {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &[ReturnedFile])> {
-        self.outputs
-            .iter()
-            .map(|(task, outputs)| (*task, &outputs[..]))
+        self.outputs.iter().map(|(task, outputs)| (*task, &outputs[..]))
     }
 }
 
@@ -69,14 +67,7 @@ impl CacheEviction {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let due = state.output_cache.iter().map(|(task, outputs)| {
             let is_complete = stored_files(outputs).all(|file| stored.contains(&file.digest));
-            (
-                if is_complete {
-                    now + OUTPUT_CACHE_AGE_MAX
-                } else {
-                    Time(0)
-                },
-                task,
-            )
+            (if is_complete { now + OUTPUT_CACHE_AGE_MAX } else { Time(0) }, task)
         });
         let mut due: Vec<(Time, TaskId)> = due.collect();
         due.sort_unstable();
@@ -169,10 +160,9 @@ impl CacheEviction {
 
     /// Returns the time at which the oldest outputs are evicted.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.front().map(|(at, _)| Deadline {
-            at: *at,
-            why: "delivered outputs are not kept any longer",
-        })
+        self.due
+            .front()
+            .map(|(at, _)| Deadline { at: *at, why: "delivered outputs are not kept any longer" })
     }
 }
 
@@ -201,10 +191,7 @@ impl DurableState {
 
     /// Returns the tasks whose outputs the retries of failed tasks will read.
     fn needed_by_retries(&self) -> BTreeSet<TaskId> {
-        self.failed
-            .awaited()
-            .map(|task| self.latest_retry(task))
-            .collect()
+        self.failed.awaited().map(|task| self.latest_retry(task)).collect()
     }
 }
 
@@ -218,7 +205,5 @@ fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
 }
 
 fn disk_bytes(outputs: &[ReturnedFile]) -> u64 {
-    stored_files(outputs)
-        .map(|file| file.bytes.next_multiple_of(DISK_BLOCK_BYTES))
-        .sum()
+    stored_files(outputs).map(|file| file.bytes.next_multiple_of(DISK_BLOCK_BYTES)).sum()
 }

@@ -75,12 +75,7 @@ impl DataRequests {
         find: FindData,
         out: &mut Vec<Effect>,
     ) {
-        let FindData {
-            ask: request_id,
-            site,
-            path,
-            ..
-        } = find;
+        let FindData { ask: request_id, site, path, .. } = find;
         let place = DataPlace { site, path };
         let found = match children.link_to_site(&place.site) {
             // Refuse while a task is due to write this path, because the user would get stale
@@ -91,23 +86,13 @@ impl DataRequests {
                 let requester = Requester::User(link, request_id);
                 return self.ask(
                     state,
-                    DataLookup {
-                        requester,
-                        place,
-                        foreman,
-                    },
+                    DataLookup { requester, place, foreman },
                     Some(person.unwrap_or(OWNER)),
                     out,
                 );
             }
         };
-        out.push(send_now(
-            link,
-            FoundData {
-                ask: request_id,
-                found,
-            },
-        ));
+        out.push(send_now(link, FoundData { ask: request_id, found }));
     }
 
     /// Asks a foreman, on behalf of a user, whether a path is writable. Users may not write
@@ -121,59 +106,29 @@ impl DataRequests {
         request: WriteData,
         out: &mut Vec<Effect>,
     ) {
-        let WriteData {
-            ask: request_id,
-            place,
-            check,
-            ..
-        } = request;
+        let WriteData { ask: request_id, place, check, .. } = request;
         let Some(foreman) = children.link_to_site(&place.site) else {
             return out.push(send_now(
                 user,
-                DataWritten {
-                    ask: request_id,
-                    result: Err(WriteFailure::NoSite),
-                },
+                DataWritten { ask: request_id, result: Err(WriteFailure::NoSite) },
             ));
         };
         self.request_count += 1;
         let forwarded_id = FIRST_DATA_REQUEST + self.request_count;
-        self.write_checks.insert(
-            forwarded_id,
-            WriteCheck {
-                user,
-                ask: request_id,
-                foreman,
-            },
-        );
+        self.write_checks.insert(forwarded_id, WriteCheck { user, ask: request_id, foreman });
         let (master, person) = (state.master, person.map(str::to_owned));
         out.push(send_now(
             foreman,
-            WriteData {
-                ask: forwarded_id,
-                master,
-                person,
-                place,
-                write: None,
-                check,
-            },
+            WriteData { ask: forwarded_id, master, person, place, write: None, check },
         ));
     }
 
     /// Forwards a foreman's answer to a write check to the user who asked, if any.
     pub fn answer_check(&mut self, link: LinkId, answer: DataWritten, out: &mut Vec<Effect>) {
-        if let Some(check) = self
-            .write_checks
-            .get(&answer.ask)
-            .filter(|check| check.foreman == link)
+        if let Some(check) =
+            self.write_checks.get(&answer.ask).filter(|check| check.foreman == link)
         {
-            out.push(send_now(
-                check.user,
-                DataWritten {
-                    ask: check.ask,
-                    ..answer
-                },
-            ));
+            out.push(send_now(check.user, DataWritten { ask: check.ask, ..answer }));
             self.write_checks.remove(&answer.ask);
         }
     }
@@ -187,10 +142,9 @@ impl DataRequests {
         digest: Digest,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (Some(path), Some(output)) = (
-            state.data_paths.get(&digest),
-            state.site_outputs.get(&digest),
-        ) else {
+        let (Some(path), Some(output)) =
+            (state.data_paths.get(&digest), state.site_outputs.get(&digest))
+        else {
             return false;
         };
         let site = state.data_sites.get(&digest).unwrap_or(&output.holder.site);
@@ -199,17 +153,10 @@ impl DataRequests {
             return false;
         };
         let requester = Requester::Lost(digest);
-        if self
-            .lookups
-            .values()
-            .all(|request| request.requester != requester)
-        {
+        if self.lookups.values().all(|request| request.requester != requester) {
             let request = DataLookup {
                 requester,
-                place: DataPlace {
-                    site: site.clone(),
-                    path: path.clone(),
-                },
+                place: DataPlace { site: site.clone(), path: path.clone() },
                 foreman,
             };
             self.ask(state, request, None, out);
@@ -232,9 +179,7 @@ impl DataRequests {
 
     /// Takes the request that the foreman at `link` has answered.
     pub fn take_answered(&mut self, link: LinkId, request_id: u64) -> Option<DataLookup> {
-        self.lookups
-            .get(&request_id)
-            .filter(|request| request.foreman == link)?;
+        self.lookups.get(&request_id).filter(|request| request.foreman == link)?;
         self.lookups.remove(&request_id)
     }
 
@@ -246,10 +191,7 @@ impl DataRequests {
         for request_id in Vec::from_iter(self.write_checks.keys().copied()) {
             self.answer_check(
                 link,
-                DataWritten {
-                    ask: request_id,
-                    result: Err(WriteFailure::NoSite),
-                },
+                DataWritten { ask: request_id, result: Err(WriteFailure::NoSite) },
                 out,
             );
         }
@@ -263,13 +205,7 @@ impl DataRequests {
                 _ if !is_foreman_gone => {}
                 Requester::User(user, request_id) => {
                     let found = Err(DataUnavailable::NoSite);
-                    out.push(send_now(
-                        user,
-                        FoundData {
-                            ask: request_id,
-                            found,
-                        },
-                    ));
+                    out.push(send_now(user, FoundData { ask: request_id, found }));
                 }
                 Requester::Lost(digest) => unanswered.push(digest),
             }
@@ -313,10 +249,7 @@ pub(crate) fn record_data_path(
     if link_to_holder(state, children, digest) != Some(link) {
         return;
     }
-    let holder_site = state
-        .site_outputs
-        .get(&digest)
-        .map(|output| &output.holder.site);
+    let holder_site = state.site_outputs.get(&digest).map(|output| &output.holder.site);
     if state.data_sites.get(&digest).or(holder_site) != Some(&place.site) {
         journal.record(MasterEvent::DataSite(digest, place.site), out);
     }
@@ -337,19 +270,11 @@ pub(crate) fn insert_data_paths(
         return;
     }
     for effect in out.split_off(first) {
-        if let Output::Send {
-            link,
-            frame: Frame::Assign(assign),
-            gate,
-        } = &effect
-            && children
-                .child_at(*link)
-                .is_some_and(|child| foreman_peer(children, child).is_some())
+        if let Output::Send { link, frame: Frame::Assign(assign), gate } = &effect
+            && children.child_at(*link).is_some_and(|child| foreman_peer(children, child).is_some())
         {
-            let template_inputs = assign
-                .templates
-                .iter()
-                .flat_map(|(_, template)| template.files());
+            let template_inputs =
+                assign.templates.iter().flat_map(|(_, template)| template.files());
             let inputs =
                 template_inputs.chain(assign.tasks.iter().flat_map(|task| task.body.files()));
             let paths =
@@ -357,16 +282,8 @@ pub(crate) fn insert_data_paths(
             let paths = BTreeMap::from_iter(paths.map(|(digest, path)| (*digest, path.clone())));
             // Allow 48 bytes per entry for the digest and the encoding overhead.
             for files in cut(paths, |(_, path)| path.as_str().len() + 48) {
-                let frame = DataPaths {
-                    master: state.master,
-                    files,
-                }
-                .into();
-                out.push(Output::Send {
-                    link: *link,
-                    frame,
-                    gate: *gate,
-                });
+                let frame = DataPaths { master: state.master, files }.into();
+                out.push(Output::Send { link: *link, frame, gate: *gate });
             }
         }
         out.push(effect);

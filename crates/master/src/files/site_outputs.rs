@@ -130,8 +130,7 @@ impl Sites<'_> {
         digests: impl IntoIterator<Item = Digest>,
     ) {
         for digest in digests {
-            self.outbox
-                .set_retention(link, state.master, digest, Retention::Freed);
+            self.outbox.set_retention(link, state.master, digest, Retention::Freed);
         }
     }
 
@@ -162,8 +161,7 @@ impl Sites<'_> {
     }
 
     fn retain(&mut self, state: &DurableState, link: LinkId, digest: Digest) {
-        self.outbox
-            .set_retention(link, state.master, digest, Retention::Kept);
+        self.outbox.set_retention(link, state.master, digest, Retention::Kept);
     }
 }
 
@@ -171,10 +169,7 @@ impl Sites<'_> {
 pub(crate) fn outputs_at(state: &DurableState, site: &Peer) -> impl Iterator<Item = FileRef> {
     let outputs = state.site_outputs.iter();
     let held = outputs.filter(move |(_, output)| output.holder == *site);
-    held.map(|(digest, output)| FileRef {
-        digest: *digest,
-        bytes: output.bytes,
-    })
+    held.map(|(digest, output)| FileRef { digest: *digest, bytes: output.bytes })
 }
 
 /// Returns the link to the child that holds an output.

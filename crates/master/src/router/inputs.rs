@@ -34,20 +34,13 @@ impl Machine for Master {
         self.attempts.leases.sched.advance_drains(now);
         match input {
             Input::Tick => return self.finish_turn(now, out),
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            } => match relation {
+            Input::LinkUp { link, peer, relation } => match relation {
                 Relation::Child => self.connect_child(now, link, peer, out),
                 Relation::User => {
                     self.views.pools.connect_user(link, &peer, None);
                     self.users.watchers.connect(link, Person::of(&peer));
                 }
-                Relation::Parent => out.push(Output::Close {
-                    link,
-                    code: CloseCode::WrongRole,
-                }),
+                Relation::Parent => out.push(Output::Close { link, code: CloseCode::WrongRole }),
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
             Input::Frame { link, frame } => {
@@ -71,10 +64,9 @@ impl Machine for Master {
 
     fn deadline(&self) -> Option<Deadline> {
         let Attempts { leases, queues } = &self.attempts;
-        let tick = self.needs_tick.then_some(Deadline {
-            at: Time(0),
-            why: "a turn has something to hand out",
-        });
+        let tick = self
+            .needs_tick
+            .then_some(Deadline { at: Time(0), why: "a turn has something to hand out" });
         [
             tick,
             // Ignore this deadline while leasing is paused. A tick would place no tasks then, so
@@ -115,18 +107,12 @@ impl Master {
         // Evict now. Otherwise a task could be given a cached output whose file is missing from the
         // store.
         let arrivals = &self.attempts.leases.arrivals;
-        self.files
-            .evict_outputs(now, &mut self.journal, arrivals, out);
+        self.files.evict_outputs(now, &mut self.journal, arrivals, out);
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
-        let Master {
-            journal,
-            users,
-            views,
-            ..
-        } = self;
+        let Master { journal, users, views, .. } = self;
         let (state, leases) = (journal.state(), &mut self.attempts.leases);
         let (person, name) = (users.watchers.person(link), users.watchers.name(link));
         // A user with limited rights may act only on their own tasks, so filter the frame first.
@@ -140,8 +126,7 @@ impl Master {
                 leases.reserves.suspend(now);
                 // Reserves are the tasks that sites hold in case of a master outage. Withdraw them
                 // immediately, so that the next status request on this link shows the result.
-                self.attempts
-                    .update_reserves(now, journal, &views.pools, out);
+                self.attempts.update_reserves(now, journal, &views.pools, out);
             }
             Frame::Activity(report) => {
                 if views.activity.is_some() {
@@ -160,9 +145,7 @@ impl Master {
                     let unfit_classes = frame
                         .unfit_templates()
                         .filter_map(|template| self.attempts.queues.classes.get(template));
-                    leases
-                        .sched
-                        .set_backlog(child, &frame, &Vec::from_iter(unfit_classes));
+                    leases.sched.set_backlog(child, &frame, &Vec::from_iter(unfit_classes));
                 }
             }
             Frame::JobEnded(frame) => {
@@ -172,30 +155,15 @@ impl Master {
             }
             Frame::TimeLeft(time_left) => self.set_time_left(now, link, time_left.span),
             Frame::PoolCapacity(capacity) => {
-                let Leases {
-                    sched, children, ..
-                } = leases;
-                answer_demand(
-                    &mut views.pools,
-                    sched,
-                    children,
-                    link,
-                    capacity.workers,
-                    out,
-                );
+                let Leases { sched, children, .. } = leases;
+                answer_demand(&mut views.pools, sched, children, link, capacity.workers, out);
             }
             Frame::Submit(submit) => self.submit(now, link, submit, out),
             Frame::Watch(watch) => users.watchers.watch(state, link, watch, out),
             Frame::Follow(follow) => users.watchers.follow(state, link, follow.task),
             Frame::DescribeQueue(_) => {
-                let person = self
-                    .users
-                    .watchers
-                    .person(link)
-                    .filter(|person| !person.is_limited);
-                let owner = person
-                    .and_then(|person| person.name.as_deref())
-                    .or(self.owner());
+                let person = self.users.watchers.person(link).filter(|person| !person.is_limited);
+                let owner = person.and_then(|person| person.name.as_deref()).or(self.owner());
                 describe_queue(self.state(), self.config.open_max, owner, link, out)
             }
             Frame::QueryStates(query) => {
@@ -204,35 +172,27 @@ impl Master {
                 // A deputy is a user who may treat the project owner's results as their own.
                 if watchers.person(link).is_some_and(|person| person.is_deputy) {
                     caller_names.push(
-                        self.owner()
-                            .filter(|owner| *owner != muster_proto::served_people::OWNER),
+                        self.owner().filter(|owner| *owner != muster_proto::served_people::OWNER),
                     );
                 }
                 send_states(&self.journal, link, &caller_names, query.range, out)
             }
             Frame::QuerySubmit(query) => send_submit(journal, link, name, query, out),
             Frame::RaiseEpoch(raise) => {
-                self.start
-                    .raise_epoch(journal, &leases.children, link, raise, out)
+                self.start.raise_epoch(journal, &leases.children, link, raise, out)
             }
             Frame::Delivered(frame) => {
                 let tasks = users.watchers.acknowledge(state, link, frame.tasks);
                 self.record_delivery(now, tasks, out);
             }
             Frame::CancelTasks(CancelTasks { ranges }) => {
-                users
-                    .cancellations
-                    .push(Some(link), ranges, RunningTasks::Dropped)
+                users.cancellations.push(Some(link), ranges, RunningTasks::Dropped)
             }
             Frame::StopTasks(StopTasks { ranges }) => {
-                users
-                    .cancellations
-                    .push(Some(link), ranges, RunningTasks::Stopped)
+                users.cancellations.push(Some(link), ranges, RunningTasks::Stopped)
             }
             Frame::CancelWaiting(CancelWaiting { ranges }) => {
-                users
-                    .cancellations
-                    .push(Some(link), ranges, RunningTasks::Kept)
+                users.cancellations.push(Some(link), ranges, RunningTasks::Kept)
             }
             Frame::UpdateTasks(update) => users.updates.push(link, update),
             Frame::UsageRows(frame) => self.record_usage(frame.rows, out),
@@ -259,15 +219,9 @@ impl Master {
                 }
                 views.note_activity(now, |table| table.set_paused(link, &frame));
                 if leases.children.child_at(link).is_none() {
-                    self.attempts
-                        .queues
-                        .job_ends
-                        .workers
-                        .apply_pool_report(&frame);
+                    self.attempts.queues.job_ends.workers.apply_pool_report(&frame);
                 }
-                views
-                    .pools
-                    .set_reported(link, frame, &leases.children, &mut leases.sched);
+                views.pools.set_reported(link, frame, &leases.children, &mut leases.sched);
             }
             Frame::Status(_) => views.queries.ask_status(now, link, &leases.children, out),
             Frame::StatusReply(reply) => {
@@ -325,20 +279,12 @@ impl Master {
             | Frame::Submitted(_)
             | Frame::Outcomes(_)
             | Frame::Cancelled(_)
-            | Frame::Retried(_) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
+            | Frame::Retried(_) => out.push(Output::Close { link, code: CloseCode::Protocol }),
         }
     }
 
     fn handle_store_event(&mut self, now: Time, event: StoreEvent, out: &mut Vec<Effect>) {
-        let Master {
-            journal,
-            users,
-            files,
-            ..
-        } = self;
+        let Master { journal, users, files, .. } = self;
         match event {
             StoreEvent::Measured(space) => {
                 files.disk.set_space(now, journal.state(), space);
@@ -358,9 +304,7 @@ impl Master {
                 users.streams.record_pack(now, journal, pack, out);
             }
             StoreEvent::Loaded(digest, bytes) => {
-                users
-                    .streams
-                    .unpack(&mut users.watchers, digest, bytes.as_deref())
+                users.streams.unpack(&mut users.watchers, digest, bytes.as_deref())
             }
         }
     }

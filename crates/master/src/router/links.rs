@@ -24,14 +24,8 @@ impl Master {
         peer: Peer,
         out: &mut Vec<Effect>,
     ) {
-        let Leases {
-            sched,
-            children,
-            reserves,
-            ..
-        } = &mut self.attempts.leases;
-        self.start
-            .announce(now, &self.journal, link, peer.role, out);
+        let Leases { sched, children, reserves, .. } = &mut self.attempts.leases;
+        self.start.announce(now, &self.journal, link, peer.role, out);
         if let Some(project) = self.project.as_ref().filter(|_| peer.role == Role::Foreman) {
             project.announce(&self.journal, link, out);
         }
@@ -39,8 +33,7 @@ impl Master {
         if peer.role == Role::Foreman {
             reserves.connect(now, &peer, child, link);
         }
-        self.views
-            .note_activity(now, |table| table.connect(link, child, peer));
+        self.views.note_activity(now, |table| table.connect(link, child, peer));
         send_drains(&self.journal, children, link, out);
     }
 
@@ -55,9 +48,7 @@ impl Master {
             awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
         }
         leases.writes.disconnect(now, link);
-        leases
-            .reserves
-            .disconnect(now, state, &mut leases.sched, link);
+        leases.reserves.disconnect(now, state, &mut leases.sched, link);
         let job_ends = &mut self.attempts.queues.job_ends;
         job_ends.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
@@ -85,10 +76,7 @@ impl Master {
 
     /// Handles a child's new offer.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
-        self.attempts
-            .leases
-            .reserves
-            .set_offer(link, offer.reserve.as_deref());
+        self.attempts.leases.reserves.set_offer(link, offer.reserve.as_deref());
         let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.job_ends);
         (job_ends.workers).note_offer(now, link, offer, &leases.children);
         // An offer without resources announces that the child is leaving.
@@ -97,17 +85,13 @@ impl Master {
             job_ends.note_departure(now, state, leases, link, Departure::Announced);
         }
         let Master { files, views, .. } = self;
-        let Leases {
-            sched, children, ..
-        } = &mut self.attempts.leases;
+        let Leases { sched, children, .. } = &mut self.attempts.leases;
         views.note_activity(now, |table| table.set_offer(link, offer));
         children.set_offer(link, offer, sched);
         self.attempts.queues.note_workers_changed();
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
-            files
-                .intermediate_outputs
-                .set_disk_full(peer, offer.is_disk_full);
+            files.intermediate_outputs.set_disk_full(peer, offer.is_disk_full);
             if offer.is_disk_full {
                 files.full_sites.request_check();
             }
@@ -119,12 +103,9 @@ impl Master {
 
     /// Notes how much time a worker has left before it exits.
     pub(super) fn set_time_left(&mut self, now: Time, link: LinkId, time_left: Span) {
-        let Leases {
-            sched, children, ..
-        } = &mut self.attempts.leases;
+        let Leases { sched, children, .. } = &mut self.attempts.leases;
         children.set_time_left(now, link, time_left, sched);
-        self.views
-            .note_activity(now, |table| table.set_exit_time(link, now + time_left));
+        self.views.note_activity(now, |table| table.set_exit_time(link, now + time_left));
     }
 
     /// Reconciles the attempts that a child lists with the attempts that it should hold.
@@ -135,32 +116,22 @@ impl Master {
         inventory: &Inventory,
         out: &mut Vec<Effect>,
     ) {
-        let Master {
-            journal, attempts, ..
-        } = self;
+        let Master { journal, attempts, .. } = self;
         let Some(child) = attempts.leases.children.child_at(link) else {
             return;
         };
         // A foreman also lists the attempts that its site lost while it was disconnected.
         for (attempt, loss) in &inventory.lost {
-            attempts
-                .leases
-                .note_site_loss(now, journal, *attempt, *loss, out);
+            attempts.leases.note_site_loss(now, journal, *attempt, *loss, out);
         }
         for held in &inventory.held {
             if held.attempt.key.master == journal.state().master {
-                attempts
-                    .leases
-                    .note_reserve_start(journal, held.attempt, child, out);
+                attempts.leases.note_reserve_start(journal, held.attempt, child, out);
                 attempts.reconcile_attempt(now, journal, link, child, held, out);
-                attempts
-                    .leases
-                    .revise_if_outdated(journal.state(), held.attempt, child);
+                attempts.leases.revise_if_outdated(journal.state(), held.attempt, child);
             }
         }
-        let Leases {
-            sched, reserves, ..
-        } = &mut attempts.leases;
+        let Leases { sched, reserves, .. } = &mut attempts.leases;
         reserves.reconcile(journal.state(), sched, link, inventory);
         let sites = &mut attempts.leases.sites();
         free_unknown_outputs(journal.state(), sites, link, &inventory.retained);
@@ -169,9 +140,7 @@ impl Master {
         if !inventory.last {
             return;
         }
-        let Leases {
-            sched, children, ..
-        } = &mut attempts.leases;
+        let Leases { sched, children, .. } = &mut attempts.leases;
         // `settled` is false while a restarted foreman still waits for its workers. Its list may be
         // incomplete until then, so unlisted attempts do not count as missing.
         let missing = children.finish_inventory(child, inventory.settled, sched);
@@ -185,22 +154,17 @@ impl Master {
         self.restore_site_outputs(child, out);
         if inventory.settled {
             self.attempts.note_inventory_complete(child);
-            self.attempts
-                .leases
-                .withdraw_outdated(self.journal.state(), child);
+            self.attempts.leases.withdraw_outdated(self.journal.state(), child);
         }
     }
 
     /// Gives up the leases of children that did not reconnect within their grace period.
     pub(super) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Leases {
-            sched, children, ..
-        } = &mut self.attempts.leases;
+        let Leases { sched, children, .. } = &mut self.attempts.leases;
         for expired in children.expire(now, sched) {
             self.attempts.queues.note_workers_changed();
             if expired.peer.role == Role::Worker {
-                self.attempts
-                    .note_worker_end(expired.held.iter().map(|key| key.task));
+                self.attempts.note_worker_end(expired.held.iter().map(|key| key.task));
             }
             for key in expired.held {
                 self.lose_attempt(now, key.task, Loss::LinkLost, out);

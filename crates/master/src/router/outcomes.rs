@@ -35,9 +35,8 @@ impl Master {
         mark_mixed_inputs(state, &mut outcomes);
         // Some of these tasks were rerun to recompute lost files. Look those files up now, because
         // recording an outcome removes the task's list of them.
-        let recomputed = outcomes
-            .iter()
-            .flat_map(|outcome| state.lineage.recomputed_by(outcome.task));
+        let recomputed =
+            outcomes.iter().flat_map(|outcome| state.lineage.recomputed_by(outcome.task));
         let recomputed: Vec<Digest> = recomputed.copied().collect();
         // Split the outcomes into batches of limited size, with one journal record each.
         for outcomes in cut(outcomes, Outcome::weight) {
@@ -50,12 +49,8 @@ impl Master {
             let (state, keys) = (self.journal.state(), &mut self.users.keys);
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
-            let unwanted = Vec::from_iter(
-                outcomes
-                    .iter()
-                    .map(|outcome| outcome.task)
-                    .filter(is_unwanted),
-            );
+            let unwanted =
+                Vec::from_iter(outcomes.iter().map(|outcome| outcome.task).filter(is_unwanted));
             self.journal.record(MasterEvent::Accounted(outcomes), out);
             self.record_delivery(now, unwanted, out);
         }
@@ -93,8 +88,7 @@ impl Master {
         if tasks.is_empty() {
             return;
         }
-        self.journal
-            .record(MasterEvent::Delivered(tasks.clone()), out);
+        self.journal.record(MasterEvent::Delivered(tasks.clone()), out);
         let state = self.journal.state();
         for task in tasks {
             if state.keys.get(task).is_some() {
@@ -112,9 +106,7 @@ impl Master {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) {
-        let outcome = self
-            .attempts
-            .lose_attempt(now, &self.journal, task, loss, out);
+        let outcome = self.attempts.lose_attempt(now, &self.journal, task, loss, out);
         self.record_outcome_if_any(now, outcome, out);
     }
 
@@ -136,9 +128,7 @@ impl Master {
     /// Processes the next batch of tasks from the oldest cancellation request.
     pub(super) fn cancel_next_batch(&mut self, now: Time, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
-        self.users
-            .failure_limits
-            .enforce(state, &mut self.users.cancellations);
+        self.users.failure_limits.enforce(state, &mut self.users.cancellations);
         if let Some(tasks) = self.users.cancellations.take_next(now, state, leases) {
             self.cancel_tasks(now, &tasks, out);
             self.needs_tick = true;

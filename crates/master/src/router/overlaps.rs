@@ -14,19 +14,14 @@ impl Master {
     /// Fails the task if it is unfinished, or records that its accepted result may be corrupt.
     /// Repeated reports are harmless.
     pub(super) fn note_overlap(&mut self, now: Time, attempt: AttemptId, out: &mut Vec<Effect>) {
-        let (state, leases, task) = (
-            self.journal.state(),
-            &mut self.attempts.leases,
-            attempt.key.task,
-        );
+        let (state, leases, task) =
+            (self.journal.state(), &mut self.attempts.leases, attempt.key.task);
         if let Some((template, _)) = state.task_with_template(task) {
             // The task is unfinished. Fail it, unless it is not an in-place task or still waits for
             // its predecessors.
             if template.in_place.is_some() && !state.is_dependent(task) {
-                let attempt_count = leases
-                    .tasks()
-                    .get(task)
-                    .map_or(0, |live| live.begun_attempts());
+                let attempt_count =
+                    leases.tasks().get(task).map_or(0, |live| live.begun_attempts());
                 leases.cancel_attempt(state, task);
                 let kind = OutcomeKind::GivenUp(Failure::Overlapped);
                 self.record_outcome_if_any(
@@ -36,10 +31,7 @@ impl Master {
                 );
             }
         } else if state.numbering.is_issued(task)
-            && matches!(
-                state.end_state(task),
-                KnownState::Done | KnownState::Forgotten
-            )
+            && matches!(state.end_state(task), KnownState::Done | KnownState::Forgotten)
             && !state.overlapped.contains(&task)
         {
             // The task has already succeeded, or its outcome is no longer known.

@@ -21,9 +21,7 @@ impl Master {
     /// Returns the number of one-core tasks that the connected children can run at once. Costs
     /// O(children).
     pub fn slots(&self) -> u64 {
-        let Leases {
-            sched, children, ..
-        } = &self.attempts.leases;
+        let Leases { sched, children, .. } = &self.attempts.leases;
         let slots = children.connected().map(|child| sched.slot_count(child.id));
         slots.map(u64::from).sum()
     }
@@ -74,15 +72,8 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         let request_id = inspect.ask;
-        let mut answer = |answer| {
-            out.push(send_now(
-                link,
-                InspectReply {
-                    ask: request_id,
-                    answer,
-                },
-            ))
-        };
+        let mut answer =
+            |answer| out.push(send_now(link, InspectReply { ask: request_id, answer }));
         let question = match inspect.question {
             Question::Overview => {
                 let overview = overview(now, &self.status_view(), &self.explainer());
@@ -95,10 +86,7 @@ impl Master {
                 let (master, leases) = (Some(self.state().master), &self.attempts.leases);
                 let local_workers = table.workers(now, master, after.as_ref(), &leases.sched);
                 let question = Question::Workers { master, after };
-                let inspect = Inspect {
-                    ask: request_id,
-                    question,
-                };
+                let inspect = Inspect { ask: request_id, question };
                 let queries = &mut self.views.queries;
                 return queries.ask_workers(
                     now,
@@ -116,35 +104,23 @@ impl Master {
                 LogQuestion::Tasks(records_queued_with(self.phase_view(), range, other))
             }
             Question::Usage(hour, skipped) => {
-                let sums = self
-                    .state()
-                    .usage
-                    .since(hour)
-                    .skip(skipped as usize)
-                    .take(ACCOUNTS_PER_PAGE);
+                let sums =
+                    self.state().usage.since(hour).skip(skipped as usize).take(ACCOUNTS_PER_PAGE);
                 return answer(Answer::Usage(
-                    sums.map(|(account, usage)| (account.clone(), usage))
-                        .collect(),
+                    sums.map(|(account, usage)| (account.clone(), usage)).collect(),
                 ));
             }
             Question::Failures => LogQuestion::Failures,
             Question::History(after_ms) => LogQuestion::History(after_ms),
             Question::Events(position) => LogQuestion::Events(position),
         };
-        out.push(Output::Local(LogRequest::Answer {
-            link,
-            ask: request_id,
-            question,
-        }));
+        out.push(Output::Local(LogRequest::Answer { link, ask: request_id, question }));
     }
 
     /// Forwards a request for a task's live output to the child that has the task.
     pub(super) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let child = link_to_task(self.state(), &self.attempts.leases, read.task);
-        let read = ReadOutput {
-            master: Some(self.state().master),
-            ..read
-        };
+        let read = ReadOutput { master: Some(self.state().master), ..read };
         self.views.queries.read_output(link, read, child, out);
     }
 
@@ -159,12 +135,8 @@ impl Master {
 
     /// Writes changes in slots and pools to the event log.
     pub(super) fn log_capacity(&mut self, out: &mut Vec<Effect>) {
-        let Leases {
-            sched, children, ..
-        } = &self.attempts.leases;
-        self.views
-            .logged_slots
-            .log_changes(&self.journal, sched, children, out);
+        let Leases { sched, children, .. } = &self.attempts.leases;
+        self.views.logged_slots.log_changes(&self.journal, sched, children, out);
         log_pools(&self.journal, &mut self.views.pools, out);
     }
 

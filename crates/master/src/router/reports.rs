@@ -32,8 +32,7 @@ impl Master {
             return;
         }
         // Note lost workers first, while the leases still show which tasks those workers had.
-        self.attempts
-            .note_lost_workers(self.journal.state(), child, &frame.reports);
+        self.attempts.note_lost_workers(self.journal.state(), child, &frame.reports);
         // Collect the outcomes, so that the whole frame needs only one journal record.
         let mut outcomes = Vec::new();
         for report in frame.reports {
@@ -50,8 +49,7 @@ impl Master {
             if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
                 && end != AttemptEnd::Lost(Loss::Returned)
             {
-                self.attempts
-                    .promote_lease_ahead(now, &self.journal, task, out);
+                self.attempts.promote_lease_ahead(now, &self.journal, task, out);
             }
             let loss = match end {
                 // Two attempts ran in the user's directory at once, so the files may be corrupt.
@@ -67,12 +65,7 @@ impl Master {
                         // were written to site storage.
                         std::sync::Arc::make_mut(&mut run_result).stored_at.clear();
                     }
-                    let run = ReportedRun {
-                        link,
-                        child,
-                        attempt,
-                        ran: run_result,
-                    };
+                    let run = ReportedRun { link, child, attempt, ran: run_result };
                     outcomes.extend(self.accept_run(now, run, out));
                     continue;
                 }
@@ -85,9 +78,7 @@ impl Master {
             if loss != Loss::Returned {
                 self.attempts.leases.reserves.confirm_loss(link);
             }
-            let outcome = self
-                .attempts
-                .accept_loss(now, &self.journal, child, attempt, loss, out);
+            let outcome = self.attempts.accept_loss(now, &self.journal, child, attempt, loss, out);
             self.record_outcome_if_any(now, outcome, out);
         }
         self.record_outcomes(now, outcomes, out);
@@ -100,8 +91,7 @@ impl Master {
         run: ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        self.attempts
-            .adopt_reserved_run(now, &mut self.journal, &run, out);
+        self.attempts.adopt_reserved_run(now, &mut self.journal, &run, out);
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let (attempt, task) = (run.attempt, run.task());
         let verdict = attempts.leases.judge_run(now, state, &run);
@@ -124,8 +114,7 @@ impl Master {
             Verdict::Discard => {
                 let current = leases.tasks().stage_of(task).and_then(TaskStage::attempt);
                 if current == Some((attempt.attempt_no, run.child)) {
-                    self.attempts
-                        .discard_attempt(now, &self.journal, attempt, out);
+                    self.attempts.discard_attempt(now, &self.journal, attempt, out);
                 }
             }
             // The task needs another task's output, and runs again when that file is available.
@@ -164,13 +153,9 @@ impl Master {
         mut run: ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let attempt_count = self
-            .attempts
-            .settle_run(now, &mut self.journal, &mut run, out)?;
+        let attempt_count = self.attempts.settle_run(now, &mut self.journal, &mut run, out)?;
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
-        self.files
-            .unrecorded
-            .add_run(state, &mut leases.sites(), &run);
+        self.files.unrecorded.add_run(state, &mut leases.sites(), &run);
         Some(leases.conclude(state, run, attempt_count))
     }
 
@@ -187,9 +172,7 @@ impl Master {
         let sites = &mut leases.sites();
         match sites.arrivals.fetches.finish(link, digest, result, out) {
             ResultFetchEnd::Stored(file, waiting_tasks) => {
-                files
-                    .full_sites
-                    .end_move(journal, sites, link, digest, Some(file), out);
+                files.full_sites.end_move(journal, sites, link, digest, Some(file), out);
                 // Let the garbage collector check the file, because the result that needed it may
                 // have been dropped during the download.
                 files.collector.add_candidates([digest]);
@@ -203,9 +186,7 @@ impl Master {
                 self.requeue_waiting(digest);
             }
             ResultFetchEnd::Failed(waiting_tasks) => {
-                files
-                    .full_sites
-                    .end_move(journal, sites, link, digest, None, out);
+                files.full_sites.end_move(journal, sites, link, digest, None, out);
                 if result == FetchResult::Absent {
                     self.handle_absent_output(now, link, digest, out);
                 } else {

@@ -20,10 +20,7 @@ impl Master {
     pub(super) fn record_site_outputs(&mut self, out: &mut Vec<Effect>) {
         for (peer, outputs) in self.files.unrecorded.take() {
             let (journal, sites) = (&mut self.journal, &mut self.attempts.leases.sites());
-            for digest in self
-                .files
-                .record_site_outputs(journal, sites, peer, outputs, out)
-            {
+            for digest in self.files.record_site_outputs(journal, sites, peer, outputs, out) {
                 self.requeue_waiting(digest);
             }
         }
@@ -48,10 +45,7 @@ impl Master {
                 attempts.leases.sched.add_file(child, file);
                 awaited_outputs.requeue(state, attempts, file.digest);
             }
-            attempts
-                .leases
-                .sites()
-                .release_surplus_copies(state, child, peer);
+            attempts.leases.sites().release_surplus_copies(state, child, peer);
         }
         for digest in awaited_outputs.digests() {
             let requests = &mut self.files.data_requests;
@@ -72,12 +66,8 @@ impl Master {
         self.fetch_from_site(now, digest, out);
         let Master { chains, files, .. } = self;
         let (state, children) = (self.journal.state(), &self.attempts.leases.children);
-        chains
-            .awaited_outputs
-            .await_site(now, state, children, digest);
-        files
-            .data_requests
-            .read_elsewhere(state, children, digest, out);
+        chains.awaited_outputs.await_site(now, state, children, digest);
+        files.data_requests.read_elsewhere(state, children, digest, out);
         if !state.site_outputs.contains_key(&digest) {
             self.recompute(now, digest, out);
         }
@@ -178,17 +168,11 @@ impl Master {
         // Either a user asked for the file, or the master did because its copy was lost.
         match request.requester {
             Requester::User(user, request_id) => {
-                let answer = FoundData {
-                    ask: request_id,
-                    found,
-                };
+                let answer = FoundData { ask: request_id, found };
                 out.push(send_after(self.journal.last(), user, answer));
             }
             Requester::Lost(digest)
-                if matches!(
-                    found,
-                    Err(DataUnavailable::NoSite | DataUnavailable::NotAllowed)
-                ) =>
+                if matches!(found, Err(DataUnavailable::NoSite | DataUnavailable::NotAllowed)) =>
             {
                 // The site cannot serve the request at the moment, so ask again later.
                 let due = now + READ_AGAIN_AFTER;
@@ -224,25 +208,9 @@ impl Master {
         // Pass a failure to both handlers. The handler that did not send this request id ignores
         // it.
         let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
-        self.answer_data(
-            now,
-            link,
-            FoundData {
-                ask: request_id,
-                found,
-            },
-            out,
-        );
+        self.answer_data(now, link, FoundData { ask: request_id, found }, out);
         let result = Err(WriteFailure::NotWritable);
-        self.accept_written(
-            now,
-            link,
-            DataWritten {
-                ask: request_id,
-                result,
-            },
-            out,
-        );
+        self.accept_written(now, link, DataWritten { ask: request_id, result }, out);
     }
 
     /// Advances the writes of outputs to site storage, and accepts the results whose writes ended.
@@ -253,13 +221,8 @@ impl Master {
             if let Some(TaskStage::Arriving { result, .. }) = leases.tasks().stage_of(task) {
                 // The master may have downloaded outputs only to relay them to another site. Delete
                 // these copies now, before the outcome adds references to them.
-                let relayed = result
-                    .ran
-                    .stored()
-                    .map(|(output, _)| output.file.digest)
-                    .collect();
-                self.files
-                    .delete_deferred(&self.journal, &leases.arrivals, relayed, out);
+                let relayed = result.ran.stored().map(|(output, _)| output.file.digest).collect();
+                self.files.delete_deferred(&self.journal, &leases.arrivals, relayed, out);
             }
             outcomes.extend(self.accept_arrived(now, task, out));
         }
@@ -283,12 +246,7 @@ impl Master {
         // A file that is already tracked as a task's site output does not become a data file.
         let is_site_output = state.site_outputs.contains_key(&file.digest)
             && !state.data_paths.contains_key(&file.digest);
-        if !is_site_output
-            && self
-                .files
-                .unrecorded
-                .add_data(&mut leases.sites(), link, file)
-        {
+        if !is_site_output && self.files.unrecorded.add_data(&mut leases.sites(), link, file) {
             self.record_site_outputs(out);
             let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
             record_data_path(journal, children, link, file.digest, place, out);

@@ -33,10 +33,7 @@ impl Master {
     }
 
     pub(super) fn heartbeat_deadline(&self) -> Option<Deadline> {
-        self.next_heartbeat.map(|at| Deadline {
-            at,
-            why: "the master checks whether it has slept",
-        })
+        self.next_heartbeat.map(|at| Deadline { at, why: "the master checks whether it has slept" })
     }
 }
 

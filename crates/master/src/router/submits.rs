@@ -68,17 +68,10 @@ impl Master {
         // An amendment adds no tasks. It replaces the files of failed tasks before their retry.
         if !submit.amends.is_empty() {
             let (journal, variants) = (&mut self.journal, &mut self.attempts.queues.variants);
-            let (person, tasks) = (
-                sender.person.as_deref(),
-                submit.amends.into_iter().zip(tasks),
-            );
+            let (person, tasks) = (sender.person.as_deref(), submit.amends.into_iter().zip(tasks));
             amend_tasks(journal, variants, person, &template, tasks, out);
         } else if groups.is_empty() {
-            groups.push(TaskGroup {
-                template,
-                tasks,
-                keys: Vec::new(),
-            });
+            groups.push(TaskGroup { template, tasks, keys: Vec::new() });
         }
         let (mut count, mut keyed_tasks) = (0, Vec::new());
         for group in groups {
@@ -90,10 +83,7 @@ impl Master {
             }
         }
         let answer = if has_keys {
-            Frame::from(KeyedTasks {
-                sequence,
-                tasks: keyed_tasks,
-            })
+            Frame::from(KeyedTasks { sequence, tasks: keyed_tasks })
         } else {
             reply(Ok((first, count))).into()
         };
@@ -106,9 +96,7 @@ impl Master {
         let submitted = number_group(&mut self.journal, variants, sender, group, out);
         let first = submitted.first;
         self.accept_tasks(now, submitted, out);
-        self.users
-            .watchers
-            .watch_new_tasks(self.journal.state(), first);
+        self.users.watchers.watch_new_tasks(self.journal.state(), first);
     }
 
     /// Records tasks and puts them into their queue.
@@ -129,10 +117,7 @@ impl Master {
         group: TaskGroup,
         out: &mut Vec<Effect>,
     ) -> Vec<TaskId> {
-        let mut new_group = TaskGroup {
-            template: group.template,
-            ..TaskGroup::default()
-        };
+        let mut new_group = TaskGroup { template: group.template, ..TaskGroup::default() };
         let (mut task_of_each_key, mut reused) = (Vec::new(), Vec::new());
         for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
             let (state, stopping) = (self.state(), self.attempts.leases.stopping());
@@ -184,8 +169,7 @@ impl Master {
     ) {
         let description = self.state().task_with_template(earlier);
         let is_in_place = description.is_some_and(|(template, _)| template.in_place.is_some());
-        self.journal
-            .record(MasterEvent::KeysReleased(vec![earlier]), out);
+        self.journal.record(MasterEvent::KeysReleased(vec![earlier]), out);
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         // An in-place task writes to the user's directory, so the replacement must not start until
         // the earlier task has exited.
@@ -204,8 +188,7 @@ impl Master {
             self.record_delivery(now, vec![earlier], out);
         }
         if self.state().failed.contains(earlier) {
-            self.journal
-                .record(MasterEvent::Dropped(vec![earlier]), out);
+            self.journal.record(MasterEvent::Dropped(vec![earlier]), out);
         }
     }
 
@@ -227,10 +210,8 @@ impl Master {
         let changed = frame.changed.into_iter();
         // The tasks whose retry continues from their last checkpoint.
         let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
-        let Retries {
-            already_retried,
-            new: new_retries,
-        } = number_retries(journal.state(), frame.tasks);
+        let Retries { already_retried, new: new_retries } =
+            number_retries(journal.state(), frame.tasks);
         for tasks in new_retries.chunks(BATCH_MAX) {
             let first = journal.state().numbering.next_task();
             record_retried(now, journal, attempts, dependents, tasks, &continued, out);
@@ -239,11 +220,7 @@ impl Master {
         self.files.eviction.unpin(journal.state());
         // A retry also covers the tasks that depend on the requested ones, so the list can be long.
         // Limit the reply to one batch. The client looks up the remaining dependents itself.
-        let tasks = already_retried
-            .into_iter()
-            .chain(new_retries)
-            .take(BATCH_MAX)
-            .collect();
+        let tasks = already_retried.into_iter().chain(new_retries).take(BATCH_MAX).collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }
 }

@@ -37,18 +37,14 @@ impl Master {
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
         let pools = &self.views.pools;
-        let failed_outcomes = self
-            .attempts
-            .handle_job_ends(now, &self.journal, pools, out);
+        let failed_outcomes = self.attempts.handle_job_ends(now, &self.journal, pools, out);
         self.record_outcomes(now, failed_outcomes, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
         self.write_outputs(now, out);
 
         // 3. Release or fail the successors of finished tasks, and recompute lost outputs.
         let Attempts { leases, queues } = &mut self.attempts;
-        leases
-            .sched
-            .set_has_unknown_leases(queues.recovery().is_some());
+        leases.sched.set_has_unknown_leases(queues.recovery().is_some());
         self.start_successors(now, out);
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
@@ -67,21 +63,13 @@ impl Master {
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }
-        self.attempts
-            .update_reserves(now, &mut self.journal, &self.views.pools, out);
+        self.attempts.update_reserves(now, &mut self.journal, &self.views.pools, out);
 
         // 6. Send frames, after the records above. Move the stdout and stderr of unsent outcomes to
         //    disk.
-        let Master {
-            journal,
-            users,
-            files,
-            ..
-        } = self;
+        let Master { journal, users, files, .. } = self;
         let Attempts { leases, queues } = &mut self.attempts;
-        users
-            .watchers
-            .push_outcomes(journal, &mut users.streams, out);
+        users.watchers.push_outcomes(journal, &mut users.streams, out);
         users.streams.pack(now, journal.state(), out);
         queues.retire_templates(journal, leases);
         leases.outbox.flush(journal.position().gates(), out);
@@ -105,9 +93,7 @@ impl Master {
     /// Applies the oldest request to update task options to its next batch of tasks.
     fn update_next_batch(&mut self, out: &mut Vec<Effect>) {
         if !self.users.updates.is_empty() {
-            self.users
-                .updates
-                .advance(&mut self.journal, &mut self.attempts, out);
+            self.users.updates.advance(&mut self.journal, &mut self.attempts, out);
             self.attempts.leases.reserves.request_plan();
             self.needs_tick = true;
         }
@@ -141,11 +127,8 @@ impl Master {
     fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
         let (journal, dependents) = (&mut self.journal, &mut self.chains.dependents);
-        let Released {
-            mut ready,
-            mut failed,
-            met_outputs,
-        } = dependents.take_released(journal.state(), leases);
+        let Released { mut ready, mut failed, met_outputs } =
+            dependents.take_released(journal.state(), leases);
         let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
         // Pass the outputs of finished predecessors to the tasks that take them as inputs.
         for (task, met_dependencies) in met_outputs {
@@ -172,8 +155,7 @@ impl Master {
                 let Attempts { leases, queues } = &mut self.attempts;
                 if leases.tasks().holder_of(task).is_some() {
                     // The task was leased ahead, so its result may already have arrived.
-                    self.attempts
-                        .promote_lease_ahead(now, &self.journal, task, out);
+                    self.attempts.promote_lease_ahead(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
                     // After a restart, a task is "recovering" while a child that has not
@@ -187,19 +169,12 @@ impl Master {
     }
 
     fn expire_kept_files(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Master {
-            journal,
-            users,
-            files,
-            ..
-        } = self;
+        let Master { journal, users, files, .. } = self;
         let arrivals = &self.attempts.leases.arrivals;
         if users.failed_timers.drop_due(now, journal, arrivals, out) {
             files.eviction.unpin(journal.state());
         }
-        users
-            .keys
-            .expire(now, journal, &users.watchers, arrivals, out);
+        users.keys.expire(now, journal, &users.watchers, arrivals, out);
         files.evict_outputs(now, journal, arrivals, out);
     }
 
@@ -223,9 +198,7 @@ impl Master {
         // Aborted tasks are placed again in the next turn.
         self.needs_tick |= !stragglers.aborted.is_empty();
         for straggler in stragglers.aborted {
-            let outcome = self
-                .attempts
-                .abort(now, &self.journal, straggler.key.task, out);
+            let outcome = self.attempts.abort(now, &self.journal, straggler.key.task, out);
             self.record_outcome_if_any(now, outcome, out);
         }
         let Attempts { leases, queues } = &mut self.attempts;

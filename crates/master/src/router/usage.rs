@@ -29,10 +29,8 @@ impl Master {
                 ledger.add_jobs(now, &state.usage, &first_pool.site, pool, *total);
             }
         }
-        let Some((worker, child)) = leases
-            .children
-            .worker_at(link)
-            .zip(leases.children.child_at(link))
+        let Some((worker, child)) =
+            leases.children.worker_at(link).zip(leases.children.child_at(link))
         else {
             return;
         };
@@ -44,10 +42,8 @@ impl Master {
         } else if let Frame::Reports(frame) = frame
             && frame.master == state.master
         {
-            for report in frame
-                .reports
-                .iter()
-                .filter(|report| state.open.contains_key(&report.task))
+            for report in
+                frame.reports.iter().filter(|report| state.open.contains_key(&report.task))
             {
                 let attempt = state.attempt(report.task, report.attempt_no);
                 // The meter falls back on this cost if no activity report has listed the attempt.
@@ -84,16 +80,9 @@ impl Master {
     pub(super) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
         if let Some(ledger) = &mut self.ledger {
             // At shutdown, also take the rows that are not due yet.
-            let due_by = if self.is_draining {
-                Time(u64::MAX)
-            } else {
-                now
-            };
-            let rows = ledger.take_rows(
-                due_by,
-                self.config.wall.ms_at(now),
-                &self.journal.state().usage,
-            );
+            let due_by = if self.is_draining { Time(u64::MAX) } else { now };
+            let rows =
+                ledger.take_rows(due_by, self.config.wall.ms_at(now), &self.journal.state().usage);
             self.record_usage(rows, out);
         }
     }
@@ -114,13 +103,11 @@ impl Master {
         // The event log counts only each task's final attempt, while the ledger counts all
         // attempts. If a task was evicted after 40 s and then ran for 60 s, the log has 60 s and
         // the ledger 100 s. Log a person's ledger total when it is more than a second higher.
-        for (person, time) in ledger_times(self.state())
-            .iter()
-            .filter(|(person, _)| people.contains(*person))
+        for (person, time) in
+            ledger_times(self.state()).iter().filter(|(person, _)| people.contains(*person))
         {
             if time > self.journal.core_times.of(person) + Span::secs(1) {
-                self.journal
-                    .log(LogEvent::CoreTimeUsed(person.to_owned(), time), out);
+                self.journal.log(LogEvent::CoreTimeUsed(person.to_owned(), time), out);
             }
         }
     }
@@ -130,19 +117,9 @@ impl Master {
             && let Some(worker) = self.attempts.leases.children.worker_at(link)
         {
             for charge in charges {
-                let project = self
-                    .project
-                    .as_ref()
-                    .map(|project| project.name.clone())
-                    .unwrap_or_default();
-                ledger.add_attempt(
-                    now,
-                    &SiteTask {
-                        site: worker.site.clone(),
-                        project,
-                        ..charge
-                    },
-                );
+                let project =
+                    self.project.as_ref().map(|project| project.name.clone()).unwrap_or_default();
+                ledger.add_attempt(now, &SiteTask { site: worker.site.clone(), project, ..charge });
             }
         }
     }

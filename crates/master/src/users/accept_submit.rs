@@ -88,11 +88,7 @@ pub(crate) fn number_group(
     group: TaskGroup,
     out: &mut Vec<Effect>,
 ) -> Submitted {
-    let TaskGroup {
-        mut template,
-        tasks,
-        keys,
-    } = group;
+    let TaskGroup { mut template, tasks, keys } = group;
     let first = journal.state().numbering.next_task();
     // Tasks without a recorded submitter belong to the project's owner. So record the submitter
     // before the tasks, in case the master crashes between the two records.
@@ -104,10 +100,7 @@ pub(crate) fn number_group(
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
     // Reuse the session's previous template if it is identical, so that it is journaled only once.
-    let previous_id = state
-        .sessions
-        .get(&sender.session)
-        .map(|session| session.template);
+    let previous_id = state.sessions.get(&sender.session).map(|session| session.template);
     let reused_id = previous_id.filter(|id| {
         let shared = state.templates.get(id);
         shared.is_some_and(|shared| shared.template == template)
@@ -139,23 +132,15 @@ pub(crate) fn accept_tasks(
 ) {
     let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
     let task_inputs = submitted.tasks.iter().flat_map(TaskBody::files);
-    let shared_inputs = submitted
-        .contents
-        .iter()
-        .flat_map(|template| template.files());
+    let shared_inputs = submitted.contents.iter().flat_map(|template| template.files());
     let site_outputs = &journal.state().site_outputs;
-    if task_inputs
-        .chain(shared_inputs)
-        .any(|input| site_outputs.contains_key(&input.file.digest))
-    {
+    if task_inputs.chain(shared_inputs).any(|input| site_outputs.contains_key(&input.file.digest)) {
         attempts.queues.classes.place_near_outputs(template);
     }
     // Fast path: tasks without dependencies or saved progress all go straight into the template's
     // queue.
-    let can_enqueue_directly = submitted
-        .tasks
-        .iter()
-        .all(|body| body.dependencies.is_empty() && body.progress.is_none());
+    let can_enqueue_directly =
+        submitted.tasks.iter().all(|body| body.dependencies.is_empty() && body.progress.is_none());
     journal.record_before_assignments(MasterEvent::Submitted(submitted), out);
     let (state, sched) = (journal.state(), &mut attempts.leases.sched);
     // The scheduler has one queue for each class of similar tasks.

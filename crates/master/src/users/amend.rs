@@ -49,10 +49,7 @@ pub(crate) fn amend_tasks(
             ));
             let body = amended_body(old_template, &failed.body, outputs, new_body);
             if body.weight() + new_template.weight() + old_template.weight() <= TASK_BYTES_MAX {
-                by_template
-                    .entry(failed.template)
-                    .or_default()
-                    .insert(task, body);
+                by_template.entry(failed.template).or_default().insert(task, body);
             }
         }
     }
@@ -114,11 +111,7 @@ fn record_amended(
     }
     for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
         let contents = contents.take();
-        let batch = Amended {
-            template: template_id,
-            contents,
-            tasks,
-        };
+        let batch = Amended { template: template_id, contents, tasks };
         journal.record(MasterEvent::Amended(batch), out);
     }
 }
@@ -131,10 +124,7 @@ impl DurableState {
         let names: BTreeSet<&RelPath> = run_result.file_names().collect();
         self.failed.get(task).is_some_and(|failed| {
             let common = &self.templates[&failed.template].template.inputs;
-            common
-                .iter()
-                .chain(&failed.body.inputs)
-                .any(|input| names.contains(&input.name))
+            common.iter().chain(&failed.body.inputs).any(|input| names.contains(&input.name))
         })
     }
 }
@@ -150,10 +140,7 @@ fn amended_body(
     // Keep inputs that came from other tasks. Journals from wire version 8 store them among the
     // ordinary inputs.
     let is_from_predecessor = |name: &RelPath| {
-        new_body
-            .dependencies
-            .iter()
-            .any(|dependency| dependency.input_name() == Some(name))
+        new_body.dependencies.iter().any(|dependency| dependency.input_name() == Some(name))
     };
     let keeps_old = |name: &RelPath| {
         is_from_predecessor(name)
@@ -180,13 +167,7 @@ fn amended_body(
 /// - `--output results/` or a pattern: a matching file counts unless it was an original input.
 /// - `--output .`: no file counts, so all files are taken as the user's corrections.
 fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
-    let was_input = || {
-        template
-            .inputs
-            .iter()
-            .chain(&body.inputs)
-            .any(|input| input.name == *name)
-    };
+    let was_input = || template.inputs.iter().chain(&body.inputs).any(|input| input.name == *name);
     let mut outputs = template.outputs.iter().chain(&body.outputs);
     let is_declared = |output: &OutputFile| output.name == *name;
     outputs.any(|output| {
@@ -208,10 +189,8 @@ fn returned_inputs(
     outputs: &[ReturnedFile],
     inputs: &[InputFile],
 ) -> BTreeSet<RelPath> {
-    let by_name: BTreeMap<&RelPath, _> = outputs
-        .iter()
-        .map(|output| (&output.name, output.file))
-        .collect();
+    let by_name: BTreeMap<&RelPath, _> =
+        outputs.iter().map(|output| (&output.name, output.file)).collect();
     let are_archived = outputs.len() > SEPARATE_FILES_MAX;
     let is_returned = |input: &&InputFile| {
         by_name.get(&input.name) == Some(&input.file)
@@ -222,11 +201,7 @@ fn returned_inputs(
                     .chain(&body.outputs)
                     .any(|output| output.overlaps(&input.name) && !output.is_whole_directory())
     };
-    inputs
-        .iter()
-        .filter(is_returned)
-        .map(|input| input.name.clone())
-        .collect()
+    inputs.iter().filter(is_returned).map(|input| input.name.clone()).collect()
 }
 
 /// Takes the `old` inputs whose names satisfy `keeps_old`, and the `new` inputs otherwise.
@@ -236,7 +211,5 @@ fn merge_inputs(
     keeps_old: impl Fn(&RelPath) -> bool,
 ) -> Vec<InputFile> {
     let new = new.iter().filter(|input| !keeps_old(&input.name));
-    new.chain(old.iter().filter(|input| keeps_old(&input.name)))
-        .cloned()
-        .collect()
+    new.chain(old.iter().filter(|input| keeps_old(&input.name))).cloned().collect()
 }

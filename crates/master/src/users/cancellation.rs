@@ -79,11 +79,8 @@ impl Cancellations {
 
     /// Queues the cancellation of tasks whose command has exceeded `limit`.
     pub fn push_for_limit(&mut self, limit: FailureLimit, ranges: Vec<(TaskId, TaskId)>) {
-        let running_tasks = if limit.keeps_running {
-            RunningTasks::Kept
-        } else {
-            RunningTasks::Stopped
-        };
+        let running_tasks =
+            if limit.keeps_running { RunningTasks::Kept } else { RunningTasks::Stopped };
         self.push(None, ranges, running_tasks);
     }
 
@@ -118,9 +115,7 @@ impl Cancellations {
                 let last_taken = tasks.last().map_or(last, |task| *task);
                 cancellation.ranges.pop();
                 let rest = (TaskId(last_taken.0.saturating_add(1)), last);
-                cancellation
-                    .ranges
-                    .extend((last_taken < last).then_some(rest));
+                cancellation.ranges.extend((last_taken < last).then_some(rest));
                 break;
             }
             cancellation.ranges.pop();
@@ -171,9 +166,7 @@ impl Cancellations {
             if tasks.is_empty() {
                 let count = cancellation.count;
                 out.extend(
-                    cancellation
-                        .link
-                        .map(|link| send_after(lsn, link, Cancelled { count })),
+                    cancellation.link.map(|link| send_after(lsn, link, Cancelled { count })),
                 );
             }
             !tasks.is_empty()

@@ -53,9 +53,7 @@ struct Watcher {
 impl Watchers {
     /// Returns whether the user at `link` watches an unfinished task.
     pub fn is_waiting(&self, link: LinkId) -> bool {
-        self.0
-            .get(&link)
-            .is_some_and(|watcher| watcher.unfinished_count > 0)
+        self.0.get(&link).is_some_and(|watcher| watcher.unfinished_count > 0)
     }
 
     pub fn connect(&mut self, link: LinkId, person: Person) {
@@ -66,9 +64,7 @@ impl Watchers {
     pub fn disconnect(&mut self, link: LinkId) -> Option<u64> {
         let session = self.0.remove(&link)?.session?;
         let mut others = self.0.values();
-        others
-            .all(|other| other.session != Some(session))
-            .then_some(session)
+        others.all(|other| other.session != Some(session)).then_some(session)
     }
 
     /// Returns the user at `link`.
@@ -83,9 +79,7 @@ impl Watchers {
 
     /// Returns whether the named user, or the owner for `None`, is connected.
     pub fn is_connected(&self, name: Option<&str>) -> bool {
-        self.0
-            .values()
-            .any(|watcher| watcher.person.name.as_deref() == name)
+        self.0.values().any(|watcher| watcher.person.name.as_deref() == name)
     }
 
     /// Notes the session of a link's last submit.
@@ -111,31 +105,23 @@ impl Watchers {
         // A master that is restored from a backup skips the task numbers that it may have issued
         // since the backup. Refuse to watch those numbers: no outcome will ever come, so the client
         // would wait forever or mistake the silence for success.
-        if ranges
-            .iter()
-            .any(|(_, last)| state.numbering.is_skipped(*last))
-        {
+        if ranges.iter().any(|(_, last)| state.numbering.is_skipped(*last)) {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
         let name = watcher.person.name.as_deref();
         // An open-ended range means all of the person's tasks, including future tasks.
-        let watches_all_from = ranges
-            .pop_if(|(_, last)| last.0 == u64::MAX)
-            .map(|(first, _)| first);
+        let watches_all_from =
+            ranges.pop_if(|(_, last)| last.0 == u64::MAX).map(|(first, _)| first);
         if watcher.person.is_limited {
             ranges = state.submitters.ranges_submitted_by(&ranges, name);
         }
         if let Some(first) = watches_all_from {
             ranges.extend(
-                state
-                    .submitters
-                    .ranges_submitted_by(&[(first, state.numbering.last_used)], name),
+                state.submitters.ranges_submitted_by(&[(first, state.numbering.last_used)], name),
             );
         }
-        let open = ranges
-            .iter()
-            .map(|(first, last)| state.open.count(*first..=*last) as u64);
+        let open = ranges.iter().map(|(first, last)| state.open.count(*first..=*last) as u64);
         *watcher = Watcher {
             unfinished_count: open.sum(),
             ranges,
@@ -168,9 +154,8 @@ impl Watchers {
                 continue;
             };
             let new = [(first.max(from), state.numbering.last_used)];
-            for (first, last) in state
-                .submitters
-                .ranges_submitted_by(&new, watcher.person.name.as_deref())
+            for (first, last) in
+                state.submitters.ranges_submitted_by(&new, watcher.person.name.as_deref())
             {
                 watcher.unfinished_count += last.0 - first.0 + 1;
                 match watcher.ranges.last_mut() {
@@ -232,9 +217,7 @@ impl Watchers {
                 continue;
             }
             let mut to_send = watcher.take_next(&state.undelivered);
-            to_send
-                .iter()
-                .for_each(|outcome| streams.remove(outcome.task));
+            to_send.iter().for_each(|outcome| streams.remove(outcome.task));
             if !state.packed_streams.is_empty() || !watcher.queue.is_empty() {
                 to_send = watcher.await_streams(to_send, state);
                 if let Some(&(_, Some(pack))) = watcher.queue.front() {
@@ -254,11 +237,7 @@ impl Watchers {
                 let open = watcher.unfinished_count + unsent;
                 // Wait until the outcomes are durable, so that a user never acts on one that a
                 // crash could undo.
-                out.push(send_after(
-                    journal.last(),
-                    *link,
-                    Outcomes { outcomes, open },
-                ));
+                out.push(send_after(journal.last(), *link, Outcomes { outcomes, open }));
             }
         }
     }
@@ -287,8 +266,7 @@ impl Watcher {
             // Skip tasks without an undelivered outcome, such as the master's own recomputations.
             let outcomes = new.iter().filter_map(|task| undelivered.get(task));
             let outcomes: Vec<Outcome> = outcomes.map(Cow::into_owned).collect();
-            self.in_flight
-                .extend(outcomes.iter().map(|outcome| outcome.task));
+            self.in_flight.extend(outcomes.iter().map(|outcome| outcome.task));
             return outcomes;
         }
         self.has_backlog = true;
@@ -319,15 +297,8 @@ impl Watcher {
             let pack = state.packed_streams.get(&outcome.task).copied();
             self.queue.push_back((outcome, pack));
         }
-        let ready = self
-            .queue
-            .iter()
-            .take_while(|(_, pack)| pack.is_none())
-            .count();
-        self.queue
-            .drain(..ready)
-            .map(|(outcome, _)| outcome)
-            .collect()
+        let ready = self.queue.iter().take_while(|(_, pack)| pack.is_none()).count();
+        self.queue.drain(..ready).map(|(outcome, _)| outcome).collect()
     }
 
     /// Returns the number of outcomes of watched tasks that wait for space in the window.
@@ -343,9 +314,7 @@ impl Watcher {
     /// Returns whether `task` is watched. Costs O(log n).
     fn watches(&self, task: TaskId) -> bool {
         let end_index = self.ranges.partition_point(|(first, _)| *first <= task);
-        self.ranges[..end_index]
-            .last()
-            .is_some_and(|(_, last)| task <= *last)
+        self.ranges[..end_index].last().is_some_and(|(_, last)| task <= *last)
     }
 }
 

@@ -26,18 +26,10 @@ pub(crate) fn change_drains(
         journal.record_before_assignments(MasterEvent::Drained(windows), out);
         sched.set_drains(journal.state().master, &journal.state().drains, wall);
         for foreman_link in children.foreman_links() {
-            out.push(send_after(
-                journal.last(),
-                foreman_link,
-                all_drains(journal.state()),
-            ));
+            out.push(send_after(journal.last(), foreman_link, all_drains(journal.state())));
         }
     }
-    out.push(send_after(
-        journal.last(),
-        link,
-        all_drains(journal.state()),
-    ));
+    out.push(send_after(journal.last(), link, all_drains(journal.state())));
 }
 
 /// Sends the drains, if there are any, to a newly connected foreman. Does nothing for a worker.
@@ -50,11 +42,7 @@ pub(crate) fn send_drains(
     let child = children.child_at(link);
     let peer = child.and_then(|child| children.peer_of(child));
     if peer.is_some_and(|peer| peer.role == Role::Foreman) && !journal.state().drains.is_empty() {
-        out.push(send_after(
-            journal.last(),
-            link,
-            all_drains(journal.state()),
-        ));
+        out.push(send_after(journal.last(), link, all_drains(journal.state())));
     }
 }
 
@@ -69,16 +57,10 @@ pub(crate) fn drain_notes(
         let ends = wall.time_of(window.ends_ms);
         wall.time_of(window.begins_ms) <= now && now < ends
     });
-    active.map(|window| NoteKind::Drained {
-        name: window.name.clone(),
-    })
+    active.map(|window| NoteKind::Drained { name: window.name.clone() })
 }
 
 /// Returns the frame that replaces all drains of this master at a foreman.
 pub(crate) fn all_drains(state: &DurableState) -> Drains {
-    Drains {
-        master: state.master,
-        change: DrainChange::All,
-        windows: state.drains.clone(),
-    }
+    Drains { master: state.master, change: DrainChange::All, windows: state.drains.clone() }
 }

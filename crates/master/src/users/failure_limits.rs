@@ -29,11 +29,7 @@ impl FailureLimits {
     pub fn enforce(&mut self, state: &DurableState, cancellations: &mut Cancellations) {
         let counts = &state.failure_counts;
         self.0.retain(|limit, _| counts.is_exceeded(limit));
-        for limit in counts
-            .failed
-            .keys()
-            .filter(|limit| counts.is_exceeded(limit))
-        {
+        for limit in counts.failed.keys().filter(|limit| counts.is_exceeded(limit)) {
             let exceeded = self.0.entry(*limit).or_default();
             let old_first_unchecked =
                 std::mem::replace(&mut exceeded.first_unchecked, state.numbering.next_task());
@@ -52,13 +48,9 @@ impl FailureLimits {
             );
             // Spare the tasks that recompute lost outputs, because other commands may need those
             // outputs.
-            let tasks = state
-                .open
-                .range(old_first_unchecked..)
-                .filter(|(task, open)| {
-                    templates.contains(&open.template)
-                        && state.lineage.recomputed_by(*task).is_empty()
-                });
+            let tasks = state.open.range(old_first_unchecked..).filter(|(task, open)| {
+                templates.contains(&open.template) && state.lineage.recomputed_by(*task).is_empty()
+            });
             let ranges =
                 Vec::from_iter(TaskSet::from_iter(tasks.map(|(task, _)| (task, task))).ranges());
             if let Some((_, last)) = ranges.last() {
@@ -72,13 +64,9 @@ impl FailureLimits {
     /// outcomes.
     pub fn notes(&self, state: &DurableState) -> impl Iterator<Item = NoteKind> {
         let notes = self.0.iter().filter_map(|(limit, exceeded)| {
-            let task = exceeded
-                .last_cancelled
-                .filter(|task| state.undelivered.contains_key(task))?;
-            Some(NoteKind::TooManyFailures {
-                tolerated: limit.tolerated,
-                task,
-            })
+            let task =
+                exceeded.last_cancelled.filter(|task| state.undelivered.contains_key(task))?;
+            Some(NoteKind::TooManyFailures { tolerated: limit.tolerated, task })
         });
         notes.take(NOTES_MAX)
     }

@@ -74,9 +74,7 @@ impl LiveKeys {
         out: &mut Vec<Effect>,
     ) {
         let is_disk_full = arrivals.fetches.out_of_space_count() > 0;
-        let count = self
-            .expiry_queue
-            .partition_point(|(at, _)| is_disk_full || *at <= now);
+        let count = self.expiry_queue.partition_point(|(at, _)| is_disk_full || *at <= now);
         let (state, mut released) = (journal.state(), Vec::new());
         for (_, task) in Vec::from_iter(self.expiry_queue.drain(..count)) {
             let Some(entry) = state.keys.get(task) else {

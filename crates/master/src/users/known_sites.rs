@@ -36,11 +36,8 @@ pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>
         if let Err(index) = sites.binary_search_by(|activity| activity.site.cmp(name))
             && sites.len() < SITES_LISTED_MAX
         {
-            let site = SiteActivity {
-                site: name.clone(),
-                is_silent: true,
-                ..SiteActivity::default()
-            };
+            let site =
+                SiteActivity { site: name.clone(), is_silent: true, ..SiteActivity::default() };
             sites.insert(index, site);
         }
     }

@@ -76,10 +76,7 @@ impl Submitters {
             return (Some(name), last.min(*end));
         }
         let next = self.ranges.range(first..).next();
-        (
-            None,
-            next.map_or(last, |(next, _)| last.min(TaskId(next.0 - 1))),
-        )
+        (None, next.map_or(last, |(next, _)| last.min(TaskId(next.0 - 1))))
     }
 
     /// Returns the parts of `ranges` that `name` submitted. `None` means the owner.
@@ -107,13 +104,11 @@ impl Submitters {
 
     /// Iterates over the ranges in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = SubmittedRange> {
-        self.ranges
-            .iter()
-            .map(|(first, (last, name))| SubmittedRange {
-                first: *first,
-                last: *last,
-                submitter: name.clone(),
-            })
+        self.ranges.iter().map(|(first, (last, name))| SubmittedRange {
+            first: *first,
+            last: *last,
+            submitter: name.clone(),
+        })
     }
 }
 
@@ -163,9 +158,8 @@ pub(crate) fn check_read_access(
             .get(index)
             .is_none_or(|task| state.submitters.of(*task) == person.name.as_deref())
     };
-    let tasks = tasks
-        .enumerate()
-        .filter(|(index, _)| !submit.groups.is_empty() || has_effect(*index));
+    let tasks =
+        tasks.enumerate().filter(|(index, _)| !submit.groups.is_empty() || has_effect(*index));
     for dependency in tasks.flat_map(|(_, task)| &task.dependencies) {
         let reads_output = match dependency.kind {
             DependencyKind::Output(_)
@@ -188,12 +182,7 @@ pub(crate) fn limit_to_own(
     person: Option<&Person>,
     mut frame: Frame,
 ) -> Frame {
-    let Some(Person {
-        name: Some(name),
-        is_limited: true,
-        ..
-    }) = person
-    else {
+    let Some(Person { name: Some(name), is_limited: true, .. }) = person else {
         return frame;
     };
     let submitters = &state.submitters;
@@ -208,12 +197,8 @@ pub(crate) fn limit_to_own(
         None
     };
     if let Some(ranges) = ranges_to_cancel {
-        let requested = ranges
-            .iter()
-            .flat_map(|(first, last)| state.open.range(*first..=*last));
-        let others = requested
-            .map(|(task, _)| task)
-            .filter(|task| !is_own(*task));
+        let requested = ranges.iter().flat_map(|(first, last)| state.open.range(*first..=*last));
+        let others = requested.map(|(task, _)| task).filter(|task| !is_own(*task));
         for task in others.take(REFUSALS_NOTED_MAX) {
             let event = TaskEvent::CancelRefused(name.as_str().into());
             history.add(now, task, event);
@@ -244,17 +229,12 @@ mod tests {
     fn ranges_are_cut_to_the_tasks_of_one_person() {
         let mut submitters = Submitters::default();
         let ids = |ranges: &[(u64, u64)]| {
-            let ids = ranges
-                .iter()
-                .map(|(first, last)| (TaskId(*first), TaskId(*last)));
+            let ids = ranges.iter().map(|(first, last)| (TaskId(*first), TaskId(*last)));
             ids.collect::<Vec<_>>()
         };
-        for (first, last, name) in [
-            (3, 5, "carol"),
-            (6, 9, "carol"),
-            (10, 10, "dave"),
-            (20, 29, "carol"),
-        ] {
+        for (first, last, name) in
+            [(3, 5, "carol"), (6, 9, "carol"), (10, 10, "dave"), (20, 29, "carol")]
+        {
             submitters.add(TaskId(first), TaskId(last), name);
         }
         // Carol's adjacent ranges (3, 5) and (6, 9) are merged.
@@ -271,13 +251,7 @@ mod tests {
         assert_eq!(own(&[(1, 2), (11, 19)], "carol"), []);
         let submitter_of = |task| submitters.of(TaskId(task));
         assert_eq!(
-            [
-                submitter_of(2),
-                submitter_of(3),
-                submitter_of(9),
-                submitter_of(10),
-                submitter_of(11)
-            ],
+            [submitter_of(2), submitter_of(3), submitter_of(9), submitter_of(10), submitter_of(11)],
             [None, Some("carol"), Some("carol"), Some("dave"), None]
         );
         submitters.forget_before(TaskId(10));

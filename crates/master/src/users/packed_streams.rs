@@ -135,16 +135,10 @@ impl UnsentStreams {
     pub fn unpack(&mut self, watchers: &mut Watchers, digest: Digest, bytes: Option<&[u8]>) {
         self.loading.remove(&digest);
         let payload = bytes.and_then(|bytes| bytes.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
-        let pack: Pack = payload
-            .and_then(|payload| read(payload).ok())
-            .unwrap_or_default();
+        let pack: Pack = payload.and_then(|payload| read(payload).ok()).unwrap_or_default();
         for (outcome, awaited_pack) in watchers.queued_mut() {
-            if awaited_pack
-                .take_if(|awaited_pack| *awaited_pack == digest)
-                .is_some()
-                && let OutcomeKind::Ran {
-                    ran: run_result, ..
-                } = &mut outcome.kind
+            if awaited_pack.take_if(|awaited_pack| *awaited_pack == digest).is_some()
+                && let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind
             {
                 let run_result = Arc::make_mut(run_result);
                 if let Some(tails) = pack.get(&outcome.task) {
@@ -172,16 +166,9 @@ impl DurableState {
             let Some(mut outcome) = self.undelivered.remove(task) else {
                 continue;
             };
-            if let OutcomeKind::Ran {
-                ran: run_result, ..
-            } = &mut outcome.kind
-            {
+            if let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind {
                 let run_result = Arc::make_mut(run_result);
-                let kept_bytes = if run_result.result.is_ok() {
-                    0
-                } else {
-                    ERROR_BYTES_KEPT
-                };
+                let kept_bytes = if run_result.result.is_ok() { 0 } else { ERROR_BYTES_KEPT };
                 run_result.stderr.tail = run_result.stderr.tail
                     [run_result.stderr.tail.len().saturating_sub(kept_bytes)..]
                     .to_vec();
@@ -209,17 +196,12 @@ impl DurableState {
         for (task, digest) in &self.packed_streams {
             packs.entry(*digest).or_default().push(*task);
         }
-        packs
-            .into_iter()
-            .map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
+        packs.into_iter().map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
     }
 }
 
 fn tails(outcome: &Outcome) -> Option<[&[u8]; 2]> {
-    let OutcomeKind::Ran {
-        ran: run_result, ..
-    } = &outcome.kind
-    else {
+    let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind else {
         return None;
     };
     Some([&run_result.stdout.tail, &run_result.stderr.tail])

@@ -33,14 +33,10 @@ impl FailedTaskTimers {
         let mut timers = FailedTaskTimers::default();
         for (task, failed) in state.failed.iter() {
             let shared = state.templates.get(&failed.template);
-            let shared_inputs = shared
-                .into_iter()
-                .flat_map(|shared| shared.template.files());
+            let shared_inputs = shared.into_iter().flat_map(|shared| shared.template.files());
             let mut inputs = shared_inputs.chain(failed.body.files());
             if inputs.all(|input| is_kept(input.file.digest)) {
-                timers
-                    .expiry_queue
-                    .push_back((now + FAILED_TASK_AGE_MAX, task))
+                timers.expiry_queue.push_back((now + FAILED_TASK_AGE_MAX, task))
             } else {
                 timers.missing_inputs.push(task)
             }
@@ -50,18 +46,14 @@ impl FailedTaskTimers {
 
     /// Starts the retention timer of a failed task.
     pub fn add(&mut self, now: Time, task: TaskId) {
-        self.expiry_queue
-            .push_back((now + FAILED_TASK_AGE_MAX, task));
+        self.expiry_queue.push_back((now + FAILED_TASK_AGE_MAX, task));
     }
 
     /// Returns the time at which the next task is dropped.
     pub fn deadline(&self) -> Option<Deadline> {
         let first = self.expiry_queue.front().map(|(at, _)| *at);
         let immediate = (!self.missing_inputs.is_empty()).then_some(Time(0));
-        immediate.or(first).map(|at| Deadline {
-            at,
-            why: "failed tasks are not kept any longer",
-        })
+        immediate.or(first).map(|at| Deadline { at, why: "failed tasks are not kept any longer" })
     }
 
     /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`]. If the disk has no space
@@ -150,16 +142,12 @@ pub(crate) fn record_retried(
     // A new number below `first_new` is a replacement that the user has already submitted.
     let first_new = journal.state().numbering.next_task();
     // Collect the checkpoints first, because recording the retry drops them.
-    let continued_retries = tasks
-        .iter()
-        .filter(|(task, new)| continued.contains(task) && *new >= first_new);
+    let continued_retries =
+        tasks.iter().filter(|(task, new)| continued.contains(task) && *new >= first_new);
     let checkpoints = Vec::from_iter(continued_retries.filter_map(|(task, new)| {
         let old_checkpoint = journal.state().failed.get(*task)?.body.checkpoint()?;
-        let checkpoint = Checkpoint {
-            charged_time: Span::ZERO,
-            is_final: false,
-            ..old_checkpoint.clone()
-        };
+        let checkpoint =
+            Checkpoint { charged_time: Span::ZERO, is_final: false, ..old_checkpoint.clone() };
         Some((*new, Box::new(checkpoint)))
     }));
     journal.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
@@ -177,10 +165,7 @@ pub(crate) fn record_retried(
             continue;
         }
         if journal.state().open.contains_key(&new) {
-            attempts
-                .leases
-                .history
-                .add(now, task, TaskEvent::SubmittedAgain(new));
+            attempts.leases.history.add(now, task, TaskEvent::SubmittedAgain(new));
             attempts.leases.history.add(now, new, TaskEvent::Submitted);
             await_or_enqueue(journal.state(), attempts, dependents, new);
         }

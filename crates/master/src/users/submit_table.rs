@@ -120,27 +120,17 @@ pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<
     for (name, _) in submits.runs.values().rev().take(RUNS_SEARCHED_MAX) {
         latest.extend((latest.len() < LATEST_SHOWN_MAX).then_some(name));
     }
-    let mut shown: Vec<SubmitProgress> = with_open_tasks
-        .union(&latest)
-        .map(|name| progress_of(state, owner, name))
-        .collect();
+    let mut shown: Vec<SubmitProgress> =
+        with_open_tasks.union(&latest).map(|name| progress_of(state, owner, name)).collect();
     shown.sort_by_key(|submit| submit.ranges.first().copied());
     shown
 }
 
 fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> SubmitProgress {
     let submit = &state.submits.submits[name];
-    let runs = submit
-        .runs
-        .iter()
-        .map(|first| state.submits.run_at(*first).range());
+    let runs = submit.runs.iter().map(|first| state.submits.run_at(*first).range());
     let mut progress = SubmitProgress {
-        person: name
-            .person
-            .as_deref()
-            .or(owner)
-            .unwrap_or_default()
-            .to_owned(),
+        person: name.person.as_deref().or(owner).unwrap_or_default().to_owned(),
         at_ms: submit.at_ms,
         ..SubmitProgress::default()
     };
@@ -170,11 +160,7 @@ pub(crate) fn explain_submit(
     let submits = &state.submits;
     let (name, run) = submits.runs_in((task, task)).next()?;
     let submit = submits.submits.get(name)?;
-    let count: u64 = submit
-        .runs
-        .iter()
-        .map(|first| submits.run_at(*first).count)
-        .sum();
+    let count: u64 = submit.runs.iter().map(|first| submits.run_at(*first).count).sum();
     let age = Span(now_ms.saturating_sub(submit.at_ms).saturating_mul(1_000));
     Some(Explanation::Submit {
         row: run.row_of(task)? + 1,
@@ -195,10 +181,7 @@ impl DurableState {
     ) {
         let template = self.templates.get(&template).map(|shared| &shared.template);
         let Some(name) = template.and_then(|template| {
-            Some(SubmitName {
-                key: template.submit?,
-                person: template.submitter.clone(),
-            })
+            Some(SubmitName { key: template.submit?, person: template.submitter.clone() })
         }) else {
             return;
         };
@@ -221,15 +204,7 @@ impl Submits {
         if let Some((name, row)) =
             found.and_then(|(name, run)| Some((name.clone(), run.row_of(task)?)))
         {
-            self.add_run(
-                &name,
-                RowRun {
-                    first: new,
-                    row,
-                    count: 1,
-                    digest: 0,
-                },
-            );
+            self.add_run(&name, RowRun { first: new, row, count: 1, digest: 0 });
         }
     }
 
@@ -253,16 +228,8 @@ impl Submits {
 
     /// Restores one of the snapshot records that [`Submits::save`] has returned.
     pub fn restore(&mut self, saved: &SavedSubmit) {
-        let SubmitRecord {
-            key,
-            at_ms,
-            note,
-            runs,
-        } = &saved.record;
-        let name = SubmitName {
-            key: *key,
-            person: saved.person.clone(),
-        };
+        let SubmitRecord { key, at_ms, note, runs } = &saved.record;
+        let name = SubmitName { key: *key, person: saved.person.clone() };
         if !self.submits.contains_key(&name) {
             self.begin(&name, *at_ms, note.clone());
         }
@@ -279,20 +246,9 @@ impl Submits {
         // (first row, task count, digest).
         let default_rows =
             (part.rows.is_empty() && count > 0).then(|| (self.submits[name].next_row, count, 0));
-        let rows = part
-            .rows
-            .iter()
-            .map(|rows| (rows.row, u64::from(rows.count), rows.digest));
+        let rows = part.rows.iter().map(|rows| (rows.row, u64::from(rows.count), rows.digest));
         for (row, count, digest) in rows.chain(default_rows) {
-            self.add_run(
-                name,
-                RowRun {
-                    first,
-                    row,
-                    count,
-                    digest,
-                },
-            );
+            self.add_run(name, RowRun { first, row, count, digest });
             first.0 += count;
         }
     }
@@ -301,14 +257,7 @@ impl Submits {
     fn begin(&mut self, name: &SubmitName, at_ms: u64, note: Vec<u8>) {
         self.remove(name);
         self.bytes += SUBMIT_BYTES + note.len();
-        self.submits.insert(
-            name.clone(),
-            Submit {
-                at_ms,
-                note,
-                ..Submit::default()
-            },
-        );
+        self.submits.insert(name.clone(), Submit { at_ms, note, ..Submit::default() });
     }
 
     /// Appends a run to a submit, merging it into the last run if they are contiguous.
@@ -317,10 +266,7 @@ impl Submits {
             return;
         };
         submit.next_row = submit.next_row.max(run.row + run.count);
-        let last = submit
-            .runs
-            .last()
-            .and_then(|first| self.runs.get_mut(first));
+        let last = submit.runs.last().and_then(|first| self.runs.get_mut(first));
         if !last.is_some_and(|(_, last)| last.join(run)) {
             submit.runs.insert(run.first);
             self.runs.insert(run.first, (name.clone(), run));
@@ -342,10 +288,8 @@ impl Submits {
     ///
     /// The next sweep happens when the size has doubled, so an addition costs amortised O(log n).
     fn forget_oldest(&mut self, newest: &SubmitName, is_live: impl Fn(TaskRange) -> bool) {
-        let empty = self
-            .submits
-            .iter()
-            .filter(|(name, submit)| submit.runs.is_empty() && *name != newest);
+        let empty =
+            self.submits.iter().filter(|(name, submit)| submit.runs.is_empty() && *name != newest);
         let empty: Vec<SubmitName> = empty.map(|(name, _)| name.clone()).collect();
         let ended = self.runs.values().filter(|(_, run)| !is_live(run.range()));
         for first in ended.map(|(_, run)| run.first).collect::<Vec<_>>() {
@@ -390,10 +334,7 @@ impl Submits {
         let (first, last) = range;
         let submit = self.submits.get(name)?;
         let from = submit.runs.range(..=first).next_back().copied();
-        let runs = submit
-            .runs
-            .range(from.unwrap_or(first)..)
-            .map(|task| self.run_at(*task));
+        let runs = submit.runs.range(from.unwrap_or(first)..).map(|task| self.run_at(*task));
         let runs = runs.skip_while(|run| {
             let (_, end) = run.range();
             end < first
@@ -402,10 +343,7 @@ impl Submits {
             key: name.key,
             at_ms: submit.at_ms,
             note: submit.note.clone(),
-            runs: runs
-                .take_while(|run| run.first <= last)
-                .take(BATCH_MAX)
-                .collect(),
+            runs: runs.take_while(|run| run.first <= last).take(BATCH_MAX).collect(),
         })
     }
 }

@@ -38,14 +38,7 @@ struct Update {
 impl Updates {
     pub fn push(&mut self, link: LinkId, request: UpdateTasks) {
         let remaining = request.ranges.iter().copied().collect();
-        self.0.push_back((
-            link,
-            Update {
-                request,
-                remaining,
-                ..Update::default()
-            },
-        ));
+        self.0.push_back((link, Update { request, remaining, ..Update::default() }));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -89,12 +82,8 @@ pub(crate) fn update_resubmitted(
         is_resubmit: true,
         ..UpdateTasks::default()
     };
-    Update {
-        request,
-        submit: template.submit,
-        ..Update::default()
-    }
-    .apply(journal, attempts, tasks, out);
+    Update { request, submit: template.submit, ..Update::default() }
+        .apply(journal, attempts, tasks, out);
 }
 
 /// Returns the *followers* of the `selected` tasks: the tasks that depend on them, directly or
@@ -105,10 +94,8 @@ pub(crate) fn update_resubmitted(
 ///
 /// `selected` and the result are lists of inclusive `(first, last)` ranges.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
-    let (mut affected, mut followers) = (
-        TaskSet::from_iter(selected.iter().copied()),
-        TaskSet::default(),
-    );
+    let (mut affected, mut followers) =
+        (TaskSet::from_iter(selected.iter().copied()), TaskSet::default());
     for (task, open_task) in state.open.range(TaskId(1)..) {
         for dependency in &open_task.body.dependencies {
             let range = (dependency.first, dependency.last);
@@ -153,10 +140,7 @@ impl Update {
             let Some(open_task) = journal.state().open.get(&task) else {
                 continue;
             };
-            by_template
-                .entry(open_task.template)
-                .or_default()
-                .push(task);
+            by_template.entry(open_task.template).or_default().push(task);
             // The request holds a task that is not on hold, or releases one that is.
             if self.request.hold == Some(!journal.state().held.contains(task)) {
                 hold_changed.insert(task);
@@ -174,10 +158,7 @@ impl Update {
             self.reply.selected += tasks.len() as u64;
             let old_template = Arc::clone(&journal.state().templates[&old_id].template);
             let has_moved = self.move_tasks(journal, attempts, old_id, &tasks, out);
-            for task in tasks
-                .into_iter()
-                .filter(|task| has_moved || hold_changed.contains(*task))
-            {
+            for task in tasks.into_iter().filter(|task| has_moved || hold_changed.contains(*task)) {
                 self.reply.changed += 1;
                 if has_moved {
                     attempts.mark_outdated(journal.state(), task, &old_template);
@@ -220,24 +201,15 @@ impl Update {
             changed.first_template.get_or_insert(old_id);
         }
         // Reuse the copy that an earlier batch made, if that template still exists.
-        let existing_id = self
-            .replacements
-            .get(&old_id)
-            .copied()
-            .filter(|id| state.templates.contains_key(id));
+        let existing_id =
+            self.replacements.get(&old_id).copied().filter(|id| state.templates.contains_key(id));
         let new_id = existing_id.unwrap_or_else(|| attempts.queues.variants.number_template(state));
         self.replacements.insert(old_id, new_id);
         attempts.queues.classes.place_like(new_id, old_id);
-        let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task)))
-            .ranges()
-            .collect();
+        let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task))).ranges().collect();
         let contents = existing_id.is_none().then(|| Arc::new(changed));
         journal.record_before_assignments(
-            MasterEvent::Updated(MovedTasks {
-                template: new_id,
-                contents,
-                ranges,
-            }),
+            MasterEvent::Updated(MovedTasks { template: new_id, contents, ranges }),
             out,
         );
         true

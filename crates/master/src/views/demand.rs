@@ -45,10 +45,7 @@ pub(crate) fn announce_demand(
     for link in pools.take_idle_foremen() {
         let waiting = sched.waiting_tasks(children.child_at(link));
         if !waiting.is_empty() {
-            out.push(send_now(
-                link,
-                pools.demand(link, &waiting, children, sched),
-            ));
+            out.push(send_now(link, pools.demand(link, &waiting, children, sched)));
         }
     }
 }
@@ -67,24 +64,18 @@ pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence
         return Vec::from_iter(oversized_request_note);
     }
     let tasks_without_worker = sched.unserved_tasks();
-    let notes = pools.notes().iter().filter(|note| {
-        tasks_without_worker
-            .iter()
-            .any(|tasks| note.concerns(tasks))
-    });
-    notes
-        .map(|note| note.note.clone())
-        .chain(oversized_request_note)
-        .collect()
+    let notes = pools
+        .notes()
+        .iter()
+        .filter(|note| tasks_without_worker.iter().any(|tasks| note.concerns(tasks)));
+    notes.map(|note| note.note.clone()).chain(oversized_request_note).collect()
 }
 
 /// Returns the reasons why pools start no worker for the waiting task `key`.
 pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey) -> Vec<String> {
     let task_kind = sched.kind_of_waiting(key);
-    let notes = pools
-        .notes()
-        .iter()
-        .filter(|note| task_kind.iter().any(|tasks| note.concerns(tasks)));
+    let notes =
+        pools.notes().iter().filter(|note| task_kind.iter().any(|tasks| note.concerns(tasks)));
     notes.map(|note| note.note.to_sent_text()).collect()
 }
 

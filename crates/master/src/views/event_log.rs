@@ -36,10 +36,7 @@ impl LoggedSlots {
                 continue;
             };
             let (slots, workers) = match children.link_of(child) {
-                Some(_) => (
-                    sched.slot_count(child),
-                    group_by_size(sched.shapes_of(child)),
-                ),
+                Some(_) => (sched.slot_count(child), group_by_size(sched.shapes_of(child))),
                 None => (0, Vec::new()),
             };
             let previous = if workers.is_empty() {
@@ -49,14 +46,7 @@ impl LoggedSlots {
             };
             if previous.unwrap_or_default() != workers {
                 let peer = peer.clone();
-                journal.log(
-                    LogEvent::Slots {
-                        peer,
-                        slots,
-                        workers,
-                    },
-                    out,
-                );
+                journal.log(LogEvent::Slots { peer, slots, workers }, out);
             }
         }
     }
@@ -67,9 +57,8 @@ impl LoggedSlots {
 fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
     let mut counts = BTreeMap::new();
     for (shape, count) in shapes {
-        let sum: &mut u32 = counts
-            .entry((shape.cores_milli, shape.memory_bytes, shape.gpus))
-            .or_default();
+        let sum: &mut u32 =
+            counts.entry((shape.cores_milli, shape.memory_bytes, shape.gpus)).or_default();
         *sum = sum.saturating_add(*count);
     }
     let to_logged = |((cores_milli, memory_bytes, gpus), count)| LoggedWorkers {

@@ -33,9 +33,7 @@ impl Explainer<'_> {
     /// Returns a task's recent events and its current state.
     pub fn explain_task(&self, now: Time, task: TaskId) -> ExplainReply {
         let entries: Vec<&HistoryEntry> = self.leases.history.of(task).collect();
-        let skipped = entries
-            .len()
-            .saturating_sub(EXPLAINED_MAX - OTHER_LINES_MAX);
+        let skipped = entries.len().saturating_sub(EXPLAINED_MAX - OTHER_LINES_MAX);
         let mut lines = Vec::new();
         if skipped > 0 {
             let count = skipped as u64;
@@ -58,9 +56,7 @@ impl Explainer<'_> {
         let mixed = mixed.find(|mixed| mixed.producer == task || mixed.earlier_reader == task);
         lines.extend(mixed.map(Explanation::MixedInput));
         lines.push(self.explain_state(now, task));
-        ExplainReply {
-            lines: lines.into_iter().map(Into::into).collect(),
-        }
+        ExplainReply { lines: lines.into_iter().map(Into::into).collect() }
     }
 
     /// Describes an unfinished task's checkpoint, if it has one.
@@ -135,10 +131,9 @@ impl Explainer<'_> {
             };
         }
         match self.leases.tasks().stage_of(task) {
-            Some(TaskStage::Leased { attempt_no, child }) => CurrentState::Leased {
-                attempt_no: *attempt_no,
-                child: self.peer_of(*child),
-            },
+            Some(TaskStage::Leased { attempt_no, child }) => {
+                CurrentState::Leased { attempt_no: *attempt_no, child: self.peer_of(*child) }
+            }
             // The task was sent to a site before its predecessors finished.
             Some(TaskStage::Ahead { child, .. }) => CurrentState::LeasedAhead {
                 wait: self.explain_wait(now, task),
@@ -196,11 +191,7 @@ impl Explainer<'_> {
         if let Some(predecessor) = self.state.awaited_task(task) {
             return Some(WaitCause::Predecessor { task: predecessor });
         }
-        if let Some(recovery) = self
-            .queues
-            .recovery()
-            .filter(|recovery| recovery.holds(task))
-        {
+        if let Some(recovery) = self.queues.recovery().filter(|recovery| recovery.holds(task)) {
             return Some(WaitCause::Restart(recovery.restart_status(now)));
         }
         // A task is delayed if it asked to be restarted without having changed its checkpoint.
@@ -208,10 +199,7 @@ impl Explainer<'_> {
             return Some(WaitCause::CheckpointUnchanged);
         }
         // Suspects are tasks whose workers were lost while running them. They run one at a time.
-        self.queues
-            .suspects()
-            .is_held_back(task)
-            .then_some(WaitCause::HeldBack)
+        self.queues.suspects().is_held_back(task).then_some(WaitCause::HeldBack)
     }
 
     /// Returns why the scheduler does not place a queued task.
@@ -222,36 +210,26 @@ impl Explainer<'_> {
         let (project_needs, worker_needs) = template.counted.split_by(total);
         let reason = self.leases.sched.explain_wait(self.state.key(task))?;
         // If a task is stuck after exhausting a batch job's memory or time, it needs a larger job.
-        if let Some(job) = self
-            .queues
-            .job_ends
-            .outgrown_job(task)
-            .filter(|_| reason.is_blocking())
+        if let Some(job) = self.queues.job_ends.outgrown_job(task).filter(|_| reason.is_blocking())
         {
             return Some(WaitCause::NoLargerJob { job });
         }
         Some(match reason {
-            WaitReason::Excluded => WaitCause::Excluded {
-                names: template.excluded.clone(),
-            },
-            WaitReason::HostsFail { until } => WaitCause::HostsFail {
-                wait: until.since(now),
-            },
+            WaitReason::Excluded => WaitCause::Excluded { names: template.excluded.clone() },
+            WaitReason::HostsFail { until } => WaitCause::HostsFail { wait: until.since(now) },
             WaitReason::NoChild if self.leases.children.connected().next().is_some() => {
                 WaitCause::NoSlots
             }
             WaitReason::NoChild => WaitCause::NoChild,
-            WaitReason::NothingFits { nearest } => WaitCause::NothingFits {
-                request: template.resources,
-                nearest,
-            },
-            WaitReason::NoCountedResources => WaitCause::NoCountedResources {
-                needed: worker_needs,
-            },
-            WaitReason::ProjectHasTooFew => WaitCause::ProjectHasTooFew {
-                needed: project_needs,
-                total: total.clone(),
-            },
+            WaitReason::NothingFits { nearest } => {
+                WaitCause::NothingFits { request: template.resources, nearest }
+            }
+            WaitReason::NoCountedResources => {
+                WaitCause::NoCountedResources { needed: worker_needs }
+            }
+            WaitReason::ProjectHasTooFew => {
+                WaitCause::ProjectHasTooFew { needed: project_needs, total: total.clone() }
+            }
             WaitReason::ProjectResourcesInUse => WaitCause::ProjectResourcesInUse {
                 needed: project_needs,
                 used: self.leases.sched.used_project_resources().clone(),
@@ -259,16 +237,13 @@ impl Explainer<'_> {
             },
             WaitReason::EarlierRelease { missing } => WaitCause::EarlierRelease { missing },
             WaitReason::NoDirectory => WaitCause::NoDirectory,
-            WaitReason::NoFeatures => WaitCause::NoFeatures {
-                features: template.features.to_vec(),
-                is_call,
-            },
+            WaitReason::NoFeatures => {
+                WaitCause::NoFeatures { features: template.features.to_vec(), is_call }
+            }
             WaitReason::NotServed => WaitCause::NotServed { is_call },
             WaitReason::Paced => WaitCause::Paced,
             WaitReason::Behind(ahead) => ahead.into(),
-            WaitReason::Quarantined { until } => WaitCause::Quarantined {
-                wait: until.since(now),
-            },
+            WaitReason::Quarantined { until } => WaitCause::Quarantined { wait: until.since(now) },
             WaitReason::Drained => WaitCause::Drained,
             WaitReason::FasterSite => WaitCause::FasterSite,
             WaitReason::NoTime => WaitCause::NoTime,

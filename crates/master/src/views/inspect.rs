@@ -49,9 +49,7 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;
     let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();
     let listed = queues.filter_map(|(index, queue)| {
-        let is_blocked = sched
-            .explain_wait(queue.first)
-            .is_some_and(|reason| reason.is_blocking());
+        let is_blocked = sched.explain_wait(queue.first).is_some_and(|reason| reason.is_blocking());
         (is_blocked || index < FIRST_QUEUES_MAX).then(|| WaitingQueue {
             tasks: queue.count.into(),
             last: queue.last.task,
@@ -59,21 +57,14 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
             is_blocked,
         })
     });
-    held_queue(now, explainer)
-        .into_iter()
-        .chain(listed)
-        .take(QUEUES_MAX)
-        .collect()
+    held_queue(now, explainer).into_iter().chain(listed).take(QUEUES_MAX).collect()
 }
 
 /// Presents the tasks that are on hold as one queue.
 fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
     let held = &explainer.queues.held_by_user;
     Some(WaitingQueue {
-        tasks: held
-            .ranges()
-            .map(|(first, last)| last.0 - first.0 + 1)
-            .sum(),
+        tasks: held.ranges().map(|(first, last)| last.0 - first.0 + 1).sum(),
         last: held.ranges().next_back()?.1,
         reason: explainer.explain_state(now, held.ranges().next()?.0).into(),
         is_blocked: true,
@@ -108,14 +99,8 @@ pub(crate) fn records_in(view: PhaseView<'_>, range: TaskRange, phase: Phase) ->
             return open_records(view, view.open_candidates(range, phase));
         }
     };
-    let tasks = view
-        .state
-        .unsuccessful_in(range, known_state)
-        .take(LISTED_MAX);
-    let records = tasks.map(|task| TaskRecord {
-        state,
-        ..view.state.ended_record(task)
-    });
+    let tasks = view.state.unsuccessful_in(range, known_state).take(LISTED_MAX);
+    let records = tasks.map(|task| TaskRecord { state, ..view.state.ended_record(task) });
     records.collect()
 }
 

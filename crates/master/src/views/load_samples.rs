@@ -52,10 +52,10 @@ struct OpenSample {
 
 impl ProjectActivity {
     pub fn deadline(&self) -> Option<Deadline> {
-        let sample = self.sample.as_ref().map(|sample| Deadline {
-            at: sample.end,
-            why: "a sample of the load is due",
-        });
+        let sample = self
+            .sample
+            .as_ref()
+            .map(|sample| Deadline { at: sample.end, why: "a sample of the load is due" });
         sample.into_iter().chain(self.debounce.deadline()).min()
     }
 
@@ -94,12 +94,7 @@ impl ProjectActivity {
         let has_open_tasks = !state.open.is_empty();
         self.accumulate_run_time(now, has_open_tasks);
         let finished_sample = self.sample.take_if(|sample| is_complete(sample));
-        let view = PhaseView {
-            state,
-            leases,
-            dependents,
-            activity: Some(&self.table),
-        };
+        let view = PhaseView { state, leases, dependents, activity: Some(&self.table) };
         let sites = view.site_activities();
         let sample = finished_sample.map(|OpenSample { load, begin, .. }| LoadSample {
             at_ms: wall.ms_at(now),
@@ -107,12 +102,8 @@ impl ProjectActivity {
             phases: view.count_phases(&sites),
             ..load
         });
-        let running = sites
-            .iter()
-            .map(|site| (site.site.clone(), site.load().running));
-        self.running_by_site = running
-            .filter(|(_, count)| has_open_tasks && *count > 0)
-            .collect();
+        let running = sites.iter().map(|site| (site.site.clone(), site.load().running));
+        self.running_by_site = running.filter(|(_, count)| has_open_tasks && *count > 0).collect();
         // While tasks run, start the next sample at once so that there is no gap.
         if !self.running_by_site.is_empty() {
             self.accumulate_run_time(now, has_open_tasks);

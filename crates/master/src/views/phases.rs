@@ -47,8 +47,7 @@ impl PhaseView<'_> {
         };
         let mut sites = activity.sites(&self.leases.children, &self.leases.sched);
         for site in &mut sites {
-            site.loads
-                .retain(|(master, _)| *master == self.state.master);
+            site.loads.retain(|(master, _)| *master == self.state.master);
         }
         // A task also counts as staging while its result is arriving, that is, being downloaded.
         let has_arriving = self.leases.arrivals.count() > 0;
@@ -106,11 +105,7 @@ impl PhaseView<'_> {
                 Some(_) => Phase::Running,
             },
             Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => {
-                if self.dependents.contains(task) {
-                    Phase::Waiting
-                } else {
-                    Phase::Queued
-                }
+                if self.dependents.contains(task) { Phase::Waiting } else { Phase::Queued }
             }
         }
     }

@@ -75,9 +75,7 @@ impl StatusView<'_> {
             .map(|recovery| NoteKind::Restarted(recovery.restart_status(now)))
             .chain(self.task_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
-            .chain(lost_sites.map(|site| NoteKind::SiteLost {
-                site: site.site.clone(),
-            }))
+            .chain(lost_sites.map(|site| NoteKind::SiteLost { site: site.site.clone() }))
             .chain(host_notes(now, &leases.sched, |_| true))
             .chain(self.phases.activity.and_then(|table| table.copies_note()))
             .chain(self.job_ends.notes(state))
@@ -99,10 +97,7 @@ impl StatusView<'_> {
             rss_bytes: 0,
             tasks: Box::new(count_tasks(state, leases)),
             losses,
-            links: leases
-                .children
-                .link_statuses(&leases.sched, is_listed)
-                .collect(),
+            links: leases.children.link_statuses(&leases.sched, is_listed).collect(),
             notes,
             pool_notes: text_only_notes,
             idle_pools: idle_pools(self.pools).collect(),
@@ -121,16 +116,8 @@ impl StatusView<'_> {
     /// Returns notes on problems with tasks, and with the master's own workers and pools.
     fn task_notes(&self, now: Time) -> Vec<NoteKind> {
         let mut notes = overlap_notes(self.phases.state);
-        notes.extend(
-            self.phases
-                .activity
-                .into_iter()
-                .flat_map(|table| table.stall_notes(now)),
-        );
-        notes.extend(
-            self.calling_tasks
-                .deadlock_note(now, &self.users.watchers, self.phases),
-        );
+        notes.extend(self.phases.activity.into_iter().flat_map(|table| table.stall_notes(now)));
+        notes.extend(self.calling_tasks.deadlock_note(now, &self.users.watchers, self.phases));
         notes.extend(self.users.failure_limits.notes(self.phases.state));
         notes.extend(self.pools.pending_notes());
         notes
@@ -143,15 +130,13 @@ impl StatusView<'_> {
         let PhaseView { state, leases, .. } = self.phases;
         let mut reserves = leases.reserves.statuses(state, &leases.sched);
         let sites = activity.into_iter().flat_map(|activity| &activity.sites);
-        reserves.extend(
-            sites
-                .filter(|site| !site.parent_site.is_empty())
-                .map(|site| ReserveStatus {
-                    site: site.site.clone(),
-                    state: ReserveState::Nested,
-                    ..ReserveStatus::default()
-                }),
-        );
+        reserves.extend(sites.filter(|site| !site.parent_site.is_empty()).map(|site| {
+            ReserveStatus {
+                site: site.site.clone(),
+                state: ReserveState::Nested,
+                ..ReserveStatus::default()
+            }
+        }));
         reserves
     }
 
@@ -166,16 +151,12 @@ impl StatusView<'_> {
             person.core_time = person.core_time.max(time);
         }
         for (name, tasks) in self.phases.leases.sched.tasks_by_person() {
-            let person = people
-                .entry(if name.is_empty() { OWNER } else { name })
-                .or_default();
+            let person = people.entry(if name.is_empty() { OWNER } else { name }).or_default();
             person.queued += tasks.queued;
             person.running += tasks.running;
         }
-        let named = people.into_iter().map(|(name, usage)| PersonUsage {
-            name: name.to_owned(),
-            ..usage
-        });
+        let named =
+            people.into_iter().map(|(name, usage)| PersonUsage { name: name.to_owned(), ..usage });
         let mut people = Vec::from_iter(named.filter(|person| is_name(&person.name)));
         people.sort_by_key(|person| person.queued + person.running == 0);
         people
@@ -185,11 +166,7 @@ impl StatusView<'_> {
 /// Returns each person's core time according to the ledger, the durable record of resource usage.
 pub(crate) fn ledger_times(state: &DurableState) -> CoreTimes {
     let mut times = CoreTimes::default();
-    for (account, usage) in state
-        .usage
-        .since(0)
-        .filter(|(account, _)| account.pool.is_none())
-    {
+    for (account, usage) in state.usage.since(0).filter(|(account, _)| account.pool.is_none()) {
         times.add_time(&account.person, usage.core_time);
     }
     times
@@ -235,20 +212,12 @@ pub(crate) fn link_to_task(
 
 /// Returns a note if results are waiting for disk space.
 fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
-    arrivals
-        .fetches
-        .lacks_space()
-        .then_some(NoteKind::MasterDiskFull)
+    arrivals.fetches.lacks_space().then_some(NoteKind::MasterDiskFull)
 }
 
 /// Returns notes that list the tasks whose files may be corrupt because two attempts ran at the
 /// same time. The list is split so that each note fits on a line.
 fn overlap_notes(state: &DurableState) -> Vec<NoteKind> {
     let tasks = Vec::from_iter(state.overlapped.iter().copied());
-    tasks
-        .chunks(64)
-        .map(|part| NoteKind::AttemptsOverlapped {
-            tasks: part.to_vec(),
-        })
-        .collect()
+    tasks.chunks(64).map(|part| NoteKind::AttemptsOverlapped { tasks: part.to_vec() }).collect()
 }

@@ -143,10 +143,7 @@ impl TaskWithOutcome {
             open.body.submitted_files().cloned().collect()
         };
         let template = &state.templates.get(&open.template)?.template;
-        let run_result = if let OutcomeKind::Ran {
-            ran: run_result, ..
-        } = &outcome.kind
-        {
+        let run_result = if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
             Some(&**run_result)
         } else {
             None
@@ -170,16 +167,11 @@ impl TaskWithOutcome {
         record.batch_job.clone_from(&self.template.batch_job);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
-        if let OutcomeKind::Ran {
-            ran: run_result, ..
-        } = &self.outcome.kind
-        {
+        if let OutcomeKind::Ran { ran: run_result, .. } = &self.outcome.kind {
             record.cores_milli = used_cores_milli(&self.template, run_result);
             record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
-            record.output_bytes = run_result
-                .files()
-                .map(|file| file.bytes)
-                .fold(0, u64::saturating_add);
+            record.output_bytes =
+                run_result.files().map(|file| file.bytes).fold(0, u64::saturating_add);
         }
         if record.state == TaskState::Failed {
             let inputs = self.template.files().chain(&self.inputs);
@@ -203,14 +195,8 @@ impl LogEntry {
         let LogEvent::Ended(tasks) = &self.event else {
             return;
         };
-        for TaskWithOutcome {
-            outcome, template, ..
-        } in tasks
-        {
-            if let OutcomeKind::Ran {
-                ran: run_result, ..
-            } = &outcome.kind
-            {
+        for TaskWithOutcome { outcome, template, .. } in tasks {
+            if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
                 sums.add(
                     template.submitter.as_deref(),
                     used_cores_milli(template, run_result),
@@ -273,30 +259,20 @@ impl LogEntry {
             | MasterEvent::StreamsPacked(..)
             | MasterEvent::Restored(_) => return None,
         };
-        Some(LogEntry {
-            lsn,
-            event,
-            is_replayed: false,
-        })
+        Some(LogEntry { lsn, event, is_replayed: false })
     }
 }
 
 impl DurableState {
     /// Returns the job description of an open task that was submitted with the emulated `sbatch`.
     pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
-        self.templates
-            .get(&self.open.get(&task)?.template)?
-            .template
-            .batch_job
-            .as_deref()
+        self.templates.get(&self.open.get(&task)?.template)?.template.batch_job.as_deref()
     }
 
     /// Builds the record of a finished task that is undelivered, failed or cancelled.
     pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
         let failed_task = self.failed.get(task);
-        let argv = failed_task
-            .map(|failed_task| self.argv(failed_task))
-            .unwrap_or_default();
+        let argv = failed_task.map(|failed_task| self.argv(failed_task)).unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
             Some(outcome) => TaskRecord::ended(&outcome, &argv, None),
             None => TaskRecord {
@@ -374,11 +350,7 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         }),
         submitter: view.state.submitters.of(task).map(str::to_owned),
         open_phase: Some(view.open_phase(task)),
-        first_in_queue: view
-            .leases
-            .sched
-            .first_in_queue(view.state.key(task))
-            .map(|key| key.task),
+        first_in_queue: view.leases.sched.first_in_queue(view.state.key(task)).map(|key| key.task),
         ..TaskRecord::waiting(task, &view.state.argv(open))
     };
     let live = view.leases.tasks().get(task);

@@ -78,16 +78,13 @@ impl DurableState {
                 // The task's outcome has been delivered, so group it with the following tasks in
                 // the same state. The group stops before the next open or undelivered task, and
                 // where the submitter changes.
-                let next_ungrouped = [
-                    open.peek().map(|entry| entry.0),
-                    undelivered.peek().map(|entry| entry.0),
-                ];
+                let next_ungrouped =
+                    [open.peek().map(|entry| entry.0), undelivered.peek().map(|entry| entry.0)];
                 let ends = next_ungrouped
                     .into_iter()
                     .flatten()
                     .map(|next_ungrouped| TaskId(next_ungrouped.0 - 1));
-                self.unsuccessful
-                    .state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
+                self.unsuccessful.state_of_range(task, ends.fold(submitter_range_end, TaskId::min))
             };
             // A task's outputs have `changed` if they were lost and then recomputed with different
             // contents. Shorten the group so that `changed` is the same for all its tasks.
@@ -105,9 +102,7 @@ impl DurableState {
 
     /// Returns the number of failed tasks that are kept for a retry, excluding cancelled tasks.
     pub(crate) fn count_kept_failures(&self) -> u64 {
-        let cancelled = self
-            .unsuccessful
-            .cancelled_in((TaskId(1), TaskId(u64::MAX)));
+        let cancelled = self.unsuccessful.cancelled_in((TaskId(1), TaskId(u64::MAX)));
         let retryable_cancelled =
             cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
         (self.failed.len() - retryable_cancelled.sum::<usize>()) as u64

@@ -28,15 +28,8 @@ fn m14_a_waiting_reader_gets_the_new_bytes() {
     let retry = harness.take_tasks(site).remove(0);
     harness.succeed(site, attempt_of(&retry));
 
-    assert_eq!(
-        retry.body.made_inputs()[0].files[0].file,
-        file(RECOMPUTED_FILE)
-    );
-    assert_eq!(
-        last_mixed_input(&harness),
-        None,
-        "no task has read the lost version"
-    );
+    assert_eq!(retry.body.made_inputs()[0].files[0].file, file(RECOMPUTED_FILE));
+    assert_eq!(last_mixed_input(&harness), None, "no task has read the lost version");
 }
 
 #[test]
@@ -55,10 +48,7 @@ fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
 
     assert_eq!(
         last_mixed_input(&harness),
-        Some(MixedInput {
-            producer: TaskId(1),
-            earlier_reader: early_reader.0
-        })
+        Some(MixedInput { producer: TaskId(1), earlier_reader: early_reader.0 })
     );
 }
 
@@ -82,10 +72,7 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
     // No task has read the lost version. The report then names the producer as `earlier_reader`,
     // which means that the producer's outputs come from two different runs.
     let mixed_input = last_mixed_input(&harness).expect("the outcome reports a mixed input");
-    assert_eq!(
-        (mixed_input.producer, mixed_input.earlier_reader),
-        (TaskId(1), TaskId(1))
-    );
+    assert_eq!((mixed_input.producer, mixed_input.earlier_reader), (TaskId(1), TaskId(1)));
 }
 
 #[test]
@@ -114,10 +101,7 @@ fn m13_reader_discards_a_checkpoint_based_on_lost_contents() {
 
     let fresh_attempt = harness.take_tasks(site).remove(0);
     assert_eq!(fresh_attempt.body.saved_time(), Span::ZERO);
-    assert_eq!(
-        fresh_attempt.body.made_inputs()[0].files[0].file,
-        file(RECOMPUTED_FILE)
-    );
+    assert_eq!(fresh_attempt.body.made_inputs()[0].files[0].file, file(RECOMPUTED_FILE));
 }
 
 #[test]
@@ -142,10 +126,7 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
 
     let task_1_rerun = harness.take_tasks(site).remove(0);
     assert_eq!(
-        task_1_rerun
-            .body
-            .progress
-            .and_then(|progress| progress.recomputes),
+        task_1_rerun.body.progress.and_then(|progress| progress.recomputes),
         Some(TaskId(1))
     );
 }

@@ -31,10 +31,7 @@ fn m13_latest_checkpoint_survives_a_restart() {
     let worker = harness.add_worker("w1", 1);
 
     let tasks = harness.take_tasks(worker);
-    assert_eq!(
-        tasks[0].body.checkpoint().map(|saved| &saved.files[..]),
-        Some(&[input(20)][..])
-    );
+    assert_eq!(tasks[0].body.checkpoint().map(|saved| &saved.files[..]), Some(&[input(20)][..]));
 }
 
 #[test]
@@ -47,10 +44,7 @@ fn stale_checkpoint_does_not_replace_a_newer_one() {
     harness.save(worker, first(1), 10);
 
     harness.lose(worker, second_attempt, muster_proto::outcome::Loss::Evicted);
-    assert_eq!(
-        harness.take_tasks(worker)[0].body.saved_time(),
-        Span::secs(20)
-    );
+    assert_eq!(harness.take_tasks(worker)[0].body.saved_time(), Span::secs(20));
 }
 
 #[test]
@@ -68,10 +62,7 @@ fn newer_checkpoint_replaces_one_that_is_still_downloading() {
     // The worker offers a core and reports that it holds no attempts, so it gets the task again.
     harness.offer(worker, 1);
     harness.list_held(worker, &[]);
-    assert_eq!(
-        harness.take_tasks(worker)[0].body.saved_time(),
-        Span::secs(20)
-    );
+    assert_eq!(harness.take_tasks(worker)[0].body.saved_time(), Span::secs(20));
 }
 
 #[test]
@@ -83,22 +74,14 @@ fn restart_without_progress_backs_off_and_then_fails() {
         harness.end(worker, attempt, interrupted(None));
         harness.advance(Span::millis(pause_ms - 1));
         assert_eq!(harness.take_assigned(worker), []);
-        assert!(
-            harness
-                .explain(1)
-                .concat()
-                .contains("checkpoint has not changed")
-        );
+        assert!(harness.explain(1).concat().contains("checkpoint has not changed"));
         harness.advance(Span::millis(1));
         attempt = harness.take_assigned(worker)[0];
     }
 
     harness.end(worker, attempt, interrupted(None));
 
-    assert_eq!(
-        first_result(&harness),
-        Err(Failure::NoCheckpoint(checkpoint_pattern()))
-    );
+    assert_eq!(first_result(&harness), Err(Failure::NoCheckpoint(checkpoint_pattern())));
 }
 
 #[test]
@@ -120,12 +103,7 @@ fn progress_resets_the_back_off() {
 fn cancelled_task_is_not_restarted_by_exit_code_85() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(3));
     let user = harness.add_user();
-    harness.receive(
-        user,
-        StopTasks {
-            ranges: vec![(TaskId(1), TaskId(1))],
-        },
-    );
+    harness.receive(user, StopTasks { ranges: vec![(TaskId(1), TaskId(1))] });
     harness.tick();
 
     harness.save(worker, first(1), 10);
@@ -137,17 +115,13 @@ fn cancelled_task_is_not_restarted_by_exit_code_85() {
 fn a_time_limit_with_retries_left_keeps_the_checkpoint() {
     let (mut harness, worker) = master_with_running_task(checkpointing_template(1));
     let mut ran = ran(Err(Failure::TimeLimit), &[]);
-    Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
-        checkpoint: Some(checkpoint_at(10)),
-    }));
+    Arc::make_mut(&mut ran).interruption =
+        Some(Box::new(Interruption { checkpoint: Some(checkpoint_at(10)) }));
 
     harness.end(worker, first(1), AttemptEnd::Ran(ran));
     harness.finish_fetch(worker, 10, FetchResult::Stored);
 
-    assert_eq!(
-        harness.take_tasks(worker)[0].body.saved_time(),
-        Span::secs(10)
-    );
+    assert_eq!(harness.take_tasks(worker)[0].body.saved_time(), Span::secs(10));
 }
 
 #[test]
@@ -189,11 +163,7 @@ pub fn checkpointing_template(retries: u16) -> Template {
         when: ReturnWhen::Checkpoint,
         location: OutputLocation::Master,
     };
-    Template {
-        checkpoint: true,
-        outputs: vec![state],
-        ..template(retries)
-    }
+    Template { checkpoint: true, outputs: vec![state], ..template(retries) }
 }
 
 fn master_with_running_task(template: Template) -> (Harness, LinkId) {

@@ -25,10 +25,7 @@ fn nothing_is_leased_before_the_inventory() {
     harness.offer(worker, 1);
     assert_eq!(harness.take_assigned(worker), []);
     harness.list_held(worker, &[]);
-    assert_eq!(
-        harness.take_assigned(worker),
-        [(TaskId(1), attempt_no(1, 1))]
-    );
+    assert_eq!(harness.take_assigned(worker), [(TaskId(1), attempt_no(1, 1))]);
 }
 
 #[test]
@@ -69,17 +66,9 @@ fn beyond_the_grace_the_task_is_leased_elsewhere() {
         harness.disconnect(original);
         let replacement = harness.add_worker("second", 1);
         harness.advance(Span(grace.0 - 1));
-        assert_eq!(
-            harness.take_assigned(replacement),
-            [],
-            "{role} keeps its lease"
-        );
+        assert_eq!(harness.take_assigned(replacement), [], "{role} keeps its lease");
         harness.advance(Span(1));
-        assert_eq!(
-            harness.take_assigned(replacement),
-            [(TaskId(1), attempt_no(1, 2))],
-            "{role}"
-        );
+        assert_eq!(harness.take_assigned(replacement), [(TaskId(1), attempt_no(1, 2))], "{role}");
         let reconnected = harness.connect(&peer(role, "first"));
         harness.list_held(reconnected, &[old_attempt]);
         harness.tick();
@@ -102,10 +91,7 @@ fn a_lease_that_the_inventory_does_not_list_is_lost() {
     let worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.offer(worker, 2);
     harness.list_held(worker, &attempts[..1]);
-    assert_eq!(
-        harness.take_assigned(worker),
-        [(TaskId(2), attempt_no(1, 2))]
-    );
+    assert_eq!(harness.take_assigned(worker), [(TaskId(2), attempt_no(1, 2))]);
     assert_eq!(harness.status().losses, [("forgotten".to_owned(), 1)]);
 }
 
@@ -126,10 +112,7 @@ fn an_unsettled_inventory_loses_nothing_until_it_is_settled() {
     harness.tick();
     assert_eq!(harness.status().losses, []);
     harness.list_held(foreman, &attempts[1..]);
-    assert_eq!(
-        harness.take_assigned(foreman),
-        [(attempts[0].0, attempt_no(1, 2))]
-    );
+    assert_eq!(harness.take_assigned(foreman), [(attempts[0].0, attempt_no(1, 2))]);
     assert_eq!(harness.status().losses, [("forgotten".to_owned(), 1)]);
 }
 
@@ -206,13 +189,7 @@ fn links_of_a_wrong_role_are_closed() {
     };
     // A worker must not assign tasks to its master.
     harness.receive(worker, assign);
-    assert_eq!(
-        harness.closed,
-        [
-            (LinkId(90), CloseCode::WrongRole),
-            (worker, CloseCode::Protocol)
-        ]
-    );
+    assert_eq!(harness.closed, [(LinkId(90), CloseCode::WrongRole), (worker, CloseCode::Protocol)]);
 }
 
 #[test]
@@ -237,9 +214,7 @@ fn child_without_access_to_a_directory_gets_no_more_tasks_for_it() {
     assert_eq!(harness.take_assigned(without_access), []);
     let explanation = harness.explain(1);
     assert!(
-        explanation
-            .iter()
-            .any(|line| line.contains("no worker sees the directory")),
+        explanation.iter().any(|line| line.contains("no worker sees the directory")),
         "{explanation:?}"
     );
     harness.submit_tasks(template(0), 1);

@@ -25,9 +25,7 @@ fn copies_issue_distinct_task_and_template_numbers() {
         take_over(&copy, 1),
         take_over(&copy, 2),
     ];
-    masters
-        .iter_mut()
-        .for_each(|harness| harness.submit_tasks(template(0), 1));
+    masters.iter_mut().for_each(|harness| harness.submit_tasks(template(0), 1));
     assert_eq!(last_task(&masters[0]), TaskId(3), "a restart skips no ids");
     for (index, current) in masters.iter().enumerate() {
         assert!(last_task(current).0 <= TASK_NUMBER_MAX);
@@ -35,10 +33,7 @@ fn copies_issue_distinct_task_and_template_numbers() {
             let (ours, theirs) = (current.master.state(), other.master.state());
             assert!(!theirs.numbering.is_issued(last_task(current)));
             assert_ne!(ours.template_count, theirs.template_count);
-            assert_eq!(
-                ours.numbering.identify(TaskId(2)),
-                theirs.numbering.identify(TaskId(2))
-            );
+            assert_eq!(ours.numbering.identify(TaskId(2)), theirs.numbering.identify(TaskId(2)));
         }
     }
     for harness in masters {
@@ -60,10 +55,7 @@ fn copy_accepts_only_results_of_its_own_tasks() {
     harness.list_held(foreman, &[original_attempt(3)]);
     harness.tick();
     assert_eq!(finished_tasks(&harness), [TaskId(1)]);
-    assert_eq!(
-        cancelled(&harness.take_frames(foreman)),
-        [original_attempt(3)]
-    );
+    assert_eq!(cancelled(&harness.take_frames(foreman)), [original_attempt(3)]);
 }
 
 #[test]
@@ -140,12 +132,7 @@ fn later_take_over_gets_a_higher_epoch_from_the_clock_or_a_child() {
     assert_eq!(slow_clock.closed, [(worker, CloseCode::Done)]);
     let mut restarted = slow_clock.restart();
     let worker = restarted.add_worker("w1", 1);
-    restarted.receive(
-        worker,
-        RaiseEpoch {
-            epoch: Epoch(epoch.0 + 50),
-        },
-    );
+    restarted.receive(worker, RaiseEpoch { epoch: Epoch(epoch.0 + 50) });
     assert_eq!(
         restarted.master.epoch().0,
         epoch.0 + 1,
@@ -179,18 +166,9 @@ fn take_over(copy: &[MasterEvent], offset_s: u64) -> Harness {
 }
 
 fn last_task(harness: &Harness) -> TaskId {
-    harness
-        .master
-        .state()
-        .numbering
-        .last_task()
-        .expect("a task was submitted")
+    harness.master.state().numbering.last_task().expect("a task was submitted")
 }
 
 fn finished_tasks(harness: &Harness) -> Vec<TaskId> {
-    harness
-        .outcomes()
-        .iter()
-        .map(|outcome| outcome.task)
-        .collect()
+    harness.outcomes().iter().map(|outcome| outcome.task).collect()
 }

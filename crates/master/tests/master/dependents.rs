@@ -92,14 +92,8 @@ fn failure_propagates_to_dependents_with_its_cause() {
     harness.fail(worker, attempt);
     harness.tick();
     harness.tick();
-    assert_eq!(
-        failure_of(&harness, 2),
-        Some(Failure::Dependency(TaskId(1)))
-    );
-    assert_eq!(
-        failure_of(&harness, 3),
-        Some(Failure::Dependency(TaskId(2)))
-    );
+    assert_eq!(failure_of(&harness, 2), Some(Failure::Dependency(TaskId(1))));
+    assert_eq!(failure_of(&harness, 3), Some(Failure::Dependency(TaskId(2))));
     // Task 4 needed task 1 to fail, and task 5 only needed tasks 1 and 2 to end.
     assert_eq!(take_assigned_ids(&mut harness, worker), [4, 5]);
 }
@@ -163,10 +157,7 @@ fn an_output_of_one_task_is_the_input_of_the_next() {
     harness.finish_fetch(worker, 9, FetchResult::Stored);
     assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
     let inputs: Vec<_> = harness.master.state().inputs(TaskId(2)).collect();
-    assert_eq!(
-        (inputs[0].file.digest, inputs[0].kind),
-        (digest(9), InputKind::Data)
-    );
+    assert_eq!((inputs[0].file.digest, inputs[0].kind), (digest(9), InputKind::Data));
 }
 
 #[test]
@@ -177,13 +168,7 @@ fn a_task_that_does_not_exist_cannot_be_waited_for() {
     let frames = harness.take_frames(user);
     // `MissingFile` is also the refusal for a missing task.
     let is_refused = |frame: &Frame| {
-        matches!(
-            frame,
-            Frame::Submitted(Submitted {
-                result: Err(SubmitRefusal::MissingFile),
-                ..
-            })
-        )
+        matches!(frame, Frame::Submitted(Submitted { result: Err(SubmitRefusal::MissingFile), .. }))
     };
     assert!(frames.iter().any(is_refused), "{frames:?}");
 }
@@ -196,11 +181,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     harness.master = harness.master.with_output_cache(0);
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
-    let dependency = Dependency {
-        first: TaskId(1),
-        last: TaskId(1),
-        kind: output("out200"),
-    };
+    let dependency = Dependency { first: TaskId(1), last: TaskId(1), kind: output("out200") };
     let submit = |sequence, body: TaskBody| Submit {
         session: 5,
         sequence,
@@ -210,13 +191,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     };
     harness.receive(
         user,
-        submit(
-            2,
-            TaskBody {
-                dependencies: [dependency].into(),
-                ..TaskBody::default()
-            },
-        ),
+        submit(2, TaskBody { dependencies: [dependency].into(), ..TaskBody::default() }),
     );
     let site = harness.connect(&crate::harness::peer(muster_proto::Role::Foreman, "site"));
     let mut offer = muster_testkit::samples::offer(1);
@@ -244,13 +219,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     };
     harness.receive(
         user,
-        submit(
-            3,
-            TaskBody {
-                inputs: [freed_input.clone()].into(),
-                ..TaskBody::default()
-            },
-        ),
+        submit(3, TaskBody { inputs: [freed_input.clone()].into(), ..TaskBody::default() }),
     );
     let attempt = harness.take_assigned(site)[0];
     let missing = Err(Failure::InputMissing(freed_input.name));
@@ -269,11 +238,7 @@ fn output_is_kept_while_its_reader_has_other_dependencies() {
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 2);
     harness.watch(user, &[(1, 3)]);
-    submit_after(
-        &mut harness,
-        user,
-        &[(1, 1, output("out9")), (2, 2, Succeeded)],
-    );
+    submit_after(&mut harness, user, &[(1, 1, output("out9")), (2, 2, Succeeded)]);
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
     harness.finish(worker, attempts[0], &[9]);

@@ -11,11 +11,7 @@ use crate::harness::{Harness, template};
 /// Applies a change to the drains, and returns the full list from the master's reply.
 fn drain(harness: &mut Harness, change: DrainChange, window: &DrainWindow) -> Vec<DrainWindow> {
     let user = harness.add_user();
-    let drains = Drains {
-        master: MasterId(0),
-        change,
-        windows: vec![window.clone()],
-    };
+    let drains = Drains { master: MasterId(0), change, windows: vec![window.clone()] };
     harness.receive(user, drains);
     let frames = harness.take_frames(user).into_iter();
     let answers = frames.filter_map(|frame| match frame {
@@ -80,22 +76,14 @@ fn only_tasks_that_end_before_a_drain_may_start() {
 fn a_worker_gets_no_task_that_would_outlast_it() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 4);
-    harness.receive(
-        worker,
-        TimeLeft {
-            span: Span::secs(60),
-        },
-    );
+    harness.receive(worker, TimeLeft { span: Span::secs(60) });
     let [mut short, mut long] = [template(0), template(0)];
     short.policy.wall_max = Some(Span::secs(50));
     long.policy.wall_max = Some(Span::secs(70));
     harness.submit_tasks(long, 1);
     assert_eq!(harness.take_assigned(worker), []);
     let explanation = harness.explain(1).concat();
-    assert!(
-        explanation.contains("start a worker with more time"),
-        "{explanation}"
-    );
+    assert!(explanation.contains("start a worker with more time"), "{explanation}");
     harness.submit_tasks(short.clone(), 1);
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));
@@ -113,11 +101,7 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
 fn s4_every_undrained_site_gets_the_full_demand() {
     let mut harness = Harness::new();
     let sites = ["campus", "lab"].map(|site| {
-        harness.connect(&Peer {
-            role: Role::Foreman,
-            site: site.to_owned(),
-            name: "f1".to_owned(),
-        })
+        harness.connect(&Peer { role: Role::Foreman, site: site.to_owned(), name: "f1".to_owned() })
     });
     harness.submit_tasks(template(0), 30);
     // Returns each site's demand, which is the master's reply to `PoolCapacity`.
@@ -139,11 +123,8 @@ fn s4_every_undrained_site_gets_the_full_demand() {
         })
     };
     assert_eq!(query_demand(&mut harness), [30, 30]);
-    let window = DrainWindow {
-        name: "lab".to_owned(),
-        begins_ms: now_ms(&harness),
-        ends_ms: u64::MAX,
-    };
+    let window =
+        DrainWindow { name: "lab".to_owned(), begins_ms: now_ms(&harness), ends_ms: u64::MAX };
     drain(&mut harness, DrainChange::Add, &window);
     assert_eq!(query_demand(&mut harness), [30, 0]);
 }
@@ -163,12 +144,9 @@ fn idle_pools_are_notified_of_new_tasks_once() {
     harness.submit_tasks(template(0), 30);
     harness.advance(Span::secs(3));
 
-    let demands = harness
-        .take_frames(site)
-        .into_iter()
-        .filter_map(|frame| match frame {
-            Frame::Demand(demand) => Some(demand.tasks[0].count),
-            _ => None,
-        });
+    let demands = harness.take_frames(site).into_iter().filter_map(|frame| match frame {
+        Frame::Demand(demand) => Some(demand.tasks[0].count),
+        _ => None,
+    });
     assert_eq!(Vec::from_iter(demands), [30]);
 }

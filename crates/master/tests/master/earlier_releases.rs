@@ -13,22 +13,15 @@ use crate::harness::{Harness, template};
 
 #[test]
 fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
-    let with_feature = Template {
-        features: vec!["matlab".to_owned()],
-        ..template(0)
-    };
+    let with_feature = Template { features: vec!["matlab".to_owned()], ..template(0) };
     let argv =
         Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("the arguments are valid");
-    let with_slot = TaskBody {
-        argv,
-        ..TaskBody::default()
-    };
+    let with_slot = TaskBody { argv, ..TaskBody::default() };
     // Wire version 1 (the worker "old") supports neither `--feature` nor the slot number `{%}`.
     // Wire version 8 (the worker "later") supports both.
-    for (demanding_template, body, feature_name) in [
-        (with_feature, TaskBody::default(), "--feature"),
-        (template(0), with_slot, "{%}"),
-    ] {
+    for (demanding_template, body, feature_name) in
+        [(with_feature, TaskBody::default(), "--feature"), (template(0), with_slot, "{%}")]
+    {
         for connects_before_submit in [true, false] {
             let mut harness = Harness::new();
             let mut worker = connects_before_submit.then(|| add_worker(&mut harness, "old", 1));
@@ -48,10 +41,7 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
             harness.submit_tasks(template(0), 1);
             let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
             assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);
-            let explanation = harness
-                .explain(1)
-                .pop()
-                .expect("the explanation is not empty");
+            let explanation = harness.explain(1).pop().expect("the explanation is not empty");
             assert!(
                 explanation.contains("earlier release") && explanation.contains(feature_name),
                 "{explanation}"
@@ -65,21 +55,11 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
 fn add_worker(harness: &mut Harness, name: &str, wire_version: u16) -> LinkId {
     let worker = harness.add_worker(name, 0);
     let capabilities = capabilities_of(wire_version);
-    harness.receive(
-        worker,
-        Offer {
-            capabilities,
-            ..offer(4)
-        },
-    );
+    harness.receive(worker, Offer { capabilities, ..offer(4) });
     harness.tick();
     worker
 }
 
 fn take_assigned_ids(harness: &mut Harness, worker: LinkId) -> Vec<TaskId> {
-    harness
-        .take_assigned(worker)
-        .into_iter()
-        .map(|(task, _)| task)
-        .collect()
+    harness.take_assigned(worker).into_iter().map(|(task, _)| task).collect()
 }

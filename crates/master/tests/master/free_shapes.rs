@@ -12,15 +12,8 @@ use crate::harness::{Harness, MASTER, template};
 #[test]
 fn a_task_moves_only_to_a_free_shape_that_it_fits() {
     let free = |cores_milli| {
-        let shape = FreeShape {
-            cores_milli,
-            workers: 4,
-            ..FreeShape::default()
-        };
-        Some(Startable {
-            shapes: vec![shape],
-            unfit: Vec::new(),
-        })
+        let shape = FreeShape { cores_milli, workers: 4, ..FreeShape::default() };
+        Some(Startable { shapes: vec![shape], unfit: Vec::new() })
     };
     // The task needs two cores. It stays if workers have one free core, and moves if they have two.
     // Neither site ever starts it, so it then moves in every round.
@@ -38,10 +31,8 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     let mut harness = Harness::new();
     // An attempt that takes more than 200% of the usual run time gets a speculative copy elsewhere.
     let mut speculative_template = template(0);
-    (
-        speculative_template.policy.fast_abort_percent,
-        speculative_template.speculation,
-    ) = (Some(200), true);
+    (speculative_template.policy.fast_abort_percent, speculative_template.speculation) =
+        (Some(200), true);
     harness.submit_tasks(speculative_template, 11);
     let site = harness.connect(&samples::peer(Role::Foreman, "north"));
     harness.list_held(site, &[]);
@@ -49,20 +40,13 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
     let mut attempts = harness.take_assigned(site);
     // One attempt keeps running. The other ten finish, and so establish the usual run time.
     let slow_attempt = attempts.remove(0);
-    attempts
-        .into_iter()
-        .for_each(|attempt| harness.succeed(site, attempt));
+    attempts.into_iter().for_each(|attempt| harness.succeed(site, attempt));
     let worker = harness.add_worker("idle", 2);
     harness.start(site, &[slow_attempt]);
     // After ten seconds, the idle worker gets a copy, and the site is asked to return the original.
     harness.advance(Span::secs(10));
     assert_eq!(harness.take_assigned(worker), [slow_attempt]);
-    assert!(
-        harness
-            .take_frames(site)
-            .iter()
-            .any(|frame| matches!(frame, Frame::Recall(_)))
-    );
+    assert!(harness.take_frames(site).iter().any(|frame| matches!(frame, Frame::Recall(_))));
 
     harness.lose(site, slow_attempt, Loss::Evicted);
 
@@ -85,22 +69,11 @@ fn count_moves(startable: Option<Startable>) -> usize {
     let mut two_core_template = template(0);
     two_core_template.resources = Resources::cores(2);
     harness.submit_tasks(two_core_template, 1);
-    let empty_backlog = Backlog {
-        master: MASTER,
-        free_cores: 4,
-        tasks: Vec::new(),
-        startable,
-    };
+    let empty_backlog = Backlog { master: MASTER, free_cores: 4, tasks: Vec::new(), startable };
     for moves in 0..ROUNDS {
         let attempt = harness.take_assigned(holder)[0];
         let tasks = vec![attempt.0];
-        harness.receive(
-            holder,
-            Backlog {
-                tasks,
-                ..empty_backlog.clone()
-            },
-        );
+        harness.receive(holder, Backlog { tasks, ..empty_backlog.clone() });
         harness.receive(other, empty_backlog.clone());
         (0..60).for_each(|_| harness.advance(Span::secs(1)));
         let frames = harness.take_frames(holder);

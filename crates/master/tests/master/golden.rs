@@ -47,11 +47,9 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::Continued(..) => {
             Some(MasterEvent::Ready(vec![(TaskId(300), vec![input("made")])]))
         }
-        MasterEvent::Ready(_) => Some(MasterEvent::SubmittedBy(
-            TaskId(300),
-            TaskId(302),
-            "carol".to_owned(),
-        )),
+        MasterEvent::Ready(_) => {
+            Some(MasterEvent::SubmittedBy(TaskId(300), TaskId(302), "carol".to_owned()))
+        }
         MasterEvent::SubmittedBy(..) => Some(MasterEvent::NewIncarnation(NewIncarnation {
             incarnation: Incarnation(u64::MAX),
             location: 77,
@@ -84,10 +82,9 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         }
         MasterEvent::StreamsPacked(..) => Some(MasterEvent::SiteLinked("campus".to_owned())),
         MasterEvent::SiteLinked(_) => Some(MasterEvent::SiteForgotten("campus".to_owned())),
-        MasterEvent::SiteForgotten(_) => Some(MasterEvent::DataSite(
-            muster_proto::Digest([4; 32]),
-            "lab".to_owned(),
-        )),
+        MasterEvent::SiteForgotten(_) => {
+            Some(MasterEvent::DataSite(muster_proto::Digest([4; 32]), "lab".to_owned()))
+        }
         MasterEvent::DataSite(..) => Some(reserved()),
         MasterEvent::Reserved(..) => Some(MasterEvent::Unreserved(vec![TaskId(300)])),
         MasterEvent::Unreserved(_) => Some(MasterEvent::Overlapped(TaskId(2))),
@@ -99,17 +96,12 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::Updated(_) => Some(MasterEvent::Held(vec![(TaskId(2), TaskId(300))])),
         MasterEvent::Held(ranges) => Some(MasterEvent::Released(ranges.clone())),
         MasterEvent::Released(_) => {
-            Some(MasterEvent::Used(
-                vec![muster_testkit::samples::usage_row()],
-            ))
+            Some(MasterEvent::Used(vec![muster_testkit::samples::usage_row()]))
         }
         MasterEvent::Used(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
-    let opened = MasterEvent::Opened(Opened {
-        master: MASTER,
-        epoch: Epoch(3),
-    });
+    let opened = MasterEvent::Opened(Opened { master: MASTER, epoch: Epoch(3) });
     let records = Vec::from_iter(std::iter::successors(Some(opened), next_sample));
     assert_eq!(records.len(), NAMES.len());
     NAMES.into_iter().zip(records).collect()
@@ -183,34 +175,16 @@ const NAMES: [&str; 62] = [
 ];
 
 fn saved_submit() -> SavedSubmit {
-    let run = RowRun {
-        first: TaskId(10),
-        row: 300,
-        count: 2,
-        digest: 7,
-    };
-    let record = SubmitRecord {
-        key: SubmitKey([7; 16]),
-        at_ms: 1 << 40,
-        note: vec![1],
-        runs: vec![run],
-    };
-    SavedSubmit {
-        person: Some("carol".to_owned()),
-        record,
-        next_row: 302,
-        sweep_bytes: 0,
-    }
+    let run = RowRun { first: TaskId(10), row: 300, count: 2, digest: 7 };
+    let record =
+        SubmitRecord { key: SubmitKey([7; 16]), at_ms: 1 << 40, note: vec![1], runs: vec![run] };
+    SavedSubmit { person: Some("carol".to_owned()), record, next_row: 302, sweep_bytes: 0 }
 }
 
 fn keys() -> StatePart {
     let entry = muster_master::KeyEntry {
         person: Some("carol".to_owned()),
-        key: muster_proto::wire::WorkKey {
-            name: [7; 16],
-            identity: 300,
-            options: 1,
-        },
+        key: muster_proto::wire::WorkKey { name: [7; 16], identity: 300, options: 1 },
         inputs: Some(5),
         held: None,
     };
@@ -218,10 +192,7 @@ fn keys() -> StatePart {
 }
 
 fn reserved() -> MasterEvent {
-    MasterEvent::Reserved(
-        peer(Role::Foreman, "f1"),
-        vec![(TaskId(300), attempt_no(1, 2))],
-    )
+    MasterEvent::Reserved(peer(Role::Foreman, "f1"), vec![(TaskId(300), attempt_no(1, 2))])
 }
 
 fn counters() -> StatePart {
@@ -235,38 +206,20 @@ fn counters() -> StatePart {
 }
 
 fn session() -> Session {
-    Session {
-        sequence: 2,
-        first: TaskId(10),
-        count: 2,
-        template: TemplateId(1),
-        last_used: 300,
-    }
+    Session { sequence: 2, first: TaskId(10), count: 2, template: TemplateId(1), last_used: 300 }
 }
 
-const FAILURE_LIMIT: FailureLimit = FailureLimit {
-    command: 77,
-    tolerated: 3,
-    keeps_running: false,
-};
+const FAILURE_LIMIT: FailureLimit =
+    FailureLimit { command: 77, tolerated: 3, keeps_running: false };
 
 /// Continues the chain of samples through the kinds of `StatePart`, the contents of `Restored`
 /// records.
 fn next_part(part: &StatePart) -> Option<StatePart> {
-    let task = OpenTask {
-        template: TemplateId(1),
-        body: TaskBody::default(),
-    };
+    let task = OpenTask { template: TemplateId(1), body: TaskBody::default() };
 
-    let output = SiteOutput {
-        holder: peer(Role::Foreman, "f1"),
-        bytes: 1_000,
-    };
-    let made = MadeOutputs {
-        body: TaskBody::default(),
-        wall: Span::secs(1),
-        outputs: vec![digest(7)],
-    };
+    let output = SiteOutput { holder: peer(Role::Foreman, "f1"), bytes: 1_000 };
+    let made =
+        MadeOutputs { body: TaskBody::default(), wall: Span::secs(1), outputs: vec![digest(7)] };
     let outputs = ran(Ok(()), &[7]).outputs.clone();
     Some(match part {
         StatePart::Counters(_) => StatePart::Templates(vec![(TemplateId(1), template(3).into())]),
@@ -308,11 +261,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         StatePart::CachedOutputs(_) => StatePart::Readers(vec![(digest(7), TaskId(300))]),
         StatePart::Readers(_) => StatePart::Recomputed(
             TaskId(2),
-            Recomputed {
-                lost: vec![digest(8)],
-                outputs,
-                reader: Some(TaskId(300)),
-            },
+            Recomputed { lost: vec![digest(8)], outputs, reader: Some(TaskId(300)) },
         ),
         StatePart::Recomputed(..) => keys(),
         StatePart::Keys(_) => StatePart::KeyDirectories(vec![(TaskId(300), 77)]),
@@ -388,19 +337,10 @@ fn accounted() -> MasterEvent {
         mixed_input: None,
     };
     MasterEvent::Accounted(vec![
-        outcome(
-            1,
-            OutcomeKind::Ran {
-                attempt_no: attempt_no(1, 2),
-                ran: ran(Ok(()), &[7]),
-            },
-        ),
+        outcome(1, OutcomeKind::Ran { attempt_no: attempt_no(1, 2), ran: ran(Ok(()), &[7]) }),
         outcome(
             2,
-            OutcomeKind::Ran {
-                attempt_no: attempt_no(1, 1),
-                ran: ran(Err(Failure::Exit(1)), &[]),
-            },
+            OutcomeKind::Ran { attempt_no: attempt_no(1, 1), ran: ran(Err(Failure::Exit(1)), &[]) },
         ),
         outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften)),
         outcome(4, OutcomeKind::Cancelled),
@@ -409,11 +349,7 @@ fn accounted() -> MasterEvent {
 
 #[test]
 fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
-    let failure = Failure::Exhausted {
-        resource: Resource::Memory,
-        measured: 300,
-        limit: 200,
-    };
+    let failure = Failure::Exhausted { resource: Resource::Memory, measured: 300, limit: 200 };
     let out_of_memory = MasterEvent::Accounted(vec![Outcome {
         task: TaskId(5),
         kind: OutcomeKind::GivenUp(failure),
@@ -428,10 +364,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
     let measured = ran_with_measurements();
     let outcome = Outcome {
         task: TaskId(6),
-        kind: OutcomeKind::Ran {
-            attempt_no: attempt_no(1, 1),
-            ran: measured,
-        },
+        kind: OutcomeKind::Ran { attempt_no: attempt_no(1, 1), ran: measured },
         attempts: 1,
         site: "campus".into(),
         output_dir: None,

@@ -113,11 +113,7 @@ impl Harness {
         harness.journal.iter().for_each(|event| state.apply(event));
         state.take_unreferenced();
         state.take_unused_templates();
-        assert_eq!(
-            harness.master.state(),
-            &state,
-            "a replay of the journal gives the state"
-        );
+        assert_eq!(harness.master.state(), &state, "a replay of the journal gives the state");
         let mut compacted = muster_master::DurableState::default();
         let records = state.to_records();
         let records = records.iter().map(round_trip);
@@ -146,12 +142,9 @@ impl Harness {
                     );
                     self.sent.push((link, frame, gate));
                 }
-                Output::Fetch {
-                    link,
-                    digest,
-                    bytes,
-                    ..
-                } => self.fetches.push((link, digest, bytes)),
+                Output::Fetch { link, digest, bytes, .. } => {
+                    self.fetches.push((link, digest, bytes))
+                }
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, .. } => self.deleted_files.push(digest),
                 Output::Store(request) => panic!("unexpected: {request:?}"),
@@ -165,11 +158,7 @@ impl Harness {
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
-            if self
-                .master
-                .deadline()
-                .is_none_or(|deadline| deadline.at > self.now)
-            {
+            if self.master.deadline().is_none_or(|deadline| deadline.at > self.now) {
                 let TaskCounts {
                     submitted,
                     waiting,
@@ -201,10 +190,7 @@ impl Harness {
     }
 
     pub fn status(&mut self) -> StatusReply {
-        self.input(Input::Frame {
-            link: OBSERVER,
-            frame: Status {}.into(),
-        });
+        self.input(Input::Frame { link: OBSERVER, frame: Status {}.into() });
         // The master forwards the query to its foremen, so reply on their behalf.
         let is_status_query =
             |(_, frame, _): &mut (LinkId, Frame, Gate)| matches!(frame, Frame::Status(_));
@@ -237,30 +223,20 @@ impl Harness {
 
     /// Takes the frames that were sent on a link.
     pub fn take_frames(&mut self, link: LinkId) -> Vec<Frame> {
-        self.take_gated_frames(link)
-            .into_iter()
-            .map(|(frame, _)| frame)
-            .collect()
+        self.take_gated_frames(link).into_iter().map(|(frame, _)| frame).collect()
     }
 
     /// Takes the frames that were sent on a link, each with the record that has to be durable first.
     pub fn take_gated_frames(&mut self, link: LinkId) -> Vec<(Frame, Lsn)> {
-        let (on_link, rest) = std::mem::take(&mut self.sent)
-            .into_iter()
-            .partition(|(to, ..)| *to == link);
+        let (on_link, rest) =
+            std::mem::take(&mut self.sent).into_iter().partition(|(to, ..)| *to == link);
         self.sent = rest;
         let on_link: Vec<(LinkId, Frame, Gate)> = on_link;
-        on_link
-            .into_iter()
-            .map(|(_, frame, gate)| (frame, self.lsn_of(gate)))
-            .collect()
+        on_link.into_iter().map(|(_, frame, gate)| (frame, self.lsn_of(gate))).collect()
     }
 
     pub fn receive(&mut self, link: LinkId, frame: impl Into<Frame>) {
-        self.input(Input::Frame {
-            link,
-            frame: frame.into(),
-        });
+        self.input(Input::Frame { link, frame: frame.into() });
     }
 
     fn next_link(&mut self) -> LinkId {
@@ -284,11 +260,7 @@ impl Harness {
         self.input(Input::LinkUp {
             link,
             peer: identity.clone(),
-            relation: if identity.role.is_person() {
-                Relation::User
-            } else {
-                Relation::Child
-            },
+            relation: if identity.role.is_person() { Relation::User } else { Relation::Child },
         });
         link
     }
@@ -347,13 +319,7 @@ impl Harness {
         let tasks = vec![TaskBody::default(); tasks];
         self.receive(
             user,
-            Submit {
-                session,
-                sequence,
-                template: Arc::new(template),
-                tasks,
-                ..Submit::default()
-            },
+            Submit { session, sequence, template: Arc::new(template), tasks, ..Submit::default() },
         );
     }
 
@@ -366,10 +332,7 @@ impl Harness {
             last: TaskId(producer),
             kind: DependencyKind::of_output(path(&format!("out{output}")), path("in")),
         };
-        let body = TaskBody {
-            dependencies: [dependency].into(),
-            ..TaskBody::default()
-        };
+        let body = TaskBody { dependencies: [dependency].into(), ..TaskBody::default() };
         let user = self.add_user();
         self.receive(
             user,
@@ -409,31 +372,18 @@ impl Harness {
     }
 
     pub fn watch(&mut self, user: LinkId, ranges: &[(u64, u64)]) {
-        self.receive(
-            user,
-            Watch {
-                ranges: task_ranges(ranges),
-            },
-        );
+        self.receive(user, Watch { ranges: task_ranges(ranges) });
         self.tick();
     }
 
     pub fn cancel(&mut self, user: LinkId, ranges: &[(u64, u64)]) {
-        self.receive(
-            user,
-            CancelTasks {
-                ranges: task_ranges(ranges),
-            },
-        );
+        self.receive(user, CancelTasks { ranges: task_ranges(ranges) });
         self.tick();
     }
 
     /// Returns the lines that `muster explain` would show for a task.
     pub fn explain(&mut self, task: u64) -> Vec<String> {
-        self.explanation(task)
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        self.explanation(task).iter().map(ToString::to_string).collect()
     }
 
     /// Returns why a task waits, independently of the wording.
@@ -453,44 +403,28 @@ impl Harness {
 
     /// Confirms, as `user`, that the outcomes of `tasks` were delivered.
     pub fn deliver(&mut self, user: LinkId, tasks: &[u64]) {
-        self.receive(
-            user,
-            Delivered {
-                tasks: tasks.iter().copied().map(TaskId).collect(),
-            },
-        );
+        self.receive(user, Delivered { tasks: tasks.iter().copied().map(TaskId).collect() });
         self.tick();
     }
 
     /// Ticks, and takes the attempts that were assigned over `link`.
     pub fn take_assigned(&mut self, link: LinkId) -> Vec<TaskAttempt> {
         let tasks = self.take_tasks(link).into_iter();
-        tasks
-            .map(|assigned| (assigned.task, assigned.attempt_no))
-            .collect()
+        tasks.map(|assigned| (assigned.task, assigned.attempt_no)).collect()
     }
 
     /// Like `take_assigned`, but returns the full assignments.
     pub fn take_tasks(&mut self, link: LinkId) -> Vec<Assigned> {
         self.tick();
-        let batches = self
-            .take_frames(link)
-            .into_iter()
-            .filter_map(|frame| match frame {
-                Frame::Assign(assign) => Some(assign.tasks),
-                _ => None,
-            });
+        let batches = self.take_frames(link).into_iter().filter_map(|frame| match frame {
+            Frame::Assign(assign) => Some(assign.tasks),
+            _ => None,
+        });
         batches.flatten().collect()
     }
 
     pub fn report(&mut self, link: LinkId, reports: Vec<AttemptReport>) {
-        self.receive(
-            link,
-            Reports {
-                master: MASTER,
-                reports,
-            },
-        );
+        self.receive(link, Reports { master: MASTER, reports });
         self.tick();
     }
 
@@ -526,11 +460,7 @@ impl Harness {
 
     /// Ends the master's download of the sample file with the number `file`.
     pub fn finish_fetch(&mut self, link: LinkId, file: u8, end: FetchResult) {
-        self.input(Input::Fetched {
-            link,
-            digest: digest(file),
-            end,
-        });
+        self.input(Input::Fetched { link, digest: digest(file), end });
         self.tick();
     }
 
@@ -545,22 +475,13 @@ impl Harness {
 }
 
 fn task_ranges(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
-    ranges
-        .iter()
-        .map(|(first, last)| (TaskId(*first), TaskId(*last)))
-        .collect()
+    ranges.iter().map(|(first, last)| (TaskId(*first), TaskId(*last))).collect()
 }
 
 /// Returns a template (the settings that tasks share) for one-core tasks with this number of
 /// retries.
 pub fn template(retries: u16) -> Template {
-    Template {
-        policy: Policy {
-            retries,
-            ..Policy::default()
-        },
-        ..samples::template()
-    }
+    Template { policy: Policy { retries, ..Policy::default() }, ..samples::template() }
 }
 
 /// Returns the attempts that `frames` acknowledge.

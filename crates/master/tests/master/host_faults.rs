@@ -41,33 +41,20 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         // The site `south` has no workers yet, but its pool can start `pool_capacity` workers.
         let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
         harness.list_held(south, &[]);
-        harness.receive(
-            south,
-            PoolCapacity {
-                workers: pool_capacity,
-            },
-        );
+        harness.receive(south, PoolCapacity { workers: pool_capacity });
 
         let runs_per_worker = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
         // If the other site's pool cannot start workers, each task runs once and fails for good.
         if pool_capacity == 0 {
-            assert_eq!(
-                (harness.outcomes().len(), runs_per_worker[0]),
-                (tasks, tasks)
-            );
+            assert_eq!((harness.outcomes().len(), runs_per_worker[0]), (tasks, tasks));
             continue;
         }
         assert_eq!(harness.outcomes().len(), 0);
         assert!(notes_of(&mut harness).contains("fails on bad"));
         harness.take_frames(south);
         // The master answers the pool's next report with the tasks that wait for workers.
-        harness.receive(
-            south,
-            PoolCapacity {
-                workers: pool_capacity,
-            },
-        );
+        harness.receive(south, PoolCapacity { workers: pool_capacity });
         let frames = harness.take_frames(south);
         let Some(Frame::Demand(demand)) = frames.last() else {
             panic!("{frames:?}");
@@ -128,10 +115,7 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
         assert_eq!(harness.outcomes().len(), 200);
         // Allow some extra runs, because a failed task is tried on other hosts until tasks have
         // failed there too.
-        assert!(
-            runs_per_worker.iter().sum::<usize>() < 280,
-            "{failure:?}: {runs_per_worker:?}"
-        );
+        assert!(runs_per_worker.iter().sum::<usize>() < 280, "{failure:?}: {runs_per_worker:?}");
         assert_eq!(notes_of(&mut harness), "");
     }
 }
@@ -180,25 +164,15 @@ fn run_for(
 }
 
 fn add_host(harness: &mut Harness, number: usize, host: &str) -> LinkId {
-    let link = harness.connect(&samples::peer(
-        muster_proto::Role::Worker,
-        &format!("w{number}"),
-    ));
-    let offer = Offer {
-        host: host.to_owned(),
-        ..samples::offer(1)
-    };
+    let link = harness.connect(&samples::peer(muster_proto::Role::Worker, &format!("w{number}")));
+    let offer = Offer { host: host.to_owned(), ..samples::offer(1) };
     harness.receive(link, offer);
     harness.list_held(link, &[]);
     link
 }
 
 fn count_done(harness: &Harness) -> usize {
-    harness
-        .outcomes()
-        .iter()
-        .filter(|outcome| outcome.is_done())
-        .count()
+    harness.outcomes().iter().filter(|outcome| outcome.is_done()).count()
 }
 
 fn notes_of(harness: &mut Harness) -> String {

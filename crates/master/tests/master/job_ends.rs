@@ -27,10 +27,7 @@ fn task_fails_after_using_up_two_jobs() {
     let OutcomeKind::GivenUp(Failure::OutlastsJobs(job)) = kind else {
         panic!("{kind:?}");
     };
-    assert_eq!(
-        (job.cause, job.time),
-        (JobEndCause::TimeLimit, JOB_TIME_LIMIT)
-    );
+    assert_eq!((job.cause, job.time), (JobEndCause::TimeLimit, JOB_TIME_LIMIT));
     let losses = harness.status().losses;
     assert_eq!(losses, [("job_time_limit".to_owned(), 2)]);
 }
@@ -120,10 +117,7 @@ fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
 
 /// Acts as a worker whose job ends: withdraws its cores, reports `attempt` lost, and disconnects.
 fn end_job(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
-    let empty_offer = Offer {
-        shapes: Vec::new(),
-        ..samples::offer(1)
-    };
+    let empty_offer = Offer { shapes: Vec::new(), ..samples::offer(1) };
     harness.receive(worker, empty_offer);
     harness.lose(worker, attempt, Loss::Evicted);
     harness.disconnect(worker);

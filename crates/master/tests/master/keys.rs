@@ -31,13 +31,7 @@ fn u3_a_key_outlasts_delivery_and_restarts_until_it_is_released() {
 
     let mut harness = harness.restart();
     let user = harness.add_user();
-    harness.receive(
-        user,
-        ReleaseKeys {
-            tasks: vec![TaskId(1)],
-            includes_delivered: false,
-        },
-    );
+    harness.receive(user, ReleaseKeys { tasks: vec![TaskId(1)], includes_delivered: false });
     assert_eq!(harness.counts().undelivered, 0);
     assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 2);
 }
@@ -48,13 +42,7 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
     let other = harness.connect(&peer(Role::Submitter, "carol"));
     assert_eq!(submit(&mut harness, other, key(1), TaskBody::default()), 2);
     // Carol tries to release the first user's key, which has no effect.
-    harness.receive(
-        other,
-        ReleaseKeys {
-            tasks: vec![TaskId(1)],
-            includes_delivered: true,
-        },
-    );
+    harness.receive(other, ReleaseKeys { tasks: vec![TaskId(1)], includes_delivered: true });
     harness.advance(KEY_AGE_MAX);
     assert_eq!(
         submit(&mut harness, user, key(1), TaskBody::default()),
@@ -67,37 +55,21 @@ fn u3_keys_are_per_user_and_expire_after_the_user_disconnects() {
     harness.disconnect(other);
     harness.advance(KEY_AGE_MAX);
 
-    assert!(
-        harness
-            .journal
-            .contains(&MasterEvent::KeysReleased(vec![TaskId(2)]))
-    );
+    assert!(harness.journal.contains(&MasterEvent::KeysReleased(vec![TaskId(2)])));
 }
 
 #[test]
 fn u3_inputs_are_compared_by_content_regardless_of_source() {
     let (mut harness, user) = master_with_delivered_task();
     let name = RelPath::new("in").expect("the path is valid");
-    let kind = DependencyKind::of_output(
-        RelPath::new("out7").expect("the path is valid"),
-        name.clone(),
-    );
+    let kind =
+        DependencyKind::of_output(RelPath::new("out7").expect("the path is valid"), name.clone());
     let from_task = TaskBody {
-        dependencies: [Dependency {
-            first: TaskId(1),
-            last: TaskId(1),
-            kind,
-        }]
-        .into(),
+        dependencies: [Dependency { first: TaskId(1), last: TaskId(1), kind }].into(),
         ..TaskBody::default()
     };
     let from_user = |n| TaskBody {
-        inputs: [InputFile {
-            name: name.clone(),
-            file: file(n),
-            kind: InputKind::Data,
-        }]
-        .into(),
+        inputs: [InputFile { name: name.clone(), file: file(n), kind: InputKind::Data }].into(),
         ..TaskBody::default()
     };
 
@@ -117,23 +89,11 @@ fn u3_inputs_are_compared_by_content_regardless_of_source() {
 fn u3_changed_identity_replaces_a_task_but_changed_options_do_not() {
     let (mut harness, user) = master_with_delivered_task();
     let mut submit = |key| submit(&mut harness, user, key, TaskBody::default());
-    let with_options = |name| WorkKey {
-        options: 5,
-        ..key(name)
-    };
+    let with_options = |name| WorkKey { options: 5, ..key(name) };
 
     assert_eq!(submit(with_options(1)), 1);
-    assert_eq!(
-        [submit(key(2)), submit(key(2)), submit(with_options(2))],
-        [2, 2, 2]
-    );
-    assert_eq!(
-        submit(WorkKey {
-            identity: 5,
-            ..key(1)
-        }),
-        3
-    );
+    assert_eq!([submit(key(2)), submit(key(2)), submit(with_options(2))], [2, 2, 2]);
+    assert_eq!(submit(WorkKey { identity: 5, ..key(1) }), 3);
 }
 
 #[test]
@@ -141,20 +101,12 @@ fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
     for expected in [1, 2] {
-        assert_eq!(
-            submit(&mut harness, user, key(1), TaskBody::default()),
-            expected
-        );
+        assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), expected);
         let attempt = harness.take_assigned(worker)[0];
         harness.fail(worker, attempt);
     }
 
-    harness.receive(
-        user,
-        RetryTasks {
-            tasks: vec![(TaskId(1), None), (TaskId(2), None)],
-        },
-    );
+    harness.receive(user, RetryTasks { tasks: vec![(TaskId(1), None), (TaskId(2), None)] });
 
     // Task 3 is the retry of task 2, and has inherited its key.
     assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 3);
@@ -183,10 +135,7 @@ fn resent_submit_reports_only_the_journaled_groups() {
         }
     };
     let mut harness = Harness::new();
-    assert_eq!(
-        [answer(&mut harness), answer(&mut harness)],
-        [Ok((TaskId(1), 6)); 2]
-    );
+    assert_eq!([answer(&mut harness), answer(&mut harness)], [Ok((TaskId(1), 6)); 2]);
 
     // A crash loses the record of the last of the three groups, which leaves 4 of the 6 tasks.
     let mut truncated = Harness::with(&harness.journal[..harness.journal.len() - 1], |_| {});
@@ -195,30 +144,15 @@ fn resent_submit_reports_only_the_journaled_groups() {
 }
 
 fn key(name: u8) -> WorkKey {
-    WorkKey {
-        name: [name; 16],
-        identity: 1,
-        options: 1,
-    }
+    WorkKey { name: [name; 16], identity: 1, options: 1 }
 }
 
 /// Submits a keyed task in a new session, and returns the task number that the key resolves to.
 fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> u64 {
-    let group = TaskGroup {
-        template: Arc::new(template(0)),
-        tasks: vec![body],
-        keys: vec![key],
-    };
+    let group = TaskGroup { template: Arc::new(template(0)), tasks: vec![body], keys: vec![key] };
     let session = harness.journal.len() as u64;
-    harness.receive(
-        user,
-        Submit {
-            session,
-            sequence: 1,
-            groups: vec![group],
-            ..Submit::default()
-        },
-    );
+    harness
+        .receive(user, Submit { session, sequence: 1, groups: vec![group], ..Submit::default() });
     let answer = harness.take_frames(user).pop();
     harness.tick();
     match answer {

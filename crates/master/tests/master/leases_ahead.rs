@@ -25,20 +25,13 @@ fn submit_after(
     last: u64,
     kind: DependencyKind,
 ) {
-    let dependency = Dependency {
-        first: TaskId(first),
-        last: TaskId(last),
-        kind,
-    };
+    let dependency = Dependency { first: TaskId(first), last: TaskId(last), kind };
     let user = harness.add_user();
     let submit = Submit {
         session: 7,
         sequence: harness.journal.len() as u64,
         template: Arc::new(template),
-        tasks: vec![TaskBody {
-            dependencies: [dependency].into(),
-            ..TaskBody::default()
-        }],
+        tasks: vec![TaskBody { dependencies: [dependency].into(), ..TaskBody::default() }],
         ..Submit::default()
     };
     harness.receive(user, submit);
@@ -60,11 +53,7 @@ fn chain(steps: u64) -> (Harness, LinkId) {
 /// Returns the basis of a successor that used the result of `run`.
 fn basis_after(attempt: TaskAttempt, run: &RunResult) -> Basis {
     let (task, attempt_no) = attempt;
-    let mut lease = LeaseAhead {
-        attempt_no,
-        awaited: vec![task],
-        basis: Basis::default(),
-    };
+    let mut lease = LeaseAhead { attempt_no, awaited: vec![task], basis: Basis::default() };
     lease.follow(task, Some((attempt_no, run)));
     lease.basis
 }
@@ -77,10 +66,7 @@ fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
 }
 
 fn succeeded_tasks(harness: &Harness) -> Vec<u64> {
-    let outcomes = harness
-        .outcomes()
-        .into_iter()
-        .filter(|outcome| outcome.is_done());
+    let outcomes = harness.outcomes().into_iter().filter(|outcome| outcome.is_done());
     outcomes.map(|outcome| outcome.task.0).collect()
 }
 
@@ -181,11 +167,7 @@ fn late_sites_results_are_not_mixed_with_another_sites_chain() {
     let late = ran(Ok(()), &[102]);
     harness.end(reconnected_site, first(1), AttemptEnd::Ran(late.clone()));
     let successor_result = success_after(first(1), &late);
-    harness.end(
-        reconnected_site,
-        first(2),
-        AttemptEnd::Ran(successor_result),
-    );
+    harness.end(reconnected_site, first(2), AttemptEnd::Ran(successor_result));
 
     assert_eq!(succeeded_tasks(&harness), [1]);
     let successor_result = success_after(retries[0], &accepted);
@@ -289,14 +271,8 @@ fn a_task_of_a_higher_priority_gets_the_slot_before_the_next_step() {
 #[test]
 fn tasks_that_need_the_master_are_not_leased_ahead() {
     let plain = template(0);
-    let with_effects = Template {
-        side_effects: true,
-        ..template(0)
-    };
-    let limited = Template {
-        running_max: Some(5),
-        ..template(0)
-    };
+    let with_effects = Template { side_effects: true, ..template(0) };
+    let limited = Template { running_max: Some(5), ..template(0) };
     // (predecessor, successor, dependency, tasks leased). 2 means that the successor is leased
     // ahead, and 1 that only the predecessor is leased.
     let cases = [
@@ -335,10 +311,9 @@ fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest(
 #[test]
 fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
     let old_capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    for (role, capabilities) in [
-        (Role::Foreman, old_capabilities),
-        (Role::Worker, Capabilities::ALL),
-    ] {
+    for (role, capabilities) in
+        [(Role::Foreman, old_capabilities), (Role::Worker, Capabilities::ALL)]
+    {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
         submit_after(&mut harness, template(0), 1, 1, Succeeded);

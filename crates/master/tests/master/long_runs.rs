@@ -13,11 +13,9 @@ use crate::harness::{Harness, cancelled, peer, template};
 #[test]
 fn f5_the_grace_time_of_a_site_grows_with_the_run_time_at_stake() {
     let (ten_minutes, day) = (Span::secs(600), Span::secs(86_400));
-    for (run_time, grace) in [
-        (Span::secs(1), FOREMAN_GRACE),
-        (ten_minutes, ten_minutes),
-        (day, FOREMAN_GRACE_MAX),
-    ] {
+    for (run_time, grace) in
+        [(Span::secs(1), FOREMAN_GRACE), (ten_minutes, ten_minutes), (day, FOREMAN_GRACE_MAX)]
+    {
         let (mut harness, worker) = disconnect_site_after(Harness::new(), run_time);
         assert_moves_after(&mut harness, worker, grace);
     }
@@ -51,10 +49,7 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
     // gets 600 s.
     harness.advance(FOREMAN_GRACE);
 
-    assert_eq!(
-        Vec::from_iter(harness.take_assigned(worker).iter().map(|(task, _)| task.0)),
-        [2]
-    );
+    assert_eq!(Vec::from_iter(harness.take_assigned(worker).iter().map(|(task, _)| task.0)), [2]);
 }
 
 #[test]
@@ -76,11 +71,7 @@ fn run_with_more_progress_continues() {
         let cancels = [site, worker].map(|link| cancelled(&harness.take_frames(link)));
         assert_eq!(
             cancels,
-            if keeps_original {
-                [vec![], vec![replacement]]
-            } else {
-                [vec![first(1)], vec![]]
-            }
+            if keeps_original { [vec![], vec![replacement]] } else { [vec![first(1)], vec![]] }
         );
     }
 }
@@ -119,11 +110,7 @@ fn disconnect_site_after(mut harness: Harness, run_time: Span) -> (Harness, Link
 
 fn assert_moves_after(harness: &mut Harness, worker: LinkId, grace: Span) {
     harness.advance(grace - Span::secs(1));
-    assert_eq!(
-        harness.take_assigned(worker),
-        [],
-        "the task stays at its site for {grace}"
-    );
+    assert_eq!(harness.take_assigned(worker), [], "the task stays at its site for {grace}");
     harness.advance(Span::secs(1));
     assert_eq!(
         harness.take_assigned(worker).len(),

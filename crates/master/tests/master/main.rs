@@ -1,10 +1,7 @@
 //! Tests of the master's state machine. Each test supplies inputs and checks the effects and the
 //! state.
 
-#![allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "only some frames matter here"
-)]
+#![allow(clippy::wildcard_enum_match_arm, reason = "only some frames matter here")]
 
 mod changed_inputs;
 mod checkpoints;

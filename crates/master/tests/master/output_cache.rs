@@ -25,10 +25,7 @@ fn oldest_outputs_are_evicted_above_the_size_limit() {
     // An evicted file is deleted only after a grace period.
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.deleted_files, [digest(1)]);
-    assert_eq!(
-        [1, 2, 3].map(|task| can_read(&mut harness, worker, task)),
-        [false, true, true]
-    );
+    assert_eq!([1, 2, 3].map(|task| can_read(&mut harness, worker, task)), [false, true, true]);
 }
 
 #[test]
@@ -70,11 +67,7 @@ fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId)
 fn can_read(harness: &mut Harness, worker: LinkId, task: u8) -> bool {
     harness.submit_reader(template(0), task.into(), task);
     let Some(reader) = harness.take_tasks(worker).pop() else {
-        let kind = &harness
-            .outcomes()
-            .pop()
-            .expect("the reader has failed")
-            .kind;
+        let kind = &harness.outcomes().pop().expect("the reader has failed").kind;
         assert!(
             matches!(kind, OutcomeKind::GivenUp(Failure::OutputGone(of, _)) if *of == TaskId(task.into()))
         );

@@ -24,10 +24,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
     let interval = Span::secs(2);
-    let paced = Template {
-        start_interval: Some(interval),
-        ..template(0)
-    };
+    let paced = Template { start_interval: Some(interval), ..template(0) };
     harness.submit_tasks(paced, 3);
     harness.submit_tasks(template(0), 1);
     // Tasks 2 and 3 wait for the interval. Task 4 belongs to the submit that has no interval.
@@ -50,10 +47,7 @@ fn tasks_of_a_submit_start_at_intervals() {
 fn identical_submits_have_separate_limits() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
-    let limited = Template {
-        running_max: Some(1),
-        ..template(0)
-    };
+    let limited = Template { running_max: Some(1), ..template(0) };
     for session in [7, 8] {
         let user = harness.add_user();
         harness.submit_as(user, session, 1, limited.clone(), 2);
@@ -108,13 +102,7 @@ fn the_interval_holds_for_the_next_template_of_a_submit() {
     harness.take_frames(worker);
 
     // The template differs, but it has the same `SubmitKey`, so it continues the same submit.
-    harness.submit_tasks(
-        Template {
-            category: "other".to_owned(),
-            ..paced_template()
-        },
-        1,
-    );
+    harness.submit_tasks(Template { category: "other".to_owned(), ..paced_template() }, 1);
 
     assert_eq!(take_assigned_ids(&mut harness, worker), []);
     harness.advance(Span::secs(2));
@@ -126,13 +114,7 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
     for (running_max, is_permitted) in [(1, false), (2, true)] {
         let mut harness = Harness::new();
         let site = harness.add_foreman("f1");
-        harness.submit_tasks(
-            Template {
-                running_max: Some(running_max),
-                ..template(0)
-            },
-            2,
-        );
+        harness.submit_tasks(Template { running_max: Some(running_max), ..template(0) }, 2);
         harness.take_frames(site);
 
         // Task 1 runs at the site. A limit of 1 forbids its copy. A limit of 2 permits the copy,
@@ -141,12 +123,7 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
         let worker = harness.add_worker("w1", 1);
 
         assert_eq!(take_assigned_ids(&mut harness, worker), []);
-        assert_eq!(
-            harness
-                .take_frames(site)
-                .contains(&speculation_request().into()),
-            is_permitted
-        );
+        assert_eq!(harness.take_frames(site).contains(&speculation_request().into()), is_permitted);
     }
 }
 
@@ -194,8 +171,5 @@ fn paced_template() -> Template {
 /// Returns a site's request for a speculative run of task 1. The master permits the run by sending
 /// the same frame back.
 fn speculation_request() -> Speculate {
-    Speculate {
-        master: MASTER,
-        attempts: vec![first(1)],
-    }
+    Speculate { master: MASTER, attempts: vec![first(1)] }
 }

@@ -23,10 +23,7 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
         // Submit number 1, with 70 tasks, fits. Submit number 2 would make 140.
         harness.submit(user, 1, template(0), 70);
         harness.submit(user, 2, template(0), 70);
-        let refused = Frame::from(Submitted {
-            sequence: 2,
-            result: Err(refusal),
-        });
+        let refused = Frame::from(Submitted { sequence: 2, result: Err(refusal) });
         assert_eq!(harness.take_frames(user).pop(), Some(refused));
         // Cancelling 40 tasks leaves 30, so 70 more fit.
         harness.cancel(user, &[(1, 40)]);
@@ -39,10 +36,7 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
 fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 2));
-    harness.input(Input::Announced {
-        sender: 1,
-        digest: digest(2),
-    });
+    harness.input(Input::Announced { sender: 1, digest: digest(2) });
     harness.submit(user, 1, template_with_input(1), 1);
     harness.submit(user, 2, template_with_input(2), 1);
     let attempts = harness.take_assigned(worker);
@@ -73,10 +67,7 @@ fn reconnected_session_reuses_its_template() {
 fn announced_file_is_kept_until_its_grace_period_ends() {
     let mut harness = Harness::new();
     harness.submit_tasks(template_with_input(1), 1);
-    harness.input(Input::Announced {
-        sender: 1,
-        digest: digest(1),
-    });
+    harness.input(Input::Announced { sender: 1, digest: digest(1) });
     let user = harness.add_user();
     harness.cancel(user, &[(1, 1)]);
     harness.advance(UNNEEDED_GRACE);
@@ -87,8 +78,5 @@ fn announced_file_is_kept_until_its_grace_period_ends() {
 }
 
 fn template_with_input(file: u8) -> Template {
-    Template {
-        inputs: vec![input(file)],
-        ..template(0)
-    }
+    Template { inputs: vec![input(file)], ..template(0) }
 }

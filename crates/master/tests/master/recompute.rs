@@ -38,28 +38,14 @@ fn master_with_lost_output() -> (Harness, LinkId, (TaskId, AttemptNo)) {
 fn a_lost_site_output_is_recomputed_before_the_task_that_needs_it_runs() {
     let (mut harness, other_site, recomputation) = master_with_lost_output();
     let explanation = harness.explain(2).concat();
-    assert!(
-        explanation.contains("input in was lost and is computed again"),
-        "{explanation}"
-    );
-    assert_eq!(
-        harness.status().notes.len(),
-        1,
-        "{:?}",
-        harness.status().notes
-    );
+    assert!(explanation.contains("input in was lost and is computed again"), "{explanation}");
+    assert_eq!(harness.status().notes.len(), 1, "{:?}", harness.status().notes);
     harness.finish(other_site, recomputation, &[SITE_OUTPUT]);
-    assert_eq!(
-        harness.take_assigned(other_site),
-        [(TaskId(2), attempt_no(1, 2))]
-    );
+    assert_eq!(harness.take_assigned(other_site), [(TaskId(2), attempt_no(1, 2))]);
     harness.succeed(other_site, (TaskId(2), attempt_no(1, 2)));
     // Only the reader's outcome is undelivered. The recomputation counts as delivered.
     let counts = harness.counts();
-    assert_eq!(
-        (counts.submitted, counts.delivered, counts.undelivered),
-        (3, 2, 1)
-    );
+    assert_eq!((counts.submitted, counts.delivered, counts.undelivered), (3, 2, 1));
 }
 
 #[test]
@@ -125,11 +111,7 @@ fn an_output_that_comes_out_different_is_not_recomputed_again() {
     harness.request_missing();
     harness.fail_without_input(other_site, reader);
     let last = harness.outcomes().pop().map(|outcome| outcome.task);
-    assert_eq!(
-        last,
-        Some(TaskId(2)),
-        "the reader fails for its missing input"
-    );
+    assert_eq!(last, Some(TaskId(2)), "the reader fails for its missing input");
 }
 
 #[test]
@@ -214,10 +196,7 @@ fn a_site_that_disconnects_during_a_fetch_is_awaited() {
     harness.submit_site_output_reader();
     let reader = harness.take_assigned(other_site)[0];
     harness.fail_without_input(other_site, reader);
-    assert_eq!(
-        harness.fetches.last(),
-        Some(&(holder, digest(SITE_OUTPUT), 10))
-    );
+    assert_eq!(harness.fetches.last(), Some(&(holder, digest(SITE_OUTPUT), 10)));
     harness.disconnect(holder);
     harness.advance(FOREMAN_GRACE);
     assert_eq!(
@@ -252,10 +231,7 @@ fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
     // for.
     harness.finish(other_site, reader, &[SITE_OUTPUT]);
 
-    assert_eq!(
-        harness.outcomes().pop().map(|outcome| outcome.task),
-        Some(TaskId(2))
-    );
+    assert_eq!(harness.outcomes().pop().map(|outcome| outcome.task), Some(TaskId(2)));
     assert_eq!(harness.take_assigned(other_site), []);
     assert_eq!(harness.counts().leased, 0);
 }

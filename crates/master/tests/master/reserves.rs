@@ -32,12 +32,7 @@ fn reserves_are_filled_round_robin_and_a_site_prefers_its_reserved_tasks() {
 
     // The preference has a limit: north takes south's older task 4 before its own task 9.
     assert_eq!(order, [3, 5, 7, 4, 9]);
-    assert!(
-        harness
-            .outcomes()
-            .iter()
-            .all(|outcome| outcome.attempts == 1)
-    );
+    assert!(harness.outcomes().iter().all(|outcome| outcome.attempts == 1));
 }
 
 #[test]
@@ -65,23 +60,14 @@ fn reserve_results_are_accepted_except_for_immediate_failures() {
     let link = harness.connect(&peer(Role::Foreman, "south"));
 
     let lost = vec![(attempt(first(4)), Loss::Evicted); 2];
-    harness.receive(
-        link,
-        Inventory {
-            lost,
-            ..Inventory::default()
-        },
-    );
+    harness.receive(link, Inventory { lost, ..Inventory::default() });
     harness.succeed(link, first(4));
     let mut late_failure = ran(Err(Failure::Exit(1)), &[]);
     Arc::make_mut(&mut late_failure).measured.wall = Span::secs(600);
     harness.end(link, first(6), AttemptEnd::Ran(late_failure));
     harness.fail(link, first(8));
 
-    let outcomes = harness
-        .outcomes()
-        .into_iter()
-        .map(|outcome| (outcome.task.0, outcome.attempts));
+    let outcomes = harness.outcomes().into_iter().map(|outcome| (outcome.task.0, outcome.attempts));
     // (task, attempts). Task 4 succeeded after two evictions, and task 6 failed after 600 s. Task 8
     // failed immediately, so it has no outcome.
     assert_eq!(Vec::from_iter(outcomes), [(4, 3), (6, 1)]);
@@ -96,9 +82,8 @@ fn master_restored_from_an_older_backup_accepts_a_reserve_result_once() {
     let mut site = Site::new(&mut harness, "north");
 
     // Start a master from the backup, in another directory (`location`).
-    let mut restored = Harness::with(&backup, |config| {
-        (config.take_over, config.location) = (Some(Epoch(1)), 2)
-    });
+    let mut restored =
+        Harness::with(&backup, |config| (config.take_over, config.location) = (Some(Epoch(1)), 2));
     // The site has run task 2 from its reserve, and reports the result twice.
     site.reserve.remove(&TaskId(2));
     site.connect(&mut restored, "north");
@@ -116,26 +101,11 @@ fn unsuitable_tasks_are_never_in_a_reserve() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
     for unsuitable in [
-        Template {
-            side_effects: true,
-            ..template(0)
-        },
-        Template {
-            running_max: Some(5),
-            ..template(0)
-        },
-        Template {
-            start_interval: Some(Span::secs(1)),
-            ..template(0)
-        },
-        Template {
-            excluded: vec!["campus".to_owned()],
-            ..template(0)
-        },
-        Template {
-            features: vec!["matlab".to_owned()],
-            ..template(0)
-        },
+        Template { side_effects: true, ..template(0) },
+        Template { running_max: Some(5), ..template(0) },
+        Template { start_interval: Some(Span::secs(1)), ..template(0) },
+        Template { excluded: vec!["campus".to_owned()], ..template(0) },
+        Template { features: vec!["matlab".to_owned()], ..template(0) },
         Template {
             // These inputs exceed the site's `input_bytes_max`.
             inputs: (0..=100).map(input).collect(),
@@ -180,10 +150,7 @@ fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site
     harness.cancel(user, &[(3, 6)]);
     north.update(&mut harness);
     assert_eq!(north.reserved_tasks(), [7, 9]);
-    assert_eq!(
-        reserve_states(&mut harness),
-        [ReserveState::Held, ReserveState::Disconnected]
-    );
+    assert_eq!(reserve_states(&mut harness), [ReserveState::Held, ReserveState::Disconnected]);
     south.connect(&mut harness, "south");
     assert_eq!(south.reserved_tasks(), [8, 10]);
 
@@ -244,15 +211,8 @@ fn suspending_the_master_does_not_use_up_a_sites_grace_period() {
 fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
     // A master whose host was suspended still believes that its link to south works.
     for notices_lost_link in [true, false] {
-        let failure_limit = Some(FailureLimit {
-            command: 1,
-            tolerated: 0,
-            keeps_running: false,
-        });
-        let (mut harness, north, south) = two_sites_with(Template {
-            failure_limit,
-            ..template(0)
-        });
+        let failure_limit = Some(FailureLimit { command: 1, tolerated: 0, keeps_running: false });
+        let (mut harness, north, south) = two_sites_with(Template { failure_limit, ..template(0) });
         harness.disconnect(north.link);
         if notices_lost_link {
             harness.disconnect(south.link);
@@ -280,10 +240,7 @@ fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
         // accepted. All other tasks are cancelled, including task 5, whose file is missing.
         let outcomes = harness.outcomes();
         let accepted = outcomes.iter().filter(|outcome| !outcome.is_cancelled());
-        assert_eq!(
-            Vec::from_iter(accepted.map(|outcome| outcome.task.0)),
-            [7, 4, 3]
-        );
+        assert_eq!(Vec::from_iter(accepted.map(|outcome| outcome.task.0)), [7, 4, 3]);
         assert_eq!(outcomes.len(), 10);
         assert_eq!(harness.take_assigned(north_link), []);
     }
@@ -311,21 +268,10 @@ impl Site {
             input_bytes_max: 1_000,
             ..ReserveOffer::default()
         };
-        harness.receive(
-            self.link,
-            Offer {
-                reserve: Some(Box::new(reserve)),
-                ..samples::offer(1)
-            },
-        );
+        harness.receive(self.link, Offer { reserve: Some(Box::new(reserve)), ..samples::offer(1) });
         let reserved = self.reserve.clone().into_iter().map(attempt).collect();
-        harness.receive(
-            self.link,
-            Inventory {
-                reserved,
-                ..samples::inventory(&self.leases, true)
-            },
-        );
+        harness
+            .receive(self.link, Inventory { reserved, ..samples::inventory(&self.leases, true) });
         self.update(harness);
     }
 
@@ -341,16 +287,10 @@ impl Site {
             if let Frame::Reserve(change) = frame {
                 self.reserve
                     .retain(|task, _| change.is_enabled && !change.withdrawn.contains(task));
-                self.reserve.extend(
-                    change
-                        .added
-                        .tasks
-                        .iter()
-                        .map(|task| (task.task, task.attempt_no)),
-                );
+                self.reserve
+                    .extend(change.added.tasks.iter().map(|task| (task.task, task.attempt_no)));
             } else if let Frame::Assign(assign) = frame {
-                self.leases
-                    .extend(assign.tasks.iter().map(|task| (task.task, task.attempt_no)));
+                self.leases.extend(assign.tasks.iter().map(|task| (task.task, task.attempt_no)));
             }
         }
     }
@@ -401,10 +341,5 @@ fn two_sites_with(template: Template) -> (Harness, Site, Site) {
 }
 
 fn reserve_states(harness: &mut Harness) -> Vec<ReserveState> {
-    harness
-        .status()
-        .reserves
-        .iter()
-        .map(|reserve| reserve.state)
-        .collect()
+    harness.status().reserves.iter().map(|reserve| reserve.state).collect()
 }

@@ -40,10 +40,7 @@ fn a_restart_has_the_same_queue_under_the_next_epoch() {
         opened.collect::<Vec<_>>(),
         [(crate::harness::MASTER, 1), (crate::harness::MASTER, 2)]
     );
-    assert_eq!(
-        (harness.counts().submitted, harness.counts().waiting),
-        (2, 2)
-    );
+    assert_eq!((harness.counts().submitted, harness.counts().waiting), (2, 2));
     assert_eq!(harness.status().epoch, 2);
 }
 
@@ -70,16 +67,9 @@ fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
     let (mut harness, attempt) = restarted_with_one_lease();
     let worker = harness.add_worker("w1", 8);
     assert_eq!(harness.take_assigned(worker), []);
-    assert_eq!(
-        harness.status().notes.len(),
-        1,
-        "the status has a note about the recovery"
-    );
+    assert_eq!(harness.status().notes.len(), 1, "the status has a note about the recovery");
     harness.submit_tasks(template(0), 1);
-    assert_eq!(
-        harness.take_assigned(worker),
-        [(TaskId(3), attempt_no(2, 1))]
-    );
+    assert_eq!(harness.take_assigned(worker), [(TaskId(3), attempt_no(2, 1))]);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(foreman, 1);
     harness.list_held(foreman, &[attempt]);
@@ -97,31 +87,19 @@ fn absent_lessee_is_not_awaited_after_a_second_restart() {
     let worker = harness.add_worker("w1", 8);
     harness.advance(FOREMAN_GRACE);
     assert_eq!(harness.take_assigned(worker).len(), 2);
-    assert!(
-        harness
-            .journal
-            .contains(&MasterEvent::Cleared(peer(Role::Foreman, "f1")))
-    );
+    assert!(harness.journal.contains(&MasterEvent::Cleared(peer(Role::Foreman, "f1"))));
     let mut harness = harness.restart();
     let reconnected = harness.connect(&peer(Role::Worker, "w1"));
     harness.offer(reconnected, 8);
     harness.list_held(reconnected, &[]);
-    assert_eq!(
-        harness.take_assigned(reconnected).len(),
-        2,
-        "the second restart waits only for w1"
-    );
+    assert_eq!(harness.take_assigned(reconnected).len(), 2, "the second restart waits only for w1");
 }
 
 #[test]
 fn an_expired_child_that_came_back_with_work_is_awaited_again() {
     let (mut harness, attempt) = restarted_with_one_lease();
     harness.advance(FOREMAN_GRACE);
-    assert!(
-        harness
-            .journal
-            .contains(&MasterEvent::Cleared(peer(Role::Foreman, "f1")))
-    );
+    assert!(harness.journal.contains(&MasterEvent::Cleared(peer(Role::Foreman, "f1"))));
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.list_held(foreman, &[attempt]);
     let mut harness = harness.restart();
@@ -153,10 +131,7 @@ fn a_failure_of_an_earlier_epoch_is_tried_again_as_the_policy_says() {
     harness.list_held(foreman, &[]);
     let mut assigned = harness.take_assigned(foreman);
     assigned.sort_unstable();
-    assert_eq!(
-        assigned,
-        [(TaskId(1), attempt_no(2, 1)), (TaskId(2), attempt_no(2, 1))]
-    );
+    assert_eq!(assigned, [(TaskId(1), attempt_no(2, 1)), (TaskId(2), attempt_no(2, 1))]);
 }
 
 #[test]
@@ -179,10 +154,7 @@ fn the_loss_of_an_old_attempt_does_not_end_a_newer_one() {
     let worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.succeed(worker, newer);
     harness.list_held(worker, &[]);
-    assert_eq!(
-        harness.take_assigned(foreman),
-        [(TaskId(2), attempt_no(3, 1))]
-    );
+    assert_eq!(harness.take_assigned(foreman), [(TaskId(2), attempt_no(3, 1))]);
     assert_eq!(harness.outcomes().len(), 1);
 }
 
@@ -202,10 +174,7 @@ fn an_attempt_that_was_leased_again_elsewhere_is_cancelled() {
         1,
         "the cancelled attempt's result is accepted if it arrives first"
     );
-    assert_eq!(
-        cancelled(&harness.take_frames(worker)),
-        [(TaskId(1), attempt_no(2, 1))]
-    );
+    assert_eq!(cancelled(&harness.take_frames(worker)), [(TaskId(1), attempt_no(2, 1))]);
 }
 
 #[test]
@@ -220,11 +189,7 @@ fn an_outcome_survives_restarts_and_is_made_once() {
     harness.tick();
     assert_eq!(harness.outcomes().len(), 1);
     let frames = harness.take_frames(worker);
-    assert_eq!(
-        acked(&frames),
-        [attempt],
-        "the restarted master acknowledges the repeated report"
-    );
+    assert_eq!(acked(&frames), [attempt], "the restarted master acknowledges the repeated report");
     assert!(!frames.iter().any(|frame| matches!(frame, Frame::Assign(_))));
 }
 
@@ -240,10 +205,7 @@ fn batch_job_outcome_counts_as_delivered_after_a_crash() {
     harness.succeed(worker, attempt);
 
     // The crash loses all records after the outcome (`Accounted`).
-    while !matches!(
-        harness.journal.last(),
-        Some(muster_master::MasterEvent::Accounted(_))
-    ) {
+    while !matches!(harness.journal.last(), Some(muster_master::MasterEvent::Accounted(_))) {
         harness.journal.pop();
     }
 
@@ -253,30 +215,17 @@ fn batch_job_outcome_counts_as_delivered_after_a_crash() {
 #[test]
 fn m11_task_numbers_lost_in_a_crash_do_not_keep_their_submitter() {
     let mut harness = Harness::new();
-    let carol = harness.connect(&crate::harness::peer(
-        muster_proto::Role::Submitter,
-        "carol",
-    ));
+    let carol = harness.connect(&crate::harness::peer(muster_proto::Role::Submitter, "carol"));
     // The journal records the submitter and then the three tasks. The crash loses the second
     // record.
     harness.submit(carol, 1, template(0), 3);
-    assert!(matches!(
-        harness.journal.pop(),
-        Some(muster_master::MasterEvent::Submitted(_))
-    ));
+    assert!(matches!(harness.journal.pop(), Some(muster_master::MasterEvent::Submitted(_))));
 
     let mut harness = harness.restart();
     harness.submit_tasks(template(0), 1);
 
     // The new task reuses number 1. It belongs to the project's owner (`None`), not to carol.
-    assert_eq!(
-        harness
-            .master
-            .state()
-            .submitters
-            .of(muster_proto::TaskId(1)),
-        None
-    );
+    assert_eq!(harness.master.state().submitters.of(muster_proto::TaskId(1)), None);
 }
 
 #[test]
@@ -310,11 +259,7 @@ fn repeated_report_of_an_old_failure_uses_no_retry() {
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.fail(foreman, first_attempt);
 
-    assert_eq!(
-        harness.counts().accounted,
-        0,
-        "the task still has a retry left"
-    );
+    assert_eq!(harness.counts().accounted, 0, "the task still has a retry left");
 }
 
 #[test]

@@ -56,13 +56,10 @@ fn duplicate_report_in_a_frame_is_accepted_once() {
     let report = report(attempt, AttemptEnd::Ran(ran(Ok(()), &[])));
     harness.report(worker, vec![report.clone(), report]);
     assert_eq!(harness.outcomes().len(), 1);
-    let unfinished_counts = harness
-        .take_frames(user)
-        .into_iter()
-        .map(|frame| match frame {
-            Frame::Outcomes(outcomes) => outcomes.open,
-            other => panic!("{other:?}"),
-        });
+    let unfinished_counts = harness.take_frames(user).into_iter().map(|frame| match frame {
+        Frame::Outcomes(outcomes) => outcomes.open,
+        other => panic!("{other:?}"),
+    });
     assert_eq!(
         unfinished_counts.collect::<Vec<_>>(),
         [1],
@@ -77,10 +74,7 @@ fn late_success_is_accepted_and_cancels_the_newer_attempt() {
     harness.advance(WORKER_GRACE);
     let new_worker = harness.add_worker("w2", 1);
     let new_attempt = harness.take_assigned(new_worker)[0];
-    assert_eq!(
-        (old_attempt.1, new_attempt.1),
-        (attempt_no(1, 1), attempt_no(1, 2))
-    );
+    assert_eq!((old_attempt.1, new_attempt.1), (attempt_no(1, 1), attempt_no(1, 2)));
 
     let old_worker = harness.connect(&peer(Role::Worker, "w1"));
     harness.succeed(old_worker, old_attempt);
@@ -170,10 +164,7 @@ fn losses_do_not_count_as_retries_and_have_their_own_limit() {
         harness.receive(worker, reports(attempt, AttemptEnd::Lost(Loss::NotStaged)));
     }
     harness.tick();
-    assert_eq!(
-        harness.outcomes()[0].kind,
-        OutcomeKind::GivenUp(Failure::LostTooOften)
-    );
+    assert_eq!(harness.outcomes()[0].kind, OutcomeKind::GivenUp(Failure::LostTooOften));
     assert_eq!(
         harness.status().losses,
         [("not_staged".to_owned(), u64::from(LOSSES_PER_TASK_MAX))]
@@ -215,11 +206,7 @@ fn a_file_of_a_lost_attempt_does_not_complete_the_next() {
     harness.finish(worker, attempt, &[1, 2]);
     harness.finish_fetch(worker, 1, FetchResult::Absent);
     let frames = harness.take_frames(worker);
-    assert_eq!(
-        cancelled(&frames),
-        [attempt],
-        "the attempt with the missing file is cancelled"
-    );
+    assert_eq!(cancelled(&frames), [attempt], "the attempt with the missing file is cancelled");
     let retry = (T1, attempt_no(1, 2));
     assert!(
         frames.iter().any(|frame| matches!(frame, Frame::Assign(_))),
@@ -263,11 +250,7 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
     }
     harness.start(other, unfinished);
     harness.advance(Span::secs(60));
-    assert_eq!(
-        harness.status().losses,
-        [],
-        "a start that another worker reports causes no abort"
-    );
+    assert_eq!(harness.status().losses, [], "a start that another worker reports causes no abort");
     harness.start(holder, unfinished);
     harness.advance(Span::secs(60));
     assert_eq!(
@@ -367,17 +350,10 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             reserve: None,
         },
     );
-    let out_of_memory = || Failure::Exhausted {
-        resource: Resource::Memory,
-        measured: 120,
-        limit: 100,
-    };
+    let out_of_memory =
+        || Failure::Exhausted { resource: Resource::Memory, measured: 120, limit: 100 };
     let first = harness.take_assigned(worker)[0];
-    harness.end(
-        worker,
-        first,
-        AttemptEnd::Ran(ran(Err(out_of_memory()), &[])),
-    );
+    harness.end(worker, first, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
     let frames = harness.take_frames(worker);
     let assigned = frames.iter().find_map(|frame| match frame {
         Frame::Assign(assign) => assign.templates.first().cloned(),
@@ -389,11 +365,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
         "the doubled request is capped at the worker's memory"
     );
     let second = (first.0, attempt_no(1, 2));
-    harness.end(
-        worker,
-        second,
-        AttemptEnd::Ran(ran(Err(out_of_memory()), &[])),
-    );
+    harness.end(worker, second, AttemptEnd::Ran(ran(Err(out_of_memory()), &[])));
     let outcomes = harness.outcomes();
     assert_eq!((outcomes.len(), outcomes[0].attempts), (1, 2));
 }

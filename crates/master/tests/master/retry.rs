@@ -13,9 +13,7 @@ use crate::harness::{Harness, digest, file, template};
 /// In `tasks`, `(1, None)` asks the master to resubmit task 1. `(1, Some(3))` tells the master that
 /// the user has already resubmitted task 1 as task 3.
 fn retry(harness: &mut Harness, user: LinkId, tasks: &[(u64, Option<u64>)]) -> Vec<(u64, u64)> {
-    let tasks = tasks
-        .iter()
-        .map(|(task, new)| (TaskId(*task), new.map(TaskId)));
+    let tasks = tasks.iter().map(|(task, new)| (TaskId(*task), new.map(TaskId)));
     harness.take_frames(user);
     let tasks = tasks.collect();
     harness.receive(user, RetryTasks { tasks });
@@ -60,10 +58,7 @@ fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     assert_eq!(retry(&mut harness, user, &[(1, None), (2, None)]), [(1, 3)]);
     assert_eq!(harness.status().failed, 0);
     let attempts = harness.take_assigned(worker);
-    assert_eq!(
-        attempts.iter().map(|(task, _)| task.0).collect::<Vec<_>>(),
-        [3]
-    );
+    assert_eq!(attempts.iter().map(|(task, _)| task.0).collect::<Vec<_>>(), [3]);
     let inputs: Vec<_> = harness.master.state().inputs(TaskId(3)).collect();
     assert_eq!(inputs[0].file.digest, digest(7));
     assert_eq!(
@@ -75,10 +70,7 @@ fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     assert_eq!(retry(&mut harness, user, &[(3, None)]), [(3, 4)]);
     // The outcomes of tasks 1 and 2 are delivered, but not that of task 3. Task 4 is unfinished.
     let counts = harness.counts();
-    assert_eq!(
-        (counts.submitted, counts.delivered, counts.undelivered),
-        (4, 2, 1)
-    );
+    assert_eq!((counts.submitted, counts.delivered, counts.undelivered), (4, 2, 1));
 }
 
 #[test]

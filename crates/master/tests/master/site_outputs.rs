@@ -51,10 +51,7 @@ impl Harness {
             file: file(SITE_OUTPUT),
             kind: InputKind::Data,
         };
-        let body = TaskBody {
-            inputs: [input].into(),
-            ..TaskBody::default()
-        };
+        let body = TaskBody { inputs: [input].into(), ..TaskBody::default() };
         let template: Template = template(0);
         self.receive(
             user,
@@ -77,9 +74,7 @@ impl Harness {
 
     /// Simulates a request for `SITE_OUTPUT` that the master's store cannot serve.
     pub fn request_missing(&mut self) {
-        self.input(Input::Missed {
-            digest: digest(SITE_OUTPUT),
-        });
+        self.input(Input::Missed { digest: digest(SITE_OUTPUT) });
         self.tick();
     }
 }
@@ -88,16 +83,12 @@ impl Harness {
 /// the instruction precedes the acknowledgement of a result. The order matters because a foreman
 /// may drop a result once it is acknowledged.
 pub fn retentions(frames: &[Frame]) -> Vec<(Retention, bool)> {
-    let acked = frames
-        .iter()
-        .position(|frame| matches!(frame, Frame::Ack(_)));
+    let acked = frames.iter().position(|frame| matches!(frame, Frame::Ack(_)));
     let instructions = frames.iter().enumerate().filter_map(|(index, frame)| {
         let Frame::RetainFiles(retain) = frame else {
             return None;
         };
-        let [.., (file_digest, retention)] = retain.files[..] else {
-            panic!("{retain:?}")
-        };
+        let [.., (file_digest, retention)] = retain.files[..] else { panic!("{retain:?}") };
         assert_eq!(file_digest, digest(SITE_OUTPUT));
         Some((retention, acked.is_some_and(|acked| index < acked)))
     });
@@ -118,11 +109,8 @@ fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
     harness.list_held(other, &[attempt]);
     harness.fail_without_input(other, attempt);
     harness.advance(FOREMAN_GRACE);
-    let reassigned: Vec<TaskId> = harness
-        .take_assigned(other)
-        .into_iter()
-        .map(|(task, _)| task)
-        .collect();
+    let reassigned: Vec<TaskId> =
+        harness.take_assigned(other).into_iter().map(|(task, _)| task).collect();
     assert!(!reassigned.contains(&attempt.0), "{reassigned:?}");
 }
 
@@ -136,11 +124,7 @@ fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     let second_attempt = harness.take_assigned(other)[0];
     assert_eq!(second_attempt.0, attempt.0);
     harness.fail_without_input(other, second_attempt);
-    assert_eq!(
-        harness.take_assigned(other)[0].0,
-        TaskId(3),
-        "task 3 recomputes the input"
-    );
+    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "task 3 recomputes the input");
     // The first attempt turns out to have finished at the input's site.
     let holder = harness.connect(&peer(Role::Foreman, "f2"));
     harness.offer(holder, 1);
@@ -162,28 +146,15 @@ fn a_site_output_is_not_fetched_and_is_retained_before_the_result_may_be_dropped
     assert_eq!(harness.fetches, [(holder, digest(1), 10)]);
     harness.finish_fetch(holder, 1, FetchResult::Stored);
     assert_eq!(harness.outcomes().len(), 1);
-    assert_eq!(
-        retentions(&harness.take_frames(holder)),
-        [(Retention::Kept, true)]
-    );
-    let [
-        ..,
-        MasterEvent::Kept(keeper, files),
-        MasterEvent::Accounted(_),
-    ] = &harness.journal[..]
+    assert_eq!(retentions(&harness.take_frames(holder)), [(Retention::Kept, true)]);
+    let [.., MasterEvent::Kept(keeper, files), MasterEvent::Accounted(_)] = &harness.journal[..]
     else {
         panic!("{:?}", harness.journal);
     };
-    assert_eq!(
-        (keeper, &files[..]),
-        (&peer(Role::Foreman, "f2"), &[file(SITE_OUTPUT)][..])
-    );
+    assert_eq!((keeper, &files[..]), (&peer(Role::Foreman, "f2"), &[file(SITE_OUTPUT)][..]));
     // Repeat the report, as if the acknowledgement was lost.
     harness.finish(holder, attempt, &[1, SITE_OUTPUT]);
-    assert_eq!(
-        retentions(&harness.take_frames(holder)),
-        [(Retention::Kept, true)]
-    );
+    assert_eq!(retentions(&harness.take_frames(holder)), [(Retention::Kept, true)]);
 }
 
 #[test]
@@ -199,22 +170,14 @@ fn an_output_that_two_sites_have_made_stays_at_one_of_them() {
         let attempt = harness.take_assigned(other)[0];
         harness.finish(other, attempt, &[SITE_OUTPUT]);
         // The last retention message is the one that applies.
-        let last_retention = retentions(&harness.take_frames(other))
-            .pop()
-            .map(|(retention, _)| retention);
-        let expected = if is_holder_disconnected {
-            Retention::Kept
-        } else {
-            Retention::Freed
-        };
+        let last_retention =
+            retentions(&harness.take_frames(other)).pop().map(|(retention, _)| retention);
+        let expected = if is_holder_disconnected { Retention::Kept } else { Retention::Freed };
         assert_eq!(last_retention, Some(expected));
         if is_holder_disconnected {
             let holder = harness.add_foreman("f2");
             harness.tick();
-            assert_eq!(
-                retentions(&harness.take_frames(holder)),
-                [(Retention::Freed, false)]
-            );
+            assert_eq!(retentions(&harness.take_frames(holder)), [(Retention::Freed, false)]);
         }
     }
 }
@@ -239,10 +202,7 @@ fn outputs_of_workers_are_kept_by_the_master() {
 fn task_runs_at_its_inputs_site_even_after_a_restart() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.submit_site_output_reader();
-    assert_eq!(
-        harness.take_assigned(holder),
-        [(TaskId(2), attempt_no(1, 1))]
-    );
+    assert_eq!(harness.take_assigned(holder), [(TaskId(2), attempt_no(1, 1))]);
     assert_eq!(harness.take_assigned(other), []);
     let mut harness = harness.restart();
     // Both foremen reconnect without task 2, so it is leased again. The new reader, task 3, shows
@@ -251,14 +211,8 @@ fn task_runs_at_its_inputs_site_even_after_a_restart() {
     let holder = harness.add_foreman("f2");
     harness.advance(Span::secs(1));
     harness.submit_site_output_reader();
-    assert_eq!(
-        harness.take_assigned(other),
-        [(TaskId(2), attempt_no(2, 1))]
-    );
-    assert_eq!(
-        harness.take_assigned(holder),
-        [(TaskId(3), attempt_no(2, 1))]
-    );
+    assert_eq!(harness.take_assigned(other), [(TaskId(2), attempt_no(2, 1))]);
+    assert_eq!(harness.take_assigned(holder), [(TaskId(3), attempt_no(2, 1))]);
 }
 
 #[test]
@@ -287,16 +241,9 @@ fn a_task_waits_for_the_disconnected_site_of_its_input() {
     harness.fail_without_input(other, attempt);
     assert_eq!(harness.outcomes().len(), 1, "the reader has no outcome yet");
     harness.advance(Span(FOREMAN_GRACE.0 - 1));
-    assert_eq!(
-        harness.take_assigned(other),
-        [],
-        "the reader waits for its input"
-    );
+    assert_eq!(harness.take_assigned(other), [], "the reader waits for its input");
     let holder = harness.add_foreman("f2");
-    assert_eq!(
-        harness.take_assigned(holder),
-        [(attempt.0, attempt_no(1, 2))]
-    );
+    assert_eq!(harness.take_assigned(holder), [(attempt.0, attempt_no(1, 2))]);
 }
 
 #[test]
@@ -311,15 +258,8 @@ fn a_site_output_is_freed_after_a_day_without_references() {
     harness.advance(Span(SITE_OUTPUT_GRACE.0 - 1));
     assert_eq!(retentions(&harness.take_frames(holder)), []);
     harness.advance(Span(1));
-    assert_eq!(
-        retentions(&harness.take_frames(holder)),
-        [(Retention::Freed, false)]
-    );
-    assert!(
-        harness
-            .journal
-            .contains(&MasterEvent::Freed(vec![digest(SITE_OUTPUT)]))
-    );
+    assert_eq!(retentions(&harness.take_frames(holder)), [(Retention::Freed, false)]);
+    assert!(harness.journal.contains(&MasterEvent::Freed(vec![digest(SITE_OUTPUT)])));
 }
 
 #[test]

@@ -37,11 +37,7 @@ fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
 fn first_result_wins_and_the_other_run_is_cancelled() {
     for speculative_wins in [false, true] {
         let (mut harness, slow, quick, straggler) = master_with_speculative_run();
-        let (winner, loser) = if speculative_wins {
-            (quick, slow)
-        } else {
-            (slow, quick)
-        };
+        let (winner, loser) = if speculative_wins { (quick, slow) } else { (slow, quick) };
         harness.succeed(winner, straggler);
         assert_eq!(cancelled(&harness.take_frames(loser)), [straggler]);
         assert_eq!(harness.outcomes().len(), 11);
@@ -59,10 +55,8 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
     for speculation in [true, false] {
         let mut harness = Harness::new();
         let mut speculative_template = template(0);
-        (
-            speculative_template.policy.fast_abort_percent,
-            speculative_template.speculation,
-        ) = (Some(200), speculation);
+        (speculative_template.policy.fast_abort_percent, speculative_template.speculation) =
+            (Some(200), speculation);
         harness.submit_tasks(speculative_template, 11);
         let slow = add_site(&mut harness, "slow", 11);
         let attempts = harness.take_assigned(slow);
@@ -76,10 +70,7 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
         harness.advance(Span::secs(10));
 
         let second_runs = harness.take_assigned(idle);
-        assert_eq!(
-            Vec::from_iter(second_runs.iter().map(|attempt| attempt.0)),
-            [straggler.0]
-        );
+        assert_eq!(Vec::from_iter(second_runs.iter().map(|attempt| attempt.0)), [straggler.0]);
         let is_aborted = cancelled(&harness.take_frames(slow)) == [*straggler];
         assert_eq!(is_aborted, !speculation);
     }

@@ -18,21 +18,10 @@ fn stop_running(harness: &mut Harness) -> (LinkId, LinkId, Vec<(TaskId, AttemptN
     let ranges = vec![(TaskId(1), TaskId(3))];
     harness.receive(user, StopTasks { ranges });
     harness.tick();
-    let stop = Frame::from(Stop {
-        master: MASTER,
-        attempts: attempts.clone(),
-    });
+    let stop = Frame::from(Stop { master: MASTER, attempts: attempts.clone() });
     assert_eq!(harness.take_frames(worker), [stop]);
-    assert_eq!(
-        harness.take_frames(user),
-        [],
-        "no reply while two tasks still run"
-    );
-    assert_eq!(
-        harness.outcomes().len(),
-        1,
-        "the waiting task is cancelled at once"
-    );
+    assert_eq!(harness.take_frames(user), [], "no reply while two tasks still run");
+    assert_eq!(harness.outcomes().len(), 1, "the waiting task is cancelled at once");
     (user, worker, attempts)
 }
 
@@ -43,10 +32,7 @@ fn a_stopped_task_is_cancelled_with_what_it_saved() {
     let end = |attempt, result, files: &[u8]| report(attempt, AttemptEnd::Ran(ran(result, files)));
     // One task saves its state in sample file 1. The other fails without saving anything.
     let saved = end(attempts[0], Err(Failure::Cancelled), &[1]);
-    harness.report(
-        worker,
-        vec![saved, end(attempts[1], Err(Failure::Exit(1)), &[])],
-    );
+    harness.report(worker, vec![saved, end(attempts[1], Err(Failure::Exit(1)), &[])]);
     assert_eq!(harness.take_assigned(worker), [], "nothing is retried");
     // The master replies to the user once it has downloaded file 1.
     harness.finish_fetch(worker, 1, FetchResult::Stored);

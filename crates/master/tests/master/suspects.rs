@@ -47,11 +47,7 @@ fn only_the_task_that_kills_its_workers_fails() {
     assert_eq!(deaths, 2);
     for outcome in harness.outcomes() {
         let given_up = OutcomeKind::GivenUp(Failure::LostTooOften);
-        assert_eq!(
-            outcome.kind == given_up,
-            outcome.task == culprit,
-            "{outcome:?}"
-        );
+        assert_eq!(outcome.kind == given_up, outcome.task == culprit, "{outcome:?}");
     }
 }
 
@@ -93,8 +89,5 @@ fn the_last_task_of_a_run_survives_unrelated_evictions() {
         kill(&mut harness, worker);
     }
     let outcomes = harness.outcomes();
-    assert_eq!(
-        outcomes.iter().filter(|outcome| outcome.is_done()).count(),
-        2
-    );
+    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_done()).count(), 2);
 }

@@ -21,31 +21,19 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let mut attempts = harness.take_assigned(worker);
     attempts.sort_unstable();
     // Tasks 1, 2 and 5 succeed, task 3 fails, and task 4 is cancelled.
-    [0, 1, 4]
-        .into_iter()
-        .for_each(|index| harness.succeed(worker, attempts[index]));
+    [0, 1, 4].into_iter().for_each(|index| harness.succeed(worker, attempts[index]));
     harness.fail(worker, attempts[2]);
     harness.cancel(user, &[(4, 4)]);
     harness.deliver(user, &[1, 2, 3, 4]);
     harness.advance(FAILED_TASK_AGE_MAX);
     let mut harness = harness.restart();
     let user = harness.add_user();
-    harness.receive(
-        user,
-        QueryStates {
-            range: (TaskId(1), TaskId(u64::MAX)),
-        },
-    );
+    harness.receive(user, QueryStates { range: (TaskId(1), TaskId(u64::MAX)) });
     let Some(Frame::TaskStates(reply)) = harness.take_frames(user).pop() else {
         panic!("no reply");
     };
     let actual = reply.ranges.iter().map(|part| {
-        (
-            part.range.0.0..=part.range.1.0,
-            part.state,
-            part.is_undelivered,
-            part.is_own,
-        )
+        (part.range.0.0..=part.range.1.0, part.state, part.is_undelivered, part.is_own)
     });
     // Columns: tasks, state, whether the outcome awaits delivery, whether `user` submitted them.
     let expected = [
@@ -59,36 +47,18 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     assert_eq!(actual.collect::<Vec<_>>(), expected);
     // A task list is read from the event log. The master adds the unsuccessful and undelivered
     // tasks, in case the log lacks them. Tasks 1 and 2 are neither.
-    harness.receive(
-        user,
-        Explain {
-            subject: ExplainSubject::Tasks(TaskId(1), TaskId(9)),
-        },
-    );
+    harness.receive(user, Explain { subject: ExplainSubject::Tasks(TaskId(1), TaskId(9)) });
     let Some(LogRequest::List { ended, .. }) = harness.log_requests.pop() else {
         panic!("no list");
     };
-    let ended: Vec<_> = ended
-        .iter()
-        .map(|record| (record.task.0, record.state))
-        .collect();
-    assert_eq!(
-        ended,
-        [
-            (3, TaskState::Failed),
-            (4, TaskState::Cancelled),
-            (5, TaskState::Done)
-        ]
-    );
+    let ended: Vec<_> = ended.iter().map(|record| (record.task.0, record.state)).collect();
+    assert_eq!(ended, [(3, TaskState::Failed), (4, TaskState::Cancelled), (5, TaskState::Done)]);
 }
 
 #[test]
 fn open_ended_watch_covers_the_users_current_and_future_tasks() {
     let mut harness = Harness::new();
-    let (owner, carol) = (
-        harness.add_user(),
-        harness.connect(&peer(Role::Submitter, "carol")),
-    );
+    let (owner, carol) = (harness.add_user(), harness.connect(&peer(Role::Submitter, "carol")));
     // The owner (session 7) submits tasks 1 and 3. Carol (session 8) submits tasks 2 and 4.
     for sequence in 1..=2 {
         harness.submit_as(owner, 7, sequence, template(0), 1);
@@ -100,16 +70,10 @@ fn open_ended_watch_covers_the_users_current_and_future_tasks() {
     }
     harness.cancel(owner, &[(1, 4)]);
     for (link, expected) in [(owner, [1, 3]), (carol, [2, 4])] {
-        let outcomes = harness
-            .take_frames(link)
-            .into_iter()
-            .flat_map(|frame| match frame {
-                Frame::Outcomes(frame) => frame.outcomes,
-                _ => Vec::new(),
-            });
-        assert_eq!(
-            outcomes.map(|outcome| outcome.task.0).collect::<Vec<_>>(),
-            expected
-        );
+        let outcomes = harness.take_frames(link).into_iter().flat_map(|frame| match frame {
+            Frame::Outcomes(frame) => frame.outcomes,
+            _ => Vec::new(),
+        });
+        assert_eq!(outcomes.map(|outcome| outcome.task.0).collect::<Vec<_>>(), expected);
     }
 }

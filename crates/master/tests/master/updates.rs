@@ -13,10 +13,7 @@ fn failure_under_a_superseded_limit_uses_no_retry_even_after_a_restart() {
     let (mut harness, _, attempt) = Harness::with_attempt();
     update(
         &mut harness,
-        TaskChanges {
-            time_limit: Some(Some(Span::secs(7_200))),
-            ..TaskChanges::default()
-        },
+        TaskChanges { time_limit: Some(Some(Span::secs(7_200))), ..TaskChanges::default() },
         None,
     );
     let mut harness = harness.restart();
@@ -59,22 +56,10 @@ fn held_tasks_survive_a_restart_and_create_no_demand() {
 #[test]
 fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
     let mut harness = Harness::new();
-    let failure_limit = Some(FailureLimit {
-        command: 1,
-        tolerated: 0,
-        keeps_running: false,
-    });
+    let failure_limit = Some(FailureLimit { command: 1, tolerated: 0, keeps_running: false });
     let (user, worker) = (harness.add_user(), harness.add_worker("first", 1));
     // Submit 1 has five tasks and tolerates no failure. Submit 2 has two tasks and no limit.
-    harness.submit(
-        user,
-        1,
-        Template {
-            failure_limit,
-            ..template(0)
-        },
-        5,
-    );
+    harness.submit(user, 1, Template { failure_limit, ..template(0) }, 5);
     harness.submit(user, 2, template(0), 2);
 
     let first = harness.take_assigned(worker)[0];
@@ -84,42 +69,22 @@ fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
     assert_eq!(harness.outcomes().len(), 5);
 
     // The retry adds an eighth task, which must not be cancelled.
-    harness.receive(
-        user,
-        RetryTasks {
-            tasks: vec![(TaskId(1), None)],
-        },
-    );
+    harness.receive(user, RetryTasks { tasks: vec![(TaskId(1), None)] });
     harness.advance(Span::secs(30));
-    assert_eq!(
-        (harness.counts().submitted, harness.outcomes().len()),
-        (8, 5)
-    );
+    assert_eq!((harness.counts().submitted, harness.outcomes().len()), (8, 5));
 }
 
 #[test]
 fn resubmit_applies_only_the_options_that_differ_from_the_last_submit() {
     // `template(n)` allows `n` retries. The user submits with 0 retries and then raises the
     // priority. Resubmitting with 2 or 0 retries sets the retries, and keeps that priority.
-    let prioritised = TaskChanges {
-        priority: Some(5),
-        ..TaskChanges::default()
-    }
-    .update(&template(0));
+    let prioritised =
+        TaskChanges { priority: Some(5), ..TaskChanges::default() }.update(&template(0));
     let with_retries = TaskChanges::of(&template(2)).resubmit(&prioritised);
 
-    assert_eq!(
-        TaskChanges::of(&template(0)).resubmit(&prioritised),
-        prioritised
-    );
-    assert_eq!(
-        (with_retries.policy.priority, with_retries.policy.retries),
-        (5, 2)
-    );
-    assert_eq!(
-        TaskChanges::of(&template(0)).resubmit(&with_retries),
-        prioritised
-    );
+    assert_eq!(TaskChanges::of(&template(0)).resubmit(&prioritised), prioritised);
+    assert_eq!((with_retries.policy.priority, with_retries.policy.retries), (5, 2));
+    assert_eq!(TaskChanges::of(&template(0)).resubmit(&with_retries), prioritised);
 }
 
 /// Applies `changes` to all tasks. `Some(true)` puts them on hold, and `Some(false)` releases them.

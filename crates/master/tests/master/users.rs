@@ -36,14 +36,8 @@ fn a_submit_is_answered_only_after_it_is_durable() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 3);
-    let answer = Submitted {
-        sequence: 1,
-        result: Ok((TaskId(1), 3)),
-    };
-    assert_eq!(
-        harness.take_gated_frames(user),
-        [(Frame::from(answer), harness.lsn())]
-    );
+    let answer = Submitted { sequence: 1, result: Ok((TaskId(1), 3)) };
+    assert_eq!(harness.take_gated_frames(user), [(Frame::from(answer), harness.lsn())]);
     assert_eq!(harness.counts().waiting, 3);
 }
 
@@ -60,11 +54,7 @@ fn a_repeated_submit_adds_nothing_and_gets_the_same_answer() {
     let mut harness = harness.restart();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 3);
-    assert_eq!(
-        harness.take_frames(user),
-        answer,
-        "a restart keeps the answer"
-    );
+    assert_eq!(harness.take_frames(user), answer, "a restart keeps the answer");
     assert_eq!(harness.counts().submitted, 3);
     harness.submit(user, 2, template(0), 1);
     assert_eq!(harness.counts().submitted, 4);
@@ -83,10 +73,7 @@ fn tasks_are_assigned_only_after_their_submit_is_durable() {
         .position(|event| matches!(event, muster_master::MasterEvent::Submitted(_)));
     let submitted = submitted.expect("the submit is in the journal") as u64 + 1;
     for (frame, gate_lsn) in harness.take_gated_frames(worker) {
-        assert!(
-            gate_lsn.0 >= submitted,
-            "{frame:?} waits only for {gate_lsn}"
-        );
+        assert!(gate_lsn.0 >= submitted, "{frame:?} waits only for {gate_lsn}");
     }
 }
 
@@ -97,10 +84,7 @@ fn a_draining_master_accepts_and_assigns_nothing() {
     harness.input(Input::Drain);
     let user = harness.add_user();
     harness.submit(user, 9, template(0), 1);
-    let refused = Submitted {
-        sequence: 9,
-        result: Err(SubmitRefusal::Leaving),
-    };
+    let refused = Submitted { sequence: 9, result: Err(SubmitRefusal::Leaving) };
     assert_eq!(harness.take_frames(user), [Frame::from(refused)]);
     let worker = harness.add_worker("w1", 4);
     assert_eq!(harness.take_assigned(worker), []);
@@ -118,10 +102,7 @@ fn watcher_gets_each_outcome_once_with_the_unfinished_count() {
     for (attempt, remaining) in attempts.into_iter().zip([2, 1, 0]) {
         harness.succeed(worker, attempt);
         let (outcomes, unfinished) = take_outcomes(&mut harness, user);
-        assert_eq!(
-            (outcomes[0].task, outcomes.len(), unfinished),
-            (attempt.0, 1, Some(remaining))
-        );
+        assert_eq!((outcomes[0].task, outcomes.len(), unfinished), (attempt.0, 1, Some(remaining)));
         harness.deliver(user, &[attempt.0.0]);
     }
     assert_eq!(harness.counts().delivered, 3);
@@ -166,10 +147,7 @@ fn undelivered_outcomes_are_sent_again_after_a_restart() {
         let user = harness.add_user();
         harness.watch(user, &[(1, 2)]);
         let (outcomes, unfinished) = take_outcomes(&mut harness, user);
-        assert_eq!(
-            (outcomes.len(), outcomes[0].task, unfinished),
-            (1, TaskId(2), Some(0))
-        );
+        assert_eq!((outcomes.len(), outcomes[0].task, unfinished), (1, TaskId(2), Some(0)));
     }
     let user = harness.add_user();
     // Only task 2 counts: task 1 was already delivered, and task 99 does not exist.
@@ -194,17 +172,9 @@ fn a_watcher_that_acknowledges_nothing_gets_one_window_and_then_the_rest() {
         (OUTCOMES_OUT_MAX, Some(1_000)),
         "the watcher knows that more follow"
     );
-    assert!(
-        outcomes
-            .iter()
-            .all(|outcome| outcome.kind == OutcomeKind::Cancelled)
-    );
+    assert!(outcomes.iter().all(|outcome| outcome.kind == OutcomeKind::Cancelled));
     harness.tick();
-    assert_eq!(
-        take_outcomes(&mut harness, user).0.len(),
-        0,
-        "the window is full"
-    );
+    assert_eq!(take_outcomes(&mut harness, user).0.len(), 0, "the window is full");
     let received: Vec<u64> = outcomes.iter().map(|outcome| outcome.task.0).collect();
     for part in received.chunks(4_096) {
         harness.deliver(user, part);
@@ -238,12 +208,7 @@ fn cancel_covers_waiting_leased_and_downloading_tasks() {
         harness.take_frames(user),
         [Frame::from(muster_proto::wire::Cancelled { count: 3 })]
     );
-    assert!(
-        harness
-            .outcomes()
-            .iter()
-            .all(|outcome| outcome.kind == OutcomeKind::Cancelled)
-    );
+    assert!(harness.outcomes().iter().all(|outcome| outcome.kind == OutcomeKind::Cancelled));
     harness.finish_fetch(worker, 1, FetchResult::Stored);
     harness.succeed(worker, attempts[1]);
     assert_eq!(
@@ -270,11 +235,7 @@ fn overlapping_and_reversed_ranges_name_each_task_once() {
         Frame::Outcomes(outcomes) => Some(outcomes.open),
         _ => None,
     });
-    assert_eq!(
-        unfinished.next_back(),
-        Some(2),
-        "tasks 1 and 6 are unfinished"
-    );
+    assert_eq!(unfinished.next_back(), Some(2), "tasks 1 and 6 are unfinished");
     assert_eq!(harness.outcomes().len(), 4);
 }
 
@@ -286,11 +247,7 @@ fn unreferenced_files_are_deleted() {
     assert_eq!(harness.deleted_files, []);
     let user = harness.add_user();
     harness.deliver(user, &[1]);
-    assert_eq!(
-        harness.deleted_files,
-        [],
-        "the output is kept just after its delivery"
-    );
+    assert_eq!(harness.deleted_files, [], "the output is kept just after its delivery");
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.deleted_files, [], "the output is still cached");
     harness.advance(muster_proto::limits::OUTPUT_CACHE_AGE_MAX);
@@ -329,10 +286,7 @@ fn the_history_of_a_task_outlives_the_delivery_of_its_outcome() {
         explanations[0].contains("ended: failed: it ended with exit code 1"),
         "{explanations:?}"
     );
-    assert!(
-        explanations[1].contains("ended: done in"),
-        "{explanations:?}"
-    );
+    assert!(explanations[1].contains("ended: done in"), "{explanations:?}");
 }
 
 #[test]
@@ -344,10 +298,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
     harness.receive(user, Status {});
     assert_eq!(harness.take_frames(user), [], "the foreman is asked first");
     let child_site = StatusReply::default().site(peer(Role::Foreman, "f2"));
-    let cache = CacheStatus {
-        hits: 9,
-        ..CacheStatus::default()
-    };
+    let cache = CacheStatus { hits: 9, ..CacheStatus::default() };
     harness.receive(
         foreman,
         StatusReply {
@@ -361,16 +312,11 @@ fn a_status_lists_the_sites_that_foremen_report() {
     let Some(Frame::StatusReply(reply)) = harness.take_frames(user).pop() else {
         panic!("no status")
     };
-    let sites: Vec<_> = reply
-        .sites
-        .iter()
-        .map(|site| (site.peer.name.as_str(), site.cache.hits))
-        .collect();
+    let sites: Vec<_> =
+        reply.sites.iter().map(|site| (site.peer.name.as_str(), site.cache.hits)).collect();
     assert_eq!(sites, [("f1", 9), ("f2", 0)]);
-    let has_note = reply
-        .notes
-        .iter()
-        .any(|note| note.to_string().ends_with("f1: its disk is full"));
+    let has_note =
+        reply.notes.iter().any(|note| note.to_string().ends_with("f1: its disk is full"));
     assert!(has_note, "{:?}", reply.notes);
 }
 
@@ -378,11 +324,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
 fn a_submitter_touches_only_tasks_of_their_own() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
-    let person = |role, name: &str| Peer {
-        role,
-        site: "people".to_owned(),
-        name: name.to_owned(),
-    };
+    let person = |role, name: &str| Peer { role, site: "people".to_owned(), name: name.to_owned() };
     let carol = harness.connect(&person(Role::Submitter, "carol"));
     let dave = harness.connect(&person(Role::Submitter, "dave"));
     // Carol (session 11) submits tasks 3 to 5, and Dave (session 12) submits task 6.
@@ -394,10 +336,7 @@ fn a_submitter_touches_only_tasks_of_their_own() {
     harness.take_frames(dave);
     harness.cancel(dave, &[(1, 6)]);
     harness.tick();
-    assert_eq!(
-        harness.take_frames(dave),
-        [Frame::from(Cancelled { count: 1 })]
-    );
+    assert_eq!(harness.take_frames(dave), [Frame::from(Cancelled { count: 1 })]);
     harness.watch(dave, &[(1, 6)]);
     let (outcomes, unfinished) = take_outcomes(&mut harness, dave);
     let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
@@ -405,10 +344,7 @@ fn a_submitter_touches_only_tasks_of_their_own() {
     let owner = harness.connect(&person(Role::User, "olga"));
     harness.cancel(owner, &[(1, 6)]);
     harness.tick();
-    assert_eq!(
-        harness.take_frames(owner),
-        [Frame::from(Cancelled { count: 5 })]
-    );
+    assert_eq!(harness.take_frames(owner), [Frame::from(Cancelled { count: 5 })]);
 }
 
 #[test]
@@ -425,10 +361,7 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         person: None,
     };
     harness.receive(user, find);
-    let request = harness
-        .take_frames(foreman)
-        .pop()
-        .expect("the foreman gets the request");
+    let request = harness.take_frames(foreman).pop().expect("the foreman gets the request");
     // Wire version 1 has no `FindData`, so an old foreman receives `ReadOutput` instead.
     let legacy_frame = {
         let mut bytes = Vec::new();
@@ -443,8 +376,5 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
     let (ask, seen) = (read.ask, Err(OutputUnavailable::Waiting));
     harness.receive(foreman, ReadOutputReply { ask, seen });
     let found = Err(DataUnavailable::NotOffered);
-    assert_eq!(
-        harness.take_frames(user),
-        [Frame::from(FoundData { ask: 7, found })]
-    );
+    assert_eq!(harness.take_frames(user), [Frame::from(FoundData { ask: 7, found })]);
 }

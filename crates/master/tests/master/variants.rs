@@ -22,9 +22,7 @@ use crate::harness::{Harness, TaskAttempt, ran, template};
 const MIB: u64 = 1 << 20;
 
 fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_level: u8) {
-    let features = (2..=processor_level)
-        .map(|level| format!("{PROCESSOR}{level}"))
-        .collect();
+    let features = (2..=processor_level).map(|level| format!("{PROCESSOR}{level}")).collect();
     let (host, shapes) = (String::new(), vec![(shape, 1)]);
     harness.receive(
         worker,
@@ -50,10 +48,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
 }
 
 fn with_memory(cores: u32, mib: u64) -> Resources {
-    Resources {
-        memory_bytes: mib * MIB,
-        ..Resources::cores(cores)
-    }
+    Resources { memory_bytes: mib * MIB, ..Resources::cores(cores) }
 }
 
 /// Returns the result of a task that ran for a minute and used `mib` MiB of memory.
@@ -96,43 +91,22 @@ fn allocation_follows_measured_memory_and_grows_when_exceeded() {
     for _ in 0..4 {
         let assigned = harness.take_assigned(worker);
         assert_eq!(assigned.len(), 1, "the worker has memory for only one task");
-        harness.end(
-            worker,
-            assigned[0],
-            AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
-        );
+        harness.end(worker, assigned[0], AttemptEnd::Ran(result_with_memory(Ok(()), 100)));
     }
     let fifth = harness.take_assigned(worker)[0];
-    harness.end(
-        worker,
-        fifth,
-        AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
-    );
+    harness.end(worker, fifth, AttemptEnd::Ran(result_with_memory(Ok(()), 100)));
     let frames = harness.take_frames(worker);
     // The request drops from 800 MiB to just above the measured 100 MiB.
     let sent = templates(&frames);
-    assert_eq!(
-        sent.last().map(|sent| sent.resources.memory_bytes),
-        Some(104 * MIB)
-    );
+    assert_eq!(sent.last().map(|sent| sent.resources.memory_bytes), Some(104 * MIB));
     let running = assigned(&frames);
     assert_eq!(running.len(), 8, "one task runs on each core");
-    let out_of_memory = Failure::Exhausted {
-        resource: Resource::Memory,
-        measured: 110 * MIB,
-        limit: 104 * MIB,
-    };
-    harness.end(
-        worker,
-        running[0],
-        AttemptEnd::Ran(result_with_memory(Err(out_of_memory), 110)),
-    );
+    let out_of_memory =
+        Failure::Exhausted { resource: Resource::Memory, measured: 110 * MIB, limit: 104 * MIB };
+    harness.end(worker, running[0], AttemptEnd::Ran(result_with_memory(Err(out_of_memory), 110)));
     // The second try gets twice the memory.
     let larger = templates(&harness.take_frames(worker));
-    assert_eq!(
-        larger.last().map(|sent| sent.resources.memory_bytes),
-        Some(208 * MIB)
-    );
+    assert_eq!(larger.last().map(|sent| sent.resources.memory_bytes), Some(208 * MIB));
     assert!(harness.outcomes().iter().all(|outcome| outcome.is_done()));
 }
 
@@ -157,10 +131,7 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         if attempts == 2 {
             let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));
             let sent = templates(&[old_frames, new_frames].concat());
-            assert_eq!(
-                sent.last().expect("a template was sent").features,
-                ["x86-64-v3"]
-            );
+            assert_eq!(sent.last().expect("a template was sent").features, ["x86-64-v3"]);
         }
         // With one attempt the task has failed. With two it has no outcome yet.
         assert_eq!(harness.outcomes().len(), 2 - attempts);
@@ -173,18 +144,9 @@ fn no_template_number_is_used_again_after_a_restart() {
     for _ in 0..3 {
         let worker = harness.add_worker("w1", 1);
         offer(&mut harness, worker, with_memory(1, 1_000), 0);
-        harness.submit_tasks(
-            Template {
-                resources: with_memory(1, 40),
-                ..template(0)
-            },
-            1,
-        );
-        let out_of_memory = Failure::Exhausted {
-            resource: Resource::Memory,
-            measured: 60 * MIB,
-            limit: 40 * MIB,
-        };
+        harness.submit_tasks(Template { resources: with_memory(1, 40), ..template(0) }, 1);
+        let out_of_memory =
+            Failure::Exhausted { resource: Resource::Memory, measured: 60 * MIB, limit: 40 * MIB };
         for result in [Err(out_of_memory), Ok(())] {
             let Some((Frame::Assign(assign), gate)) = harness
                 .take_gated_frames(worker)
@@ -196,9 +158,7 @@ fn no_template_number_is_used_again_after_a_restart() {
             let task = &assign.tasks[0];
             // The frame is sent only once the journal is durable up to the record `gate`.
             let mut durable = muster_master::DurableState::default();
-            harness.journal[..gate.0 as usize]
-                .iter()
-                .for_each(|event| durable.apply(event));
+            harness.journal[..gate.0 as usize].iter().for_each(|event| durable.apply(event));
             assert_eq!(
                 durable.template_count, task.template.0,
                 "the template number is durable before the assignment is sent"
@@ -221,26 +181,14 @@ fn allocation_does_not_affect_another_submit_with_the_same_request() {
     let mut plain = template(0);
     plain.resources = with_memory(1, 800);
     let allocation = AllocationMode::Max;
-    harness.submit_tasks(
-        Template {
-            allocation,
-            ..plain.clone()
-        },
-        6,
-    );
-    plain
-        .environment
-        .push(("WORD".to_owned(), "other".to_owned()));
+    harness.submit_tasks(Template { allocation, ..plain.clone() }, 6);
+    plain.environment.push(("WORD".to_owned(), "other".to_owned()));
     harness.submit_tasks(plain.clone(), 1);
     let worker = harness.add_worker("w1", 1);
     offer(&mut harness, worker, with_memory(8, 1_000), 0);
     for _ in 0..5 {
         let assigned = harness.take_assigned(worker);
-        harness.end(
-            worker,
-            assigned[0],
-            AttemptEnd::Ran(result_with_memory(Ok(()), 100)),
-        );
+        harness.end(worker, assigned[0], AttemptEnd::Ran(result_with_memory(Ok(()), 100)));
     }
     let frames = harness.take_frames(worker);
     // The sixth task has shrunk, so it fits beside the plain task, which still requests 800 MiB.
@@ -254,13 +202,7 @@ fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
     let (old, new) = (harness.add_worker("old", 0), harness.add_worker("new", 0));
     offer(&mut harness, old, with_memory(1, 8_000), 2);
     offer(&mut harness, new, with_memory(1, 1_500), 3);
-    harness.submit_tasks(
-        Template {
-            resources: with_memory(1, 1_000),
-            ..template(0)
-        },
-        1,
-    );
+    harness.submit_tasks(Template { resources: with_memory(1, 1_000), ..template(0) }, 1);
     let attempt = harness.take_assigned(old)[0];
     let mut illegal = result_with_memory(Err(Failure::Signal(4)), 1);
     Arc::make_mut(&mut illegal).measured.processor_level = 2;
@@ -292,11 +234,7 @@ fn a_second_try_gets_more_at_a_worker_that_is_smaller_than_the_request() {
     );
     for _ in 0..5 {
         let attempt = harness.take_assigned(large)[0];
-        harness.end(
-            large,
-            attempt,
-            AttemptEnd::Ran(result_with_memory(Ok(()), 128)),
-        );
+        harness.end(large, attempt, AttemptEnd::Ran(result_with_memory(Ok(()), 128)));
     }
     // The large worker withdraws. The small one has less than the submitted 8,000 MiB, but enough
     // to double the measured 128 MiB.
@@ -316,11 +254,7 @@ fn a_second_try_counts_for_the_limit_of_its_submit() {
     let worker = harness.add_worker("w1", 0);
     offer(&mut harness, worker, with_memory(4, 8_000), 2);
     harness.submit_tasks(
-        Template {
-            resources: with_memory(1, 1_000),
-            running_max: Some(1),
-            ..template(0)
-        },
+        Template { resources: with_memory(1, 1_000), running_max: Some(1), ..template(0) },
         3,
     );
     let attempt = harness.take_assigned(worker)[0];
@@ -333,23 +267,13 @@ fn a_second_try_counts_for_the_limit_of_its_submit() {
 #[test]
 fn a_late_result_gives_a_second_try_to_a_task_that_waits_already() {
     let mut harness = Harness::new();
-    harness.submit_tasks(
-        Template {
-            resources: with_memory(1, 1_000),
-            ..template(0)
-        },
-        1,
-    );
+    harness.submit_tasks(Template { resources: with_memory(1, 1_000), ..template(0) }, 1);
     let mut harness = harness.restart();
     let worker = harness.connect(&crate::harness::peer(muster_proto::Role::Worker, "w1"));
     offer(&mut harness, worker, with_memory(1, 8_000), 2);
 
     // The restarted master has queued task 1 again when the result of its first attempt arrives.
-    harness.end(
-        worker,
-        muster_testkit::samples::first(1),
-        out_of_memory_at(1_000),
-    );
+    harness.end(worker, muster_testkit::samples::first(1), out_of_memory_at(1_000));
     harness.list_held(worker, &[]);
     harness.tick();
 
@@ -367,11 +291,5 @@ fn out_of_memory_at(mib: u64) -> AttemptEnd {
 
 /// Returns the memory request of the last template sent to a worker, in MiB.
 fn last_assigned_memory(harness: &mut Harness, worker: LinkId) -> Option<u64> {
-    Some(
-        templates(&harness.take_frames(worker))
-            .pop()?
-            .resources
-            .memory_bytes
-            / MIB,
-    )
+    Some(templates(&harness.take_frames(worker)).pop()?.resources.memory_bytes / MIB)
 }

@@ -14,23 +14,11 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
     // Each category has its own queue, so tasks 1 to 200 fill 20 queues.
     for number in 0..20 {
         let category = format!("step{number}");
-        harness.submit_tasks(
-            Template {
-                category,
-                ..template(0)
-            },
-            10,
-        );
+        harness.submit_tasks(Template { category, ..template(0) }, 10);
     }
     // Tasks 201 to 203 are blocked, because the only worker has one core.
     let resources = Resources::cores(64);
-    harness.submit_tasks(
-        Template {
-            resources,
-            ..template(0)
-        },
-        3,
-    );
+    harness.submit_tasks(Template { resources, ..template(0) }, 3);
 
     let queues = queues(&mut harness);
 
@@ -39,14 +27,8 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
         9,
         "the first eight queues and the blocked queue are listed: {queues:?}"
     );
-    let (first, wait) = queues[8]
-        .reason
-        .wait()
-        .expect("the queue has a wait reason");
-    assert_eq!(
-        (first, queues[8].tasks, queues[8].is_blocked),
-        (TaskId(201), 3, true)
-    );
+    let (first, wait) = queues[8].reason.wait().expect("the queue has a wait reason");
+    assert_eq!((first, queues[8].tasks, queues[8].is_blocked), (TaskId(201), 3, true));
     assert!(
         matches!(wait.cause, WaitCause::NothingFits { request, nearest: Some(_) } if request == resources),
         "{wait:?}"

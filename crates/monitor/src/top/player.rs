@@ -66,9 +66,7 @@ impl Player {
             match timeout(Duration::from_millis(FRAME_MS), keys.recv()).await {
                 Err(_) if is_paused => {}
                 Err(_) => {
-                    at_ms = at_ms
-                        .saturating_add(FRAME_MS.saturating_mul(speed))
-                        .min(self.length_ms)
+                    at_ms = at_ms.saturating_add(FRAME_MS.saturating_mul(speed)).min(self.length_ms)
                 }
                 Ok(None) => return Ok(()),
                 Ok(Some(key)) if view.handle_quit_key(key) => return Ok(()),
@@ -90,20 +88,14 @@ impl Player {
         let lines = read_events(&self.path)?.filter_map(|event| {
             let elapsed = seconds(event.at_ms()?.saturating_sub(self.begin_ms) as f64 / 1e3);
             let description = match event {
-                Event::TasksStarted {
-                    site, name, ids, ..
-                } => ids
-                    .contains(&task_id)
-                    .then(|| format!("handed to {site}/{name}")),
+                Event::TasksStarted { site, name, ids, .. } => {
+                    ids.contains(&task_id).then(|| format!("handed to {site}/{name}"))
+                }
                 Event::AttemptRepeated { task, cause, .. } => {
                     (task == task_id).then(|| format!("repeated: {cause}"))
                 }
                 Event::TaskEnded(record) => (record.task == task_id).then(|| {
-                    format!(
-                        "{}: {}",
-                        record.state.as_str(),
-                        record.shown_command().join(" ")
-                    )
+                    format!("{}: {}", record.state.as_str(), record.shown_command().join(" "))
                 }),
                 Event::TasksSubmitted { .. }
                 | Event::SlotsChanged { .. }
@@ -121,9 +113,7 @@ impl Player {
 }
 
 fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
-    let lines = BufReader::new(File::open(path)?)
-        .lines()
-        .map_while(Result::ok);
+    let lines = BufReader::new(File::open(path)?).lines().map_while(Result::ok);
     Ok(lines.filter_map(|line| parse_event(&line)))
 }
 

@@ -50,12 +50,7 @@ impl View {
             Page::Log => draw_lines(
                 frame,
                 body,
-                &self
-                    .task
-                    .record
-                    .as_ref()
-                    .map(stderr_lines)
-                    .unwrap_or_default(),
+                &self.task.record.as_ref().map(stderr_lines).unwrap_or_default(),
             ),
             Page::Help => draw_lines(frame, body, &HELP.map(str::to_owned)),
         }
@@ -74,20 +69,11 @@ impl View {
         // List submits with unfinished tasks first.
         submits.sort_by_key(|submit| submit.open == 0);
         let submits = submits.into_iter().take(usize::from(area.height / 4));
-        let reasons = tables::wait_reasons(project)
-            .into_iter()
-            .take(REASONS_SHOWN);
+        let reasons = tables::wait_reasons(project).into_iter().take(REASONS_SHOWN);
         let reasons = reasons.map(|reason| {
-            format!(
-                "{} {}: {}",
-                count(reason.tasks),
-                reason.phase.label(),
-                reason.why
-            )
+            format!("{} {}: {}", count(reason.tasks), reason.phase.label(), reason.why)
         });
-        let lines = submits
-            .map(|submit| submit_line(project, submit))
-            .chain(reasons);
+        let lines = submits.map(|submit| submit_line(project, submit)).chain(reasons);
         let lines: Vec<Line<'_>> = lines.map(|line| Line::raw(escape_control(&line))).collect();
         let [top, bottom] = Layout::vertical([Length(height_of(&lines)), Min(2)]).areas(area);
         frame.render_widget(Paragraph::new(lines), top);
@@ -112,9 +98,7 @@ impl View {
             let (used, shape) = (worker.used, worker.shape);
             [
                 format!("{}/{}", worker.key.site, worker.key.name),
-                pool_of_worker(&worker.key.name)
-                    .unwrap_or_default()
-                    .to_owned(),
+                pool_of_worker(&worker.key.name).unwrap_or_default().to_owned(),
                 worker.batch_job.clone(),
                 format!(
                     "{} of {}",
@@ -126,14 +110,9 @@ impl View {
                 count(worker.running().count() as u64),
             ]
         });
-        let notes = self
-            .workers
-            .iter()
-            .flat_map(|page| &page.notes)
-            .take(WARNINGS_SHOWN);
-        let notes: Vec<Line<'_>> = notes
-            .map(|note| Line::raw(escape_control(&note.to_string())))
-            .collect();
+        let notes = self.workers.iter().flat_map(|page| &page.notes).take(WARNINGS_SHOWN);
+        let notes: Vec<Line<'_>> =
+            notes.map(|note| Line::raw(escape_control(&note.to_string()))).collect();
         let [top, bottom] = Layout::vertical([Length(height_of(&notes)), Min(2)]).areas(area);
         frame.render_widget(Paragraph::new(notes), top);
         let columns = [
@@ -150,11 +129,7 @@ impl View {
 
     fn draw_worker(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let Some(worker) = self.worker() else {
-            return draw_lines(
-                frame,
-                area,
-                &["The worker is no longer connected.".to_owned()],
-            );
+            return draw_lines(frame, area, &["The worker is no longer connected.".to_owned()]);
         };
         let table = tables::workers([worker]);
         let facts = table
@@ -167,17 +142,9 @@ impl View {
         let rows = self.worker_tasks().into_iter().map(|task| {
             let phase = task.run_time.map_or("staging", |_| "running");
             let time = task.run_time.map(|time| seconds(time.as_secs_f64()));
-            [
-                task.task.0.to_string(),
-                phase.to_owned(),
-                time.unwrap_or_default(),
-            ]
+            [task.task.0.to_string(), phase.to_owned(), time.unwrap_or_default()]
         });
-        let columns = [
-            ("task", Length(12)),
-            ("phase", Length(9)),
-            ("run time", Min(9)),
-        ];
+        let columns = [("task", Length(12)), ("phase", Length(9)), ("run time", Min(9))];
         self.draw_table(frame, bottom, columns, rows.collect());
     }
 
@@ -207,17 +174,11 @@ impl View {
 
     fn draw_failed(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let rows = self.failed_tasks().map(|record| {
-            let failure = record
-                .failure
-                .as_ref()
-                .map(describe_failure)
-                .unwrap_or_default();
+            let failure = record.failure.as_ref().map(describe_failure).unwrap_or_default();
             [
                 record.task.0.to_string(),
                 place_of(record),
-                record
-                    .retried_as
-                    .map_or(failure, |retry| format!("retried as {retry}")),
+                record.retried_as.map_or(failure, |retry| format!("retried as {retry}")),
                 record.shown_command().join(" "),
                 record.error_message(),
             ]
@@ -265,9 +226,7 @@ impl View {
         rows: Vec<[String; N]>,
     ) {
         let header = Row::new(columns.map(|(name, _)| name));
-        let rows = rows
-            .into_iter()
-            .map(|cells| Row::new(cells.map(|cell| escape_control(&cell))));
+        let rows = rows.into_iter().map(|cells| Row::new(cells.map(|cell| escape_control(&cell))));
         let table = Table::new(rows, columns.map(|(_, width)| width))
             .header(header.style(Style::new().add_modifier(Modifier::UNDERLINED)))
             .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
@@ -277,21 +236,11 @@ impl View {
 
 /// Returns the header lines: the project's name, progress, task counts and warnings.
 fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
-    let bold = |text: &str| {
-        Line::styled(
-            escape_control(text),
-            Style::new().add_modifier(Modifier::BOLD),
-        )
-    };
-    let state = project
-        .last_error
-        .as_ref()
-        .map(|error| format!("no answer: {error}"));
-    let mut lines = vec![bold(&format!(
-        "{}: {}",
-        project.name,
-        state.unwrap_or_else(|| project.progress())
-    ))];
+    let bold =
+        |text: &str| Line::styled(escape_control(text), Style::new().add_modifier(Modifier::BOLD));
+    let state = project.last_error.as_ref().map(|error| format!("no answer: {error}"));
+    let mut lines =
+        vec![bold(&format!("{}: {}", project.name, state.unwrap_or_else(|| project.progress())))];
     let mut counts = describe_phases(&project.phases());
     // If the counts are too wide, break the line at the last comma that fits.
     if let Some(at) = counts.get(..width).and_then(|fitting| fitting.rfind(", ")) {
@@ -305,27 +254,14 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
             .flat_map(|note| wrap(&note.with_remedy(), width))
             .map(|line| bold(&line)),
     );
-    let losses = project
-        .overview
-        .status
-        .losses
-        .iter()
-        .filter(|(_, lost)| *lost > 0);
-    let lost: Vec<String> = losses
-        .map(|(cause, lost)| format!("{lost} {cause}"))
-        .collect();
+    let losses = project.overview.status.losses.iter().filter(|(_, lost)| *lost > 0);
+    let lost: Vec<String> = losses.map(|(cause, lost)| format!("{lost} {cause}")).collect();
     lines.extend((!lost.is_empty()).then(|| {
-        Line::raw(escape_control(&format!(
-            "attempts lost and repeated: {}",
-            lost.join(", ")
-        )))
+        Line::raw(escape_control(&format!("attempts lost and repeated: {}", lost.join(", "))))
     }));
     // Get the length of the load history by asking for it as a single time step.
     let history_s = Steps::of(project, None, 1).map_or(0.0, |steps| steps.step_ms as f64 / 1e3);
-    lines.push(Line::raw(format!(
-        "running tasks, over {}:",
-        seconds(history_s)
-    )));
+    lines.push(Line::raw(format!("running tasks, over {}:", seconds(history_s))));
     lines
 }
 
@@ -333,27 +269,16 @@ fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
     let total = tables::task_count_of(submit);
     let ended = total.saturating_sub(submit.open);
     let bar = "#".repeat((share(ended as f64, total as f64) * BAR_WIDTH as f64) as usize);
-    let command = submit
-        .ranges
-        .first()
-        .and_then(|(first, _)| project.commands.get(first));
-    let (end, command) = (
-        tables::describe_end(project, submit),
-        command.map_or("", String::as_str),
-    );
-    format!(
-        "[{bar:BAR_WIDTH$}] {ended}/{total}, {end}; {}: {command}",
-        submit.person
-    )
+    let command = submit.ranges.first().and_then(|(first, _)| project.commands.get(first));
+    let (end, command) =
+        (tables::describe_end(project, submit), command.map_or("", String::as_str));
+    format!("[{bar:BAR_WIDTH$}] {ended}/{total}, {end}; {}: {command}", submit.person)
 }
 
 /// Returns a title followed by the tail of the task's stderr.
 fn stderr_lines(task: &TaskRecord) -> Vec<String> {
     let title = format!("the last lines of {}:", task.task);
-    [title]
-        .into_iter()
-        .chain(task.stderr.lines().map(str::to_owned))
-        .collect()
+    [title].into_iter().chain(task.stderr.lines().map(str::to_owned)).collect()
 }
 
 /// Wraps `text` at word boundaries, so that the advice at the end of a warning is not cut off.
@@ -374,10 +299,7 @@ fn height_of(lines: &[Line<'_>]) -> u16 {
 }
 
 fn draw_lines(frame: &mut Frame<'_>, area: Rect, lines: &[String]) {
-    let lines: Vec<Line<'_>> = lines
-        .iter()
-        .map(|line| Line::raw(escape_control(line)))
-        .collect();
+    let lines: Vec<Line<'_>> = lines.iter().map(|line| Line::raw(escape_control(line))).collect();
     frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), area);
 }
 

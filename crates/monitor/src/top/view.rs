@@ -124,10 +124,7 @@ impl View {
                 Sort::Name => Sort::Size,
             };
         } else if is_one_of("l") && self.page == Page::Failed {
-            let record = self
-                .failed_tasks()
-                .nth(self.row.selected().unwrap_or(0))
-                .cloned();
+            let record = self.failed_tasks().nth(self.row.selected().unwrap_or(0)).cloned();
             self.task.record = record;
             self.open(Page::Log);
         } else if is_one_of("/") {
@@ -201,9 +198,8 @@ impl View {
     /// The workers that pass the filter, in the chosen order.
     pub fn workers(&self) -> Vec<&WorkerInfo> {
         let all = self.workers.iter().flat_map(|page| &page.workers);
-        let mut workers: Vec<&WorkerInfo> = all
-            .filter(|worker| worker_matches(worker, &self.filter))
-            .collect();
+        let mut workers: Vec<&WorkerInfo> =
+            all.filter(|worker| worker_matches(worker, &self.filter)).collect();
         match self.sort {
             Sort::Size => workers.sort_by_key(|worker| Reverse(worker.shape.cores_milli)),
             Sort::Used => workers.sort_by_key(|worker| Reverse(worker.used.cores_milli)),
@@ -220,10 +216,7 @@ impl View {
 
     /// Returns the selected worker's tasks, longest-running first.
     pub fn worker_tasks(&self) -> Vec<WorkerTask> {
-        let mut tasks = self
-            .worker()
-            .map(|worker| worker.tasks.clone())
-            .unwrap_or_default();
+        let mut tasks = self.worker().map(|worker| worker.tasks.clone()).unwrap_or_default();
         tasks.sort_by_key(|task| (Reverse(task.run_time.unwrap_or(Span::ZERO)), task.task));
         tasks
     }
@@ -233,13 +226,8 @@ impl View {
     pub fn links(&self) -> Vec<&LinkStatus> {
         let matches_filter =
             |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
-        let mut links: Vec<&LinkStatus> = self
-            .project
-            .status
-            .links
-            .iter()
-            .filter(matches_filter)
-            .collect();
+        let mut links: Vec<&LinkStatus> =
+            self.project.status.links.iter().filter(matches_filter).collect();
         match self.sort {
             Sort::Size => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
             Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
@@ -276,20 +264,14 @@ mod tests {
     fn screen(view: &mut View) -> String {
         let mut terminal =
             Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
-        terminal
-            .draw(|frame| view.draw(frame))
-            .expect("the test backend cannot fail");
+        terminal.draw(|frame| view.draw(frame)).expect("the test backend cannot fail");
         terminal.backend().to_string()
     }
 
     #[test]
     fn screen_shows_workers_and_failures_without_control_characters() {
         let link = |name: &str, slots| LinkStatus {
-            peer: Peer {
-                role: Role::Worker,
-                site: "campus".to_owned(),
-                name: name.to_owned(),
-            },
+            peer: Peer { role: Role::Worker, site: "campus".to_owned(), name: name.to_owned() },
             is_below: true,
             slots,
             leased: 1,
@@ -299,9 +281,7 @@ mod tests {
         };
         let mut status = StatusReply {
             links: vec![link("b", 4), link("a\u{1b}[2J", 8)],
-            notes: vec![muster_proto::reason::Sentence::cut_text(
-                "campus/c: no answer for 2 s",
-            )],
+            notes: vec![muster_proto::reason::Sentence::cut_text("campus/c: no answer for 2 s")],
             ..StatusReply::default()
         };
         (status.tasks.waiting, status.failed) = (12, 3);
@@ -319,35 +299,24 @@ mod tests {
         assert!(positions[0] < positions[1], "the largest worker is first");
         view.press(KeyCode::Char('?'));
         assert!(screen(&mut view).contains("Ctrl-C"));
-        assert!(
-            !view.handle_quit_key(KeyCode::Esc),
-            "Esc leaves the help page"
-        );
+        assert!(!view.handle_quit_key(KeyCode::Esc), "Esc leaves the help page");
         // The first `/` starts editing. After Backspace the filter is `s/b`, as in `campus/b`.
         for key in ['/', 's', '/', 'b', 'q'] {
-            assert!(
-                !view.handle_quit_key(KeyCode::Char(key)),
-                "typing a filter does not quit"
-            );
+            assert!(!view.handle_quit_key(KeyCode::Char(key)), "typing a filter does not quit");
             view.press(KeyCode::Char(key));
         }
         view.press(KeyCode::Backspace);
         view.press(KeyCode::Enter);
         let text = screen(&mut view);
-        assert!(
-            !text.contains("campus/a") && text.contains("campus/b"),
-            "{text}"
-        );
+        assert!(!text.contains("campus/a") && text.contains("campus/b"), "{text}");
         assert!(!view.handle_quit_key(KeyCode::Esc), "Esc clears the filter");
         assert!(view.handle_quit_key(KeyCode::Esc));
     }
 
     #[test]
     fn enter_opens_worker_then_longest_task_and_esc_returns() {
-        let task = |task, seconds| WorkerTask {
-            task: TaskId(task),
-            run_time: Some(Span::secs(seconds)),
-        };
+        let task =
+            |task, seconds| WorkerTask { task: TaskId(task), run_time: Some(Span::secs(seconds)) };
         let worker = WorkerInfo {
             key: WorkerKey {
                 site: "campus".to_owned(),

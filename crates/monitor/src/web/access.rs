@@ -41,13 +41,9 @@ impl Access {
             Some(token) => token,
             None => random_token().map_err(SystemError)?,
         };
-        let sanitized_name = project.chars().map(|character| {
-            if character.is_ascii_alphanumeric() {
-                character
-            } else {
-                '-'
-            }
-        });
+        let sanitized_name = project
+            .chars()
+            .map(|character| if character.is_ascii_alphanumeric() { character } else { '-' });
         Ok(Access {
             token,
             cookie: format!("muster-{}", sanitized_name.collect::<String>()),
@@ -62,19 +58,13 @@ impl Access {
 
     /// Returns the header value that stores the token in a browser cookie.
     pub fn cookie(&self) -> String {
-        format!(
-            "{}={}; Path=/; HttpOnly; SameSite=Strict",
-            self.cookie, self.token
-        )
+        format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.token)
     }
 
     /// Returns whether a URL's query string contains the correct token.
     pub fn has_token_in_query(&self, query: Option<&str>) -> bool {
         let mut parts = query.unwrap_or_default().split('&');
-        parts.any(|part| {
-            part.strip_prefix("token=")
-                .is_some_and(|token| self.is_token(token))
-        })
+        parts.any(|part| part.strip_prefix("token=").is_some_and(|token| self.is_token(token)))
     }
 
     /// Checks the headers of a request.
@@ -89,14 +79,9 @@ impl Access {
             return Err(AccessRefusal::Alien);
         }
         let bearer = header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
-        let mut cookies = headers
-            .get_all(COOKIE)
-            .iter()
-            .filter_map(|value| value.to_str().ok());
+        let mut cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
         let has_cookie = cookies.any(|cookies| {
-            let mut cookies = cookies
-                .split(';')
-                .filter_map(|cookie| cookie.trim().split_once('='));
+            let mut cookies = cookies.split(';').filter_map(|cookie| cookie.trim().split_once('='));
             cookies.any(|(name, value)| name == self.cookie && self.is_token(value))
         });
         if has_cookie || bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
@@ -183,30 +168,17 @@ mod tests {
         assert_eq!(
             check(
                 "127.0.0.1:80",
-                &[
-                    ("host", "localhost:80"),
-                    ("authorization", "Bearer 0123456789abcdef")
-                ]
+                &[("host", "localhost:80"), ("authorization", "Bearer 0123456789abcdef")]
             ),
             Ok(())
         );
+        assert_eq!(check("127.0.0.1:80", &[local_host]), Err(AccessRefusal::NoToken));
         assert_eq!(
-            check("127.0.0.1:80", &[local_host]),
-            Err(AccessRefusal::NoToken)
-        );
-        assert_eq!(
-            check(
-                "127.0.0.1:80",
-                &[local_host, ("cookie", "muster-p-1=0123456789abcdee")]
-            ),
+            check("127.0.0.1:80", &[local_host, ("cookie", "muster-p-1=0123456789abcdee")]),
             Err(AccessRefusal::NoToken)
         );
         for host in ["127.0.0.1:9000", "localhost", "[::1]", "[::1]:9000"] {
-            assert_eq!(
-                check("127.0.0.1:80", &[("host", host), cookie]),
-                Ok(()),
-                "{host}"
-            );
+            assert_eq!(check("127.0.0.1:80", &[("host", host), cookie]), Ok(()), "{host}");
         }
         for host in ["evil.example:80", "10.0.0.1:80", ""] {
             assert_eq!(
@@ -216,15 +188,9 @@ mod tests {
             );
         }
         assert_eq!(
-            check(
-                "127.0.0.1:80",
-                &[local_host, cookie, ("origin", "http://evil.example")]
-            ),
+            check("127.0.0.1:80", &[local_host, cookie, ("origin", "http://evil.example")]),
             Err(AccessRefusal::Alien)
         );
-        assert_eq!(
-            check("0.0.0.0:80", &[("host", "10.0.0.1:80"), cookie]),
-            Ok(())
-        );
+        assert_eq!(check("0.0.0.0:80", &[("host", "10.0.0.1:80"), cookie]), Ok(()));
     }
 }

@@ -40,11 +40,7 @@ struct Reply {
 
 impl Server {
     pub fn new(views: ServedProjects, access: Access) -> Rc<Server> {
-        Rc::new(Server {
-            views,
-            access,
-            connection_count: Cell::new(0),
-        })
+        Rc::new(Server { views, access, connection_count: Cell::new(0) })
     }
 
     /// Answers requests. Needs a `LocalSet`.
@@ -60,18 +56,14 @@ impl Server {
             }
             let server = Rc::clone(&self);
             spawn_local(async move {
-                server
-                    .connection_count
-                    .set(server.connection_count.get() + 1);
+                server.connection_count.set(server.connection_count.get() + 1);
                 let service = service_fn(|request| Rc::clone(&server).respond(request));
                 let connection = hyper::server::conn::http1::Builder::new()
                     .max_buf_size(REQUEST_BYTES_MAX)
                     .serve_connection(TokioIo::new(stream), service);
                 // Ignore connection errors, because browsers may disconnect at any time.
                 connection.await.ok();
-                server
-                    .connection_count
-                    .set(server.connection_count.get() - 1);
+                server.connection_count.set(server.connection_count.get() - 1);
             });
         }
     }
@@ -98,10 +90,7 @@ impl Server {
                 .body(PageBody::Whole(None));
             return Ok(redirect.expect("the headers are valid"));
         }
-        let accept = request
-            .headers()
-            .get(ACCEPT)
-            .and_then(|accept| accept.to_str().ok());
+        let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let reply = match refusal {
             Some(AccessRefusal::Alien) => error_reply(
                 StatusCode::FORBIDDEN,
@@ -120,9 +109,7 @@ impl Server {
                     .await
             }
         };
-        let response = response
-            .status(reply.status)
-            .header("content-type", reply.content_type);
+        let response = response.status(reply.status).header("content-type", reply.content_type);
         Ok(response.body(reply.body).expect("the headers are valid"))
     }
 
@@ -178,11 +165,7 @@ impl Server {
 }
 
 fn ok_reply(content_type: &'static str, text: String) -> Reply {
-    Reply {
-        status: StatusCode::OK,
-        content_type,
-        body: PageBody::Whole(Some(text.into())),
-    }
+    Reply { status: StatusCode::OK, content_type, body: PageBody::Whole(Some(text.into())) }
 }
 
 fn error_reply(status: StatusCode, message: &'static str) -> Reply {

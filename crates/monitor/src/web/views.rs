@@ -56,11 +56,7 @@ impl ServedProjects {
         if let Some((catalog, _)) = catalog.clone() {
             spawn_local(async move { catalog.run().await });
         }
-        ServedProjects {
-            home,
-            catalog,
-            other_projects: RefCell::default(),
-        }
+        ServedProjects { home, catalog, other_projects: RefCell::default() }
     }
 
     /// Renders the metrics at `path`. Returns `None` if there is no such project.
@@ -82,11 +78,7 @@ impl ServedProjects {
             follower.as_ref().map(|follower| follower.project()),
             catalog.map(|(catalog, _)| catalog.view()),
         );
-        Some(metrics_with_catalog(
-            project.as_deref(),
-            catalog.as_deref(),
-            format,
-        ))
+        Some(metrics_with_catalog(project.as_deref(), catalog.as_deref(), format))
     }
 
     /// Renders the page at `path`. Returns `None` if there is no such page.
@@ -104,14 +96,8 @@ impl ServedProjects {
             "" => (pages::overview(&follower.project(), query), UPDATE_INTERVAL),
             "sites" => (pages::sites(&follower.project()), UPDATE_INTERVAL),
             "files" => (pages::files(&follower.project()), UPDATE_INTERVAL),
-            "workers" => (
-                workers_page(&follower, query).await,
-                follower.workers_interval(),
-            ),
-            "tasks" => (
-                tasks_page(&follower, query).await,
-                follower.workers_interval(),
-            ),
+            "workers" => (workers_page(&follower, query).await, follower.workers_interval()),
+            "tasks" => (tasks_page(&follower, query).await, follower.workers_interval()),
             "task" => {
                 let task = TaskId(query_value(query, "id")?.parse().ok()?);
                 let details = follower
@@ -120,10 +106,7 @@ impl ServedProjects {
                 let page = details.map(|details| {
                     pages::task(details.record.as_ref(), &details.output, &details.history)
                 });
-                (
-                    page.unwrap_or_else(|| pages::alert(NO_ANSWER)),
-                    follower.workers_interval(),
-                )
+                (page.unwrap_or_else(|| pages::alert(NO_ANSWER)), follower.workers_interval())
             }
             _ => return None,
         };
@@ -163,27 +146,19 @@ impl ServedProjects {
         };
         catalog.refresh().await;
         let catalog_projects = &catalog.view().projects;
-        self.other_projects
-            .borrow_mut()
-            .retain(|name, (follower, poller)| {
-                let keep =
-                    catalog_projects.contains(name) || follower.project().phases().open() > 0;
-                if !keep {
-                    poller.abort();
-                }
-                keep
-            });
+        self.other_projects.borrow_mut().retain(|name, (follower, poller)| {
+            let keep = catalog_projects.contains(name) || follower.project().phases().open() > 0;
+            if !keep {
+                poller.abort();
+            }
+            keep
+        });
         for name in catalog_projects {
             if self.follower_of(name).is_none() && self.other_projects.borrow().len() < PROJECTS_MAX
             {
-                let location = MasterLocation {
-                    project: Some(name.clone()),
-                    ..location.clone()
-                };
+                let location = MasterLocation { project: Some(name.clone()), ..location.clone() };
                 let follower = spawn_follower(ProjectFollower::new(name.clone(), location, None));
-                self.other_projects
-                    .borrow_mut()
-                    .insert(name.clone(), follower);
+                self.other_projects.borrow_mut().insert(name.clone(), follower);
             }
         }
     }
@@ -198,10 +173,8 @@ impl ServedProjects {
             .collect::<Vec<_>>();
         let followers: Vec<_> = self.home.iter().cloned().chain(others).collect();
         join_all(followers.iter().map(|follower| follower.refresh())).await;
-        let mut projects: Vec<Ref<'_, LiveProject>> = followers
-            .iter()
-            .map(|follower| follower.project())
-            .collect();
+        let mut projects: Vec<Ref<'_, LiveProject>> =
+            followers.iter().map(|follower| follower.project()).collect();
         projects.sort_by(|one, other| one.name.cmp(&other.name));
         let catalog = self.catalog.as_ref().map(|(catalog, _)| catalog.view());
         let mut distinct: Vec<&LiveProject> = Vec::new();
@@ -213,9 +186,7 @@ impl ServedProjects {
             distinct.retain(|other| other.overview.status.master != master || master.0 == 0);
             distinct.push(project);
         }
-        let is_truncated = catalog
-            .as_ref()
-            .is_some_and(|view| view.projects.len() > PROJECTS_MAX);
+        let is_truncated = catalog.as_ref().is_some_and(|view| view.projects.len() > PROJECTS_MAX);
         let truncation_alert =
             is_truncated.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
         let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
@@ -231,17 +202,11 @@ impl ServedProjects {
 fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {
     let follower = Rc::new(follower);
     let running = Rc::clone(&follower);
-    (
-        follower,
-        spawn_local(async move { running.run().await }).abort_handle(),
-    )
+    (follower, spawn_local(async move { running.run().await }).abort_handle())
 }
 
 async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
-    match follower
-        .request_details(async |client| client.workers().await)
-        .await
-    {
+    match follower.request_details(async |client| client.workers().await).await {
         Some(Some(page)) => pages::workers(&WorkerListFilter::of_query(query), &page),
         Some(None) => pages::alert("The master runs an earlier release that cannot list workers."),
         None => pages::alert(NO_ANSWER),
@@ -254,10 +219,7 @@ async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
         None => Some(TaskSet::from_iter([(TaskId(1), TaskId(TASK_NUMBER_MAX))])),
         Some(first_task_of_submit) => (follower.project().overview.submits.iter())
             .find(|submit| {
-                submit
-                    .ranges
-                    .first()
-                    .is_some_and(|range| range.0 == first_task_of_submit)
+                submit.ranges.first().is_some_and(|range| range.0 == first_task_of_submit)
             })
             .map(|submit| submit.ranges.iter().copied().collect()),
     };

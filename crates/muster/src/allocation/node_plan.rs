@@ -36,12 +36,7 @@ impl NodePlan {
     pub fn new(parent: String, site: String) -> NodePlan {
         let is_common = |name: &OsString| name.to_str().is_none_or(is_same_on_all_nodes);
         let environment = env::vars_os().filter(|(name, _)| is_common(name)).collect();
-        NodePlan {
-            parent,
-            site,
-            is_pinned: false,
-            environment,
-        }
+        NodePlan { parent, site, is_pinned: false, environment }
     }
 }
 
@@ -50,10 +45,7 @@ pub fn is_same_on_all_nodes(name: &str) -> bool {
     // Slurm needs no entries here, because it sets all its variables on each node itself.
     const JOB_WIDE_PREFIXES: &str =
         "PBS_O_ PBS_JOBID PBS_JOBNAME PBS_ARRAY SGE_O_ SGE_TASK_ JOB_ID JOB_NAME";
-    !is_job_variable(name)
-        || JOB_WIDE_PREFIXES
-            .split(' ')
-            .any(|prefix| name.starts_with(prefix))
+    !is_job_variable(name) || JOB_WIDE_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
 /// The shared directory that holds the plan, the keys and one file per node.
@@ -106,10 +98,7 @@ impl PlanDir {
 
     /// Returns the capacities that the nodes have recorded so far.
     pub fn capacities(&self) -> Vec<HostCapacity> {
-        let entries = fs::read_dir(self.0.join(NODES))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries = fs::read_dir(self.0.join(NODES)).into_iter().flatten().flatten();
         let read = |path| serde_json::from_slice(&fs::read(path).ok()?).ok();
         entries.filter_map(|entry| read(entry.path())).collect()
     }

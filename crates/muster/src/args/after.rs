@@ -40,9 +40,7 @@ pub struct AfterArgs {
 const HEADING: &str = "Tasks that wait for others";
 
 fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
-    let (task, name) = text
-        .split_once(':')
-        .ok_or("write TASK:NAME, such as 17:result.dat")?;
+    let (task, name) = text.split_once(':').ok_or("write TASK:NAME, such as 17:result.dat")?;
     let task = task.strip_prefix('t').unwrap_or(task).parse();
     let task = task.map_err(|_| format!("{text:?} does not begin with a task number"))?;
     let path = |text| RelPath::new(text).map_err(|error| error.to_string());
@@ -53,12 +51,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
 impl AfterArgs {
     /// Whether no dependency option was given.
     pub fn is_empty(&self) -> bool {
-        let selections = [
-            &self.after,
-            &self.after_each,
-            &self.after_end,
-            &self.after_failure,
-        ];
+        let selections = [&self.after, &self.after_each, &self.after_end, &self.after_failure];
         selections.iter().all(|text| text.is_none()) && self.input_from.is_empty()
     }
 
@@ -106,10 +99,7 @@ impl AfterArgs {
             {
                 return Err(BadSelector::Unknown { task }.into());
             }
-            Ok(selected_ranges
-                .into_iter()
-                .flat_map(|range| existing.present_in(range))
-                .collect())
+            Ok(selected_ranges.into_iter().flat_map(|range| existing.present_in(range)).collect())
         };
         for (text, kind) in common {
             for (first, last) in text.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
@@ -123,10 +113,8 @@ impl AfterArgs {
         let input_tasks = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
         check_single_tasks(&input_tasks, master_name, &numbering)?;
         dependencies.extend(self.outputs());
-        let predecessors = dependencies
-            .iter()
-            .flat_map(TaskDependency::required_predecessors)
-            .collect();
+        let predecessors =
+            dependencies.iter().flat_map(TaskDependency::required_predecessors).collect();
         master
             .with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;
         Ok(dependencies)
@@ -145,9 +133,8 @@ async fn warn_of_failed_predecessors(
     let failed =
         states.filter(|found| matches!(found.state, KnownState::Failed | KnownState::Cancelled));
     // Find the span from the first failed predecessor to the last.
-    let Some((first, last)) = failed
-        .map(|found| found.range)
-        .reduce(|(first, _), (_, last)| (first, last))
+    let Some((first, last)) =
+        failed.map(|found| found.range).reduce(|(first, _), (_, last)| (first, last))
     else {
         return Ok(());
     };

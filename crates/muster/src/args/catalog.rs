@@ -18,12 +18,7 @@ use crate::runtime::runtime;
 pub struct CatalogAddressArgs {
     /// Addresses of the catalog replicas, which masters, foremen and workers use to find each other
     /// [default: the addresses in this host's invitation token]
-    #[arg(
-        long,
-        value_name = "ADDR:PORT",
-        value_delimiter = ',',
-        env = "MUSTER_CATALOG"
-    )]
+    #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',', env = "MUSTER_CATALOG")]
     catalog: Vec<String>,
 }
 
@@ -65,10 +60,7 @@ impl CatalogClientArgs {
         action: impl AsyncFnOnce(&CatalogClient, Duration) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         runtime()?.block_on(async {
-            let catalog = self
-                .catalog
-                .replicas_or_joined(self.keys.as_deref())
-                .ok_or(NoCatalog)?;
+            let catalog = self.catalog.replicas_or_joined(self.keys.as_deref()).ok_or(NoCatalog)?;
             let client =
                 CatalogClient::new(catalog, Arc::new(user_credentials(self.keys.clone())?));
             let result = action(&client, self.time_limit()).await;
@@ -102,10 +94,7 @@ impl CatalogReadArgs {
     /// # Errors
     /// Fails if the catalog does not answer.
     pub fn list(&self, kind: KeyKind) -> Result<Vec<NamedItem>, CommandError> {
-        let filter = Filter {
-            kind,
-            names: Pattern::All,
-        };
+        let filter = Filter { kind, names: Pattern::All };
         self.client.with_client(async |client, time_limit| {
             Ok(client.list(&filter, self.freshness(), time_limit).await?.0)
         })
@@ -113,11 +102,7 @@ impl CatalogReadArgs {
 
     /// Returns the read consistency that `--stale` selects.
     pub fn freshness(&self) -> Freshness {
-        if self.stale {
-            Freshness::Stale
-        } else {
-            Freshness::Linearizable
-        }
+        if self.stale { Freshness::Stale } else { Freshness::Linearizable }
     }
 }
 

@@ -72,18 +72,9 @@ impl DaemonArgs {
         listen: SocketAddr,
     ) -> Result<DaemonOptions, CommandError> {
         // An embedded federation already keeps all its state in the scratch directory.
-        let scratch_dir = if self.is_embedded() {
-            None
-        } else {
-            dirs::scratch()?
-        };
-        scratch_dir
-            .iter()
-            .for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
-        Ok(DaemonOptions {
-            scratch_dir,
-            ..self.options(state_dir, Some(listen))?
-        })
+        let scratch_dir = if self.is_embedded() { None } else { dirs::scratch()? };
+        scratch_dir.iter().for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
+        Ok(DaemonOptions { scratch_dir, ..self.options(state_dir, Some(listen))? })
     }
 
     /// Returns the key directory.
@@ -125,10 +116,8 @@ impl DaemonArgs {
             // tasks.
             let is_custom_dir =
                 |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);
-            let hidden_dirs = self
-                .state_dir
-                .iter()
-                .chain([&keys_dir].into_iter().filter(is_custom_dir));
+            let hidden_dirs =
+                self.state_dir.iter().chain([&keys_dir].into_iter().filter(is_custom_dir));
             hidden_dirs.for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
         }
         Ok(DaemonOptions {
@@ -139,11 +128,7 @@ impl DaemonArgs {
             port_file: self.port_file.clone(),
             link_rate: None,
             scratch_dir: None,
-            durability: if self.is_embedded() {
-                Durability::Unsynced
-            } else {
-                Durability::Synced
-            },
+            durability: if self.is_embedded() { Durability::Unsynced } else { Durability::Synced },
             share_dir: None,
         })
     }
@@ -202,20 +187,14 @@ impl DiscoveryArgs {
 
     /// Returns the discovery settings for a daemon that has no catalog address yet.
     pub fn without_catalog(&self) -> Discovery {
-        Discovery {
-            catalog: Vec::new(),
-            advertise: self.advertise.clone(),
-        }
+        Discovery { catalog: Vec::new(), advertise: self.advertise.clone() }
     }
 
     /// Returns the discovery settings, or `None` if no catalog address is known.
     pub fn discovery(&self, keys: &Path) -> Option<Discovery> {
         self.catalog
             .replicas_or_joined(Some(keys))
-            .map(|catalog| Discovery {
-                catalog,
-                advertise: self.advertise.clone(),
-            })
+            .map(|catalog| Discovery { catalog, advertise: self.advertise.clone() })
     }
 }
 

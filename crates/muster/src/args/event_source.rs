@@ -37,10 +37,7 @@ impl EventSource {
 
     /// Selects an event log by project name, by path, or with `last`.
     pub fn named(name: String, master: MasterAddressArgs) -> EventSource {
-        EventSource {
-            of: Some(name),
-            master,
-        }
+        EventSource { of: Some(name), master }
     }
 
     /// Returns the name of the project or run, and the location of its event log.
@@ -52,22 +49,14 @@ impl EventSource {
     /// Fails if no project was given and this host has several.
     pub fn find(&self) -> Result<(String, LogLocation), CommandError> {
         let state = dirs::state()?;
-        let last_run = || {
-            (
-                "last run".to_owned(),
-                LogLocation::File(state.join(LAST_RUN)),
-            )
-        };
+        let last_run = || ("last run".to_owned(), LogLocation::File(state.join(LAST_RUN)));
         let mut master = self.master.clone();
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last_run()),
             // A directory without a log, which `find_log` returns unchanged, may just happen to
             // have a project's name. The next arm treats it as that name.
             Some(path) if Path::new(path).exists() && !find_log(Path::new(path)).is_dir() => {
-                return Ok((
-                    path.to_owned(),
-                    LogLocation::File(find_log(Path::new(path))),
-                ));
+                return Ok((path.to_owned(), LogLocation::File(find_log(Path::new(path)))));
             }
             Some(project) => master.project.insert(project.to_owned()).clone(),
             None => match master.name() {
@@ -78,10 +67,7 @@ impl EventSource {
         };
         let default_dir = || state.join("masters").join(&name);
         let log = find_log(&state_dir_here(&name).unwrap_or_else(default_dir));
-        let has_catalog = master
-            .catalog
-            .replicas_or_joined(master.keys.as_deref())
-            .is_some();
+        let has_catalog = master.catalog.replicas_or_joined(master.keys.as_deref()).is_some();
         if !log.is_file() {
             return Ok((name, LogLocation::Master(master)));
         }
@@ -178,8 +164,7 @@ async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError
         if lines.is_restart {
             copy = NamedTempFile::new().map_err(to_file_error)?;
         }
-        copy.write_all(lines.text.as_bytes())
-            .map_err(to_file_error)?;
+        copy.write_all(lines.text.as_bytes()).map_err(to_file_error)?;
         if lines.is_last {
             return Ok(Some(copy));
         }
@@ -201,9 +186,7 @@ pub fn read_history(path: &Path) -> Result<History, FileError> {
 fn find_log(path: &Path) -> PathBuf {
     let candidate = ["events.jsonl", "federation/master/events.jsonl"];
     let mut candidate = candidate.iter().map(|candidate| path.join(candidate));
-    candidate
-        .find(|candidate| candidate.exists())
-        .unwrap_or_else(|| path.to_owned())
+    candidate.find(|candidate| candidate.exists()).unwrap_or_else(|| path.to_owned())
 }
 
 /// The master sends no events.

@@ -30,15 +30,9 @@ pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
     let syntax_error =
         || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
     match text.strip_suffix('%') {
-        None => text
-            .parse()
-            .map(FailureLimit::Count)
-            .map_err(|_| syntax_error()),
+        None => text.parse().map(FailureLimit::Count).map_err(|_| syntax_error()),
         Some(part) => {
-            let percent = part
-                .parse()
-                .ok()
-                .filter(|part| (0.0..=100.0).contains(part));
+            let percent = part.parse().ok().filter(|part| (0.0..=100.0).contains(part));
             percent.map(FailureLimit::Percent).ok_or_else(syntax_error)
         }
     }
@@ -54,10 +48,7 @@ pub struct HaltCondition {
 impl HaltCondition {
     /// Creates the condition of `--halt now` and `--max-fails`, which stops running tasks too.
     pub fn now(limit: FailureLimit) -> HaltCondition {
-        HaltCondition {
-            limit,
-            running_tasks: AtFailureLimit::Stopped,
-        }
+        HaltCondition { limit, running_tasks: AtFailureLimit::Stopped }
     }
 
     /// Makes the master enforce this condition, so that it still applies after the command exits.
@@ -102,10 +93,7 @@ pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
         Some(Ok(limit @ FailureLimit::Percent(_))) => limit,
         Some(_) | None => return Err(syntax_error()),
     };
-    Ok(HaltCondition {
-        limit,
-        running_tasks,
-    })
+    Ok(HaltCondition { limit, running_tasks })
 }
 
 #[cfg(test)]
@@ -116,15 +104,11 @@ mod tests {
     fn failure_limit_is_a_count_or_a_percentage() {
         assert_eq!(parse_failure_limit("0"), Ok(FailureLimit::Count(0)));
         assert_eq!(parse_failure_limit("5%").map(|fails| fails.of(412)), Ok(20));
-        for (text, running_tasks) in [
-            ("now,fail=1", AtFailureLimit::Stopped),
-            ("soon,fail=1", AtFailureLimit::Kept),
-        ] {
+        for (text, running_tasks) in
+            [("now,fail=1", AtFailureLimit::Stopped), ("soon,fail=1", AtFailureLimit::Kept)]
+        {
             let limit = FailureLimit::Count(0);
-            let expected = HaltCondition {
-                limit,
-                running_tasks,
-            };
+            let expected = HaltCondition { limit, running_tasks };
             assert_eq!(parse_halt(text), Ok(expected));
         }
         assert!(parse_halt("soon,done=1").is_err() && parse_halt("now,fail=0").is_err());

@@ -15,7 +15,5 @@ pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
 pub fn journal_dir(path: &Path) -> PathBuf {
     let subdirs = ["journal", "federation/master/journal"];
     let mut candidates = subdirs.iter().map(|subdir| path.join(subdir));
-    candidates
-        .find(|candidate| candidate.is_dir())
-        .unwrap_or_else(|| path.to_owned())
+    candidates.find(|candidate| candidate.is_dir()).unwrap_or_else(|| path.to_owned())
 }

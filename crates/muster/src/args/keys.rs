@@ -22,9 +22,7 @@ impl KeysArgs {
     /// Fails if `--keys` is not given and there is no home directory.
     pub fn dir(&self) -> Result<PathBuf, CommandError> {
         let explicit_dir = self.keys.clone();
-        Ok(explicit_dir
-            .filter(|keys| !keys.as_os_str().is_empty())
-            .map_or_else(dirs::keys, Ok)?)
+        Ok(explicit_dir.filter(|keys| !keys.as_os_str().is_empty()).map_or_else(dirs::keys, Ok)?)
     }
 
     /// Opens the certificate authority in the directory, or creates it.

@@ -83,9 +83,7 @@ impl ManagerListenArgs {
             None => Algorithm::FirstCome,
             Some(name) => {
                 let known = Algorithm::ALL.into_iter().find(|(_, known)| known == name);
-                known
-                    .ok_or_else(|| Unsupported(format!("the schedule {name}")))?
-                    .0
+                known.ok_or_else(|| Unsupported(format!("the schedule {name}")))?.0
             }
         };
         Ok(Policy {

@@ -17,12 +17,7 @@ use crate::runtime::runtime;
 #[derive(Args, Clone, Debug)]
 pub struct MasterAddressArgs {
     /// Project to connect to; optional if you have only one project on this host
-    #[arg(
-        long,
-        visible_alias = "on",
-        value_name = "NAME",
-        env = "MUSTER_PROJECT"
-    )]
+    #[arg(long, visible_alias = "on", value_name = "NAME", env = "MUSTER_PROJECT")]
     pub project: Option<String>,
     #[command(flatten)]
     pub catalog: CatalogAddressArgs,
@@ -41,10 +36,7 @@ impl MasterAddressArgs {
     /// Returns a copy of the options that can also select the master of an active `muster run`.
     #[must_use]
     pub fn with_runs(&self) -> MasterAddressArgs {
-        MasterAddressArgs {
-            includes_runs: true,
-            ..self.clone()
-        }
+        MasterAddressArgs { includes_runs: true, ..self.clone() }
     }
 
     /// Converts the options to a `MasterLocation`.

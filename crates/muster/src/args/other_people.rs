@@ -30,29 +30,17 @@ pub async fn confirm_others(
     let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
     let issued: TaskSet = issued.map(|issued| issued.range()).collect();
     let states = client.durable_states(&issued).await?.unwrap_or_default();
-    let unfinished = states
-        .iter()
-        .filter(|tasks| tasks.state == KnownState::Open);
+    let unfinished = states.iter().filter(|tasks| tasks.state == KnownState::Open);
     let [own_tasks, other_tasks] = [true, false].map(|is_own| {
         Vec::from_iter(
-            unfinished
-                .clone()
-                .filter(|tasks| tasks.is_own == is_own)
-                .map(|tasks| tasks.range),
+            unfinished.clone().filter(|tasks| tasks.is_own == is_own).map(|tasks| tasks.range),
         )
     });
     if other_tasks.is_empty() {
         return Ok(all);
     }
-    eprintln!(
-        " `all` includes tasks of other people: {}",
-        describe_tasks(&other_tasks)
-    );
+    eprintln!(" `all` includes tasks of other people: {}", describe_tasks(&other_tasks));
     let answer = spawn_blocking(move || confirm(question)).await;
     // `None` means that there is no terminal to ask on, which counts as yes.
-    Ok(if matches!(answer, Ok(None | Some(true))) {
-        all
-    } else {
-        own_tasks
-    })
+    Ok(if matches!(answer, Ok(None | Some(true))) { all } else { own_tasks })
 }

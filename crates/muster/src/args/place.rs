@@ -47,13 +47,7 @@ pub struct PlaceArgs {
 #[derive(Args, Clone, Debug)]
 pub struct DebugArgs {
     /// Accepted for compatibility and ignored.
-    #[arg(
-        short,
-        long = "debug",
-        short_alias = 'o',
-        alias = "debug-file",
-        hide = true
-    )]
+    #[arg(short, long = "debug", short_alias = 'o', alias = "debug-file", hide = true)]
     _debug: Vec<String>,
 }
 

@@ -83,16 +83,12 @@ impl PlanningArgs {
         if let Some(Replay { changes, run, .. }) = &self.replay {
             if let Some(map) = &run.map {
                 // An empty master name means a local run, which starts its own master.
-                let hosts = if run.start.master.is_empty() {
-                    TaskHosts::Own
-                } else {
-                    TaskHosts::Others
-                };
+                let hosts =
+                    if run.start.master.is_empty() { TaskHosts::Own } else { TaskHosts::Others };
                 *spec = map.to_ensemble(hosts, spec.settings.in_place.take());
             }
             changes.apply(&mut spec.settings);
-            spec.row_options
-                .retain(|(option, _)| !option.is_replaced_by(changes));
+            spec.row_options.retain(|(option, _)| !option.is_replaced_by(changes));
         }
     }
 
@@ -130,8 +126,7 @@ impl PlanningArgs {
     ) -> Result<ResumeNotes, CommandError> {
         if let Some(replay) = &self.replay {
             replay.run.apply_to(plan)?;
-            plan.ensemble_mut()
-                .skip_predecessors(replay.satisfied_predecessors.clone());
+            plan.ensemble_mut().skip_predecessors(replay.satisfied_predecessors.clone());
         }
         print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         let kept_tasks = match self.tasks_to_skip() {
@@ -190,9 +185,9 @@ impl PlanningArgs {
             };
             match master.with_client(query_master) {
                 Err(_) if is_master_optional => {}
-                Err(error) if self.dry_run => print_warnings([format!(
-                    "only the records of this computer are used: {error}"
-                )]),
+                Err(error) if self.dry_run => {
+                    print_warnings([format!("only the records of this computer are used: {error}")])
+                }
                 result => result?,
             }
         }
@@ -237,9 +232,7 @@ impl PlanningArgs {
         }
         master.with_client(async |client| {
             let files = InputFiles::default().with_site_data(client.data_finder());
-            spawn_blocking(move || print(files))
-                .await
-                .map_err(|error| SystemError(error.into()))?
+            spawn_blocking(move || print(files)).await.map_err(|error| SystemError(error.into()))?
         })
     }
 }

@@ -24,10 +24,7 @@ impl RunName {
     pub fn parse(text: &str) -> Result<RunName, &'static str> {
         match text {
             "last" => Ok(RunName::Last),
-            _ => text
-                .parse()
-                .map(RunName::Number)
-                .map_err(|_| "give a number, or last"),
+            _ => text.parse().map(RunName::Number).map_err(|_| "give a number, or last"),
         }
     }
 
@@ -96,10 +93,8 @@ impl RecordedRunArgs {
                 Ok(_) | Err(_) => return Ok(None),
             },
         };
-        let entry = find_task(&mut run, text)?.ok_or_else(|| NotRecorded::Task {
-            run: run.number,
-            task: text.to_owned(),
-        })?;
+        let entry = find_task(&mut run, text)?
+            .ok_or_else(|| NotRecorded::Task { run: run.number, task: text.to_owned() })?;
         Ok(Some((run.number, entry)))
     }
 }
@@ -111,9 +106,7 @@ impl RecordedRunArgs {
 fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
     Ok(run.start.master.is_empty()
         && (run.start.has_fingerprints
-            || RunName::Number(run.number)
-                .read(&dirs::state()?)?
-                .is_embedded()))
+            || RunName::Number(run.number).read(&dirs::state()?)?.is_embedded()))
 }
 
 /// Returns whether the newest run was a local run in this directory that did not succeed.
@@ -141,9 +134,7 @@ fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, Comma
         run.read_ended_tasks(&|entry| entry.number == number || entry.task.0 == number)?;
     let by_position = entries.iter().rfind(|entry| entry.number == number);
     let is_local = is_local(run)?;
-    let by_id = entries
-        .iter()
-        .rfind(|entry| is_local && entry.task.0 == number);
+    let by_id = entries.iter().rfind(|entry| is_local && entry.task.0 == number);
     if text.starts_with('t') {
         return Ok(by_id.or(by_position).cloned());
     }

@@ -67,13 +67,8 @@ impl SubmitArgs {
     /// # Errors
     /// Fails if `spec` is invalid.
     pub fn plan(&self, spec: &EnsembleSpec, master_name: &str) -> Result<RunPlan, CommandError> {
-        let mut plan = RunPlan::new(
-            spec,
-            RunStart {
-                master: master_name.to_owned(),
-                ..RunStart::now(None)
-            },
-        )?;
+        let mut plan =
+            RunPlan::new(spec, RunStart { master: master_name.to_owned(), ..RunStart::now(None) })?;
         plan.has_output_dir = self.receive.output_dir.is_some();
         plan.start.table = self.tasks.has_table().then(|| table_digest(&plan.ensemble));
         Ok(plan)
@@ -90,18 +85,13 @@ impl SubmitArgs {
         master: &MasterAddressArgs,
         master_name: &str,
     ) -> Result<SubmitContext, CommandError> {
-        let mut predecessors = self
-            .planning
-            .dependencies(&self.after, master, master_name)?;
+        let mut predecessors = self.planning.dependencies(&self.after, master, master_name)?;
         // Leave out the dependencies of `--input-from`. They name fixed task numbers, so a retry
         // takes them from the recorded arguments.
         predecessors.retain(|dependency| match dependency {
             TaskDependency::Common(common) => common.output().is_none(),
             TaskDependency::Each(_) => true,
         });
-        Ok(SubmitContext {
-            environment: spec.settings.environment.clone(),
-            predecessors,
-        })
+        Ok(SubmitContext { environment: spec.settings.environment.clone(), predecessors })
     }
 }

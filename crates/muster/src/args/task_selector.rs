@@ -43,9 +43,7 @@ impl TaskSelector {
     /// # Errors
     /// Fails if the text has none of these forms, or selects more than `RANGES_MAX` ranges.
     pub fn parse(text: &str) -> Result<TaskSelector, BadSelector> {
-        let syntax_error = || BadSelector::Syntax {
-            text: text.to_owned(),
-        };
+        let syntax_error = || BadSelector::Syntax { text: text.to_owned() };
         match text {
             "all" => return Ok(TaskSelector::All),
             "last" => return Ok(TaskSelector::Last),
@@ -60,11 +58,7 @@ impl TaskSelector {
                 parse_task(first).ok_or_else(syntax_error)?,
                 parse_task(last).ok_or_else(syntax_error)?,
             );
-            let step: u64 = step
-                .parse()
-                .ok()
-                .filter(|step| *step > 0)
-                .ok_or_else(syntax_error)?;
+            let step: u64 = step.parse().ok().filter(|step| *step > 0).ok_or_else(syntax_error)?;
             if first > last {
                 return Err(syntax_error());
             }
@@ -73,11 +67,8 @@ impl TaskSelector {
             } else {
                 let stepped =
                     (first.0..=last.0).step_by(usize::try_from(step).unwrap_or(usize::MAX));
-                ranges.extend(
-                    stepped
-                        .take(RANGES_MAX + 1)
-                        .map(|task| (TaskId(task), TaskId(task))),
-                );
+                ranges
+                    .extend(stepped.take(RANGES_MAX + 1).map(|task| (TaskId(task), TaskId(task))));
             }
             if ranges.len() > RANGES_MAX {
                 return Err(BadSelector::TooManyRanges);
@@ -114,9 +105,7 @@ impl TaskSelector {
         // another directory, or a `muster run` is newer.
         if selector == TaskSelector::Last
             && (is_from_other_directory
-                || LastSubmit::all(&name)?
-                    .first()
-                    .is_some_and(|newest| newest.is_run))
+                || LastSubmit::all(&name)?.first().is_some_and(|newest| newest.is_run))
         {
             let [command, directory] = [&submit.command, &submit.directory]
                 .map(|text| escape_control(&muster_proto::os_text::display(text)));
@@ -145,9 +134,7 @@ impl TaskSelector {
             TaskSelector::Here => ("here", "directory", Some(current_directory())),
         };
         let is_match = |command: &LastSubmit| {
-            directory
-                .as_ref()
-                .map_or(!command.is_run, |directory| command.directory == *directory)
+            directory.as_ref().map_or(!command.is_run, |directory| command.directory == *directory)
         };
         let found = LastSubmit::all(name)?.into_iter().find(is_match);
         Ok(Some(found.ok_or_else(|| BadSelector::NoLast {
@@ -182,9 +169,7 @@ pub(super) fn current_directory() -> String {
 /// # Errors
 /// Fails if the master lacks some of the tasks, or has reused their numbers.
 pub fn check_last_submit(submit: &LastSubmit, numbering: &Numbering) -> Result<(), BadSelector> {
-    let lost = || BadSelector::Lost {
-        tasks: submit.ranges.clone(),
-    };
+    let lost = || BadSelector::Lost { tasks: submit.ranges.clone() };
     submit.is_in(numbering).then_some(()).ok_or_else(lost)
 }
 
@@ -200,9 +185,7 @@ pub fn existing_tasks(
 ) -> Result<TaskSet, CommandError> {
     let selector = TaskSelector::parse(text)?;
     let selected: TaskSet = selector.ranges(name)?.into_iter().collect();
-    let issued = selected
-        .ranges()
-        .flat_map(|range| numbering.issued_in(range));
+    let issued = selected.ranges().flat_map(|range| numbering.issued_in(range));
     let existing: TaskSet = issued.map(|issued| issued.range()).collect();
     if selector == TaskSelector::All {
         return Ok(existing);
@@ -239,16 +222,8 @@ pub fn check_single_tasks(
     name: &str,
     numbering: &Numbering,
 ) -> Result<(), CommandError> {
-    check_not_lost(
-        &tasks.iter().map(|task| (*task, *task)).collect(),
-        name,
-        numbering,
-    )?;
-    match tasks
-        .iter()
-        .copied()
-        .find(|task| !numbering.is_issued(*task))
-    {
+    check_not_lost(&tasks.iter().map(|task| (*task, *task)).collect(), name, numbering)?;
+    match tasks.iter().copied().find(|task| !numbering.is_issued(*task)) {
         Some(task) if numbering.is_skipped(task) => {
             let last = numbering.last_up_to(task).unwrap_or_default();
             Err(BadSelector::Skipped { task, last }.into())
@@ -265,23 +240,13 @@ fn check_not_lost(
 ) -> Result<(), CommandError> {
     let history = SubmitHistory::read(name, numbering)?;
     let lost = history.lost();
-    let lost: TaskSet = selected
-        .ranges()
-        .flat_map(|range| lost.present_in(range))
-        .collect();
+    let lost: TaskSet = selected.ranges().flat_map(|range| lost.present_in(range)).collect();
     if !lost.is_empty() {
         history.mark_loss_reported(&lost);
         // Record the failure, so that `wait all` keeps reporting it until there are new tasks.
         let last_wait = LastWait::read(numbering.master, name);
-        LastWait {
-            exit: ExitCode::Failed,
-            ..last_wait
-        }
-        .write(numbering.master);
-        return Err(BadSelector::Lost {
-            tasks: lost.ranges().collect(),
-        }
-        .into());
+        LastWait { exit: ExitCode::Failed, ..last_wait }.write(numbering.master);
+        return Err(BadSelector::Lost { tasks: lost.ranges().collect() }.into());
     }
     Ok(())
 }
@@ -316,17 +281,9 @@ pub fn check_not_reissued(
         return Ok(());
     };
     let lost = SubmitHistory::read(name, numbering)?.lost();
-    let issued = ranges
-        .into_iter()
-        .flat_map(|range| numbering.issued_in(range));
-    let tasks: Vec<TaskRange> = issued
-        .flat_map(|issued| lost.present_in(issued.range()))
-        .collect();
-    if tasks.is_empty() {
-        Ok(())
-    } else {
-        Err(BadSelector::Lost { tasks }.into())
-    }
+    let issued = ranges.into_iter().flat_map(|range| numbering.issued_in(range));
+    let tasks: Vec<TaskRange> = issued.flat_map(|issued| lost.present_in(issued.range())).collect();
+    if tasks.is_empty() { Ok(()) } else { Err(BadSelector::Lost { tasks }.into()) }
 }
 
 /// The reason why a selector selects no tasks.
@@ -434,10 +391,7 @@ mod tests {
             ("t5", vec![range(5, 5)]),
             ("1-10", vec![range(1, 10)]),
             ("1,3", vec![range(1, 1), range(3, 3)]),
-            (
-                "1-7:3,9",
-                vec![range(1, 1), range(4, 4), range(7, 7), range(9, 9)],
-            ),
+            ("1-7:3,9", vec![range(1, 1), range(4, 4), range(7, 7), range(9, 9)]),
         ] {
             assert_eq!(
                 TaskSelector::parse(text).expect(text),
@@ -446,10 +400,7 @@ mod tests {
             );
         }
         assert_eq!(TaskSelector::parse("all").expect("all"), TaskSelector::All);
-        assert_eq!(
-            TaskSelector::parse("last").expect("last"),
-            TaskSelector::Last
-        );
+        assert_eq!(TaskSelector::parse("last").expect("last"), TaskSelector::Last);
     }
 
     #[test]

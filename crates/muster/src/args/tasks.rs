@@ -57,11 +57,7 @@ pub struct TaskArgs {
     command: Vec<String>,
     /// Create one task per number, for example 1-1000, 0-100:5 or 1,5,9; append %10 to run at most
     /// ten at once
-    #[arg(
-        long,
-        value_name = "FIRST-LAST[:STEP]",
-        help_heading = "Sources of arguments"
-    )]
+    #[arg(long, value_name = "FIRST-LAST[:STEP]", help_heading = "Sources of arguments")]
     array: Option<String>,
     /// Create one task per line of this file; - reads standard input
     #[arg(
@@ -247,12 +243,7 @@ pub struct TaskArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     pub keep_failed: Option<Span>,
     /// Priority of the tasks; higher numbers run first
-    #[arg(
-        long,
-        default_value_t = 0,
-        allow_negative_numbers = true,
-        help_heading = "Scheduling"
-    )]
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true, help_heading = "Scheduling")]
     priority: i32,
     /// Number of times to retry a failed task; losing a worker does not use up a retry
     #[arg(long, default_value_t = 0, help_heading = "Scheduling")]
@@ -344,9 +335,7 @@ impl TaskArgs {
         lifetime: MarkerLifetime,
     ) -> Result<Option<(DirectoryMarker, InPlace)>, NoMarker> {
         if self.in_place {
-            DirectoryMarker::create(lifetime)
-                .map(Some)
-                .map_err(NoMarker)
+            DirectoryMarker::create(lifetime).map(Some).map_err(NoMarker)
         } else {
             Ok(None)
         }
@@ -358,10 +347,7 @@ impl TaskArgs {
         let options = self.options();
         EnsembleSpec {
             command: self.command.clone(),
-            array: self
-                .array
-                .as_deref()
-                .map(|text| split_limit(text).0.to_owned()),
+            array: self.array.as_deref().map(|text| split_limit(text).0.to_owned()),
             each_line: self.each_line.clone(),
             from_csv: self.from_csv.clone(),
             settings: options.template(hosts, in_place),
@@ -395,15 +381,9 @@ impl TaskArgs {
     fn row_options(&self) -> Vec<(RowOption, String)> {
         let texts = [
             (RowOption::Cores, self.cores.text()),
-            (
-                RowOption::Memory,
-                self.memory.as_ref().and_then(RowValue::text),
-            ),
+            (RowOption::Memory, self.memory.as_ref().and_then(RowValue::text)),
             (RowOption::Gpus, self.gpus.text()),
-            (
-                RowOption::TimeLimit,
-                self.time_limit.as_ref().and_then(RowValue::text),
-            ),
+            (RowOption::TimeLimit, self.time_limit.as_ref().and_then(RowValue::text)),
         ];
         let keep_if_set =
             |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
@@ -455,11 +435,7 @@ impl TaskArgs {
             side_effects: self.side_effects,
             algorithm: self.algorithm,
             prefer: self.prefer.clone(),
-            exclude: self
-                .exclude
-                .iter()
-                .flat_map(|names| names.0.clone())
-                .collect(),
+            exclude: self.exclude.iter().flat_map(|names| names.0.clone()).collect(),
             env: self.environment.clone(),
             env_all: self.env_all,
             shell: self.shell.clone().unwrap_or_default(),
@@ -471,9 +447,7 @@ impl TaskArgs {
 fn split_limit(text: &str) -> (&str, Option<u32>) {
     let limited = text.rsplit_once('%');
     let limited = limited.and_then(|(range, limit)| Some((range, limit.parse().ok()?)));
-    limited.map_or((text, None), |(range, limit)| {
-        (range, Some(limit).filter(|limit| *limit > 0))
-    })
+    limited.map_or((text, None), |(range, limit)| (range, Some(limit).filter(|limit| *limit > 0)))
 }
 
 fn parse_header(text: &str) -> Result<HeaderPlace, String> {
@@ -515,10 +489,7 @@ mod tests {
         assert_eq!(spec.settings.policy.algorithm, Algorithm::PreferredHosts);
         assert_eq!(spec.settings.policy.preferred, ["site-b"]);
         assert_eq!(spec.settings.policy.priority, -2);
-        assert_eq!(
-            spec.settings.environment,
-            [("A".to_owned(), "b=c".to_owned())]
-        );
+        assert_eq!(spec.settings.environment, [("A".to_owned(), "b=c".to_owned())]);
         assert_eq!(spec.command, ["/bin/true"]);
     }
 
@@ -550,17 +521,12 @@ mod tests {
 
     #[test]
     fn options_that_exclude_each_other_are_refused() {
-        for options in [
-            "--in-place --url=a=b",
-            "--keep-failed=1h --in-place",
-            "--speculate --fast-abort=2",
-        ] {
+        for options in
+            ["--in-place --url=a=b", "--keep-failed=1h --in-place", "--speculate --fast-abort=2"]
+        {
             let line = format!("muster {options} true");
             let error = TestCli::try_parse_from(line.split(' ')).err();
-            assert_eq!(
-                error.map(|error| error.kind()),
-                Some(ErrorKind::ArgumentConflict)
-            );
+            assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::ArgumentConflict));
         }
     }
 }

@@ -23,22 +23,10 @@ pub struct AllPairsArgs {
     function: String,
     /// Write the results to this file, one line per pair with both names and the result. A .csv or
     /// .npy file gets a table instead
-    #[arg(
-        short,
-        long,
-        alias = "output-file",
-        short_alias = 'O',
-        value_name = "FILE"
-    )]
+    #[arg(short, long, alias = "output-file", short_alias = 'O', value_name = "FILE")]
     output: Option<PathBuf>,
     /// Extra arguments for the program, placed before the two files
-    #[arg(
-        short,
-        long,
-        value_name = "ARGS",
-        default_value = "",
-        allow_hyphen_values = true
-    )]
+    #[arg(short, long, value_name = "ARGS", default_value = "", allow_hyphen_values = true)]
     extra_args: String,
     /// Additional input file that the program needs
     #[arg(short = 'f', long, value_name = "FILE")]

@@ -90,10 +90,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     let exit = report(args, &exchange, &record, ending, &dir)?;
     federation.stop().await;
     if exit == ExitCode::Failed {
-        eprintln!(
-            "logs of the federation: {}",
-            federation_dir.keep().display()
-        );
+        eprintln!("logs of the federation: {}", federation_dir.keep().display());
     }
     Ok(exit)
 }
@@ -118,10 +115,7 @@ fn report(
     dir: &Path,
 ) -> Result<ExitCode, CommandError> {
     if ending == Ending::Interrupted {
-        eprintln!(
-            "interrupted: {}",
-            summary::progress(exchange, record, args.rounds)
-        );
+        eprintln!("interrupted: {}", summary::progress(exchange, record, args.rounds));
         return Ok(ExitCode::Interrupted);
     }
     let checks = summary::checks(exchange, record);
@@ -136,11 +130,7 @@ fn report(
         println!("{}: {sentence}", check.word());
     }
     println!("report: {}", args.output_dir.join("report.html").display());
-    Ok(if summary::has_failed(&checks) {
-        ExitCode::Failed
-    } else {
-        ExitCode::Success
-    })
+    Ok(if summary::has_failed(&checks) { ExitCode::Failed } else { ExitCode::Success })
 }
 
 /// Creates a directory and returns its absolute path.
@@ -151,9 +141,7 @@ fn create_dir(dir: &Path) -> Result<PathBuf, FileError> {
 
 /// Creates a new directory for the federation. It is removed unless the run fails.
 fn create_federation_dir(dir: &Path) -> Result<TempDir, FileError> {
-    let federation_dir = tempfile::Builder::new()
-        .prefix("federation-")
-        .tempdir_in(dir);
+    let federation_dir = tempfile::Builder::new().prefix("federation-").tempdir_in(dir);
     federation_dir.map_err(|error| FileError::new(dir, error))
 }
 

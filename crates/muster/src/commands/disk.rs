@@ -48,11 +48,7 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     let freed = args.clean.then(|| total_before.saturating_sub(total));
     let mut rows = Vec::from_iter(places.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0));
     rows.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-    let text = if args.json {
-        to_json(&rows, total, freed)
-    } else {
-        to_table(&rows, total, freed)
-    };
+    let text = if args.json { to_json(&rows, total, freed) } else { to_table(&rows, total, freed) };
     print(&text).map(|_| exit)
 }
 
@@ -111,12 +107,7 @@ fn to_json(rows: &[(&DiskPlace, u64)], total: u64, freed: Option<u64>) -> String
 }
 
 fn free_bytes(path: &Path) -> Option<u64> {
-    Some(
-        File::open(path)
-            .and_then(muster_store::measure_space)
-            .ok()?
-            .free_bytes,
-    )
+    Some(File::open(path).and_then(muster_store::measure_space).ok()?.free_bytes)
 }
 
 /// The unit of `st_blocks`.

@@ -41,11 +41,7 @@ pub struct DownArgs {
 /// Removes the pools (the batch jobs that run workers), then the foreman, then the master. Results
 /// flow in that direction, so each part can still pass its last results on.
 pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
-    let Some(name) = args
-        .name
-        .clone()
-        .map_or_else(default_target, |name| Ok(Some(name)))?
-    else {
+    let Some(name) = args.name.clone().map_or_else(default_target, |name| Ok(Some(name)))? else {
         return print("no project is up\n");
     };
     // Fail before changing anything if either service cannot be managed from this host.
@@ -54,11 +50,8 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let site = Site::named(&name)?;
     let (foreman, master) = (Daemon::foreman(&site)?, Daemon::master(&name)?);
     // `name` is either a site that joined another host's federation, or a project on this host.
-    let kind = if account::is_joined_site_only(&name)? {
-        SiteKind::Joined
-    } else {
-        SiteKind::OfProject
-    };
+    let kind =
+        if account::is_joined_site_only(&name)? { SiteKind::Joined } else { SiteKind::OfProject };
     if master.installed.is_none() && projects_here()?.contains(&name) {
         return Err(DownError::StartedByHand(name).into());
     }
@@ -75,9 +68,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
         joined_site::remember(&site)?;
     }
     for pool in remove_pools(&site, &PoolDir::all(&site.pools_dir()))? {
-        print(&format!(
-            "pool {pool} is removed; it has no jobs any more\n"
-        ))?;
+        print(&format!("pool {pool} is removed; it has no jobs any more\n"))?;
     }
     // Drop the reserve only after the pools are gone, so that no master refills it.
     reserves::drop_at_site(&site)?;
@@ -105,9 +96,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
             counted(queue.undelivered, "result")
         )
     });
-    print(&format!(
-        "{name} is down{queue_summary}; `{restart_command}` starts it again\n"
-    ))
+    print(&format!("{name} is down{queue_summary}; `{restart_command}` starts it again\n"))
 }
 
 /// What happens to the project's master on another host.
@@ -137,10 +126,8 @@ fn hold_back_standby(master: &Daemon) -> Result<RemoteMaster, CommandError> {
     // `PrepareStop`.
     master.start_if_installed(Manager::find_persistent())?;
     let location = primary::of_project(&master.name);
-    if wait_for("the primary master to answer", Span::secs(20), || {
-        primary::status(&location)
-    })
-    .is_none()
+    if wait_for("the primary master to answer", Span::secs(20), || primary::status(&location))
+        .is_none()
     {
         return Ok(RemoteMaster::KeepsRunning);
     }
@@ -182,9 +169,8 @@ fn build_restart_command(
     } else {
         up_args.extend(OfferedDataArgs::data_arguments_in(foreman.arguments()));
     }
-    let main_pool = kind
-        .main_pool(site, PoolChoice::Auto)?
-        .filter(|pool| PoolChoice::can_name(&pool.system));
+    let main_pool =
+        kind.main_pool(site, PoolChoice::Auto)?.filter(|pool| PoolChoice::can_name(&pool.system));
     if let Some(pool) = &main_pool {
         up_args.push(format!("--pool={}", pool.system.name()));
         up_args.extend(pool_arguments(pool, kind.default_overlay()));
@@ -231,15 +217,10 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
 fn deregister_site(site: &Site) -> Result<(), CommandError> {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in services::projects()? {
-        if spool
-            .projects_with_files()
-            .iter()
-            .all(|other| **other != *project)
-        {
+        if spool.projects_with_files().iter().all(|other| **other != *project) {
             let forget = async {
-                let client = primary::of_project(&project)
-                    .connect(std::time::Duration::ZERO)
-                    .await?;
+                let client =
+                    primary::of_project(&project).connect(std::time::Duration::ZERO).await?;
                 client.forget_site(site.name.clone()).await?;
                 Ok::<_, CommandError>(client.status().await?)
             };
@@ -253,11 +234,7 @@ fn deregister_site(site: &Site) -> Result<(), CommandError> {
 
 fn warn_of_other_projects_files(site: &Site) {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
-    for project in spool
-        .projects_with_files()
-        .into_iter()
-        .filter(|project| *project != site.name)
-    {
+    for project in spool.projects_with_files().into_iter().filter(|project| *project != site.name) {
         eprintln!(
             "muster: warning: this site keeps files of the project {project}, which gets them when the site is up again"
         );
@@ -280,10 +257,7 @@ fn default_target() -> Result<Option<String>, CommandError> {
         site.filter(|site| services::definition::open(&services::foreman_name(site), None).is_ok());
     let is_standby =
         |name: &String| Daemon::master(name).is_ok_and(|master| master.has_argument("--standby"));
-    Ok(projects
-        .pop()
-        .filter(|name| site.is_none() || !is_standby(name))
-        .or(site))
+    Ok(projects.pop().filter(|name| site.is_none() || !is_standby(name)).or(site))
 }
 
 /// Why the project cannot be stopped.

@@ -53,16 +53,8 @@ pub struct UndrainArgs {
 /// Adds a drain for each name, and prints all drains.
 pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
     let begins_ms = args.from.unwrap_or_else(wall_ms);
-    let ends_ms = args
-        .span
-        .map_or(u64::MAX, |span| begins_ms.saturating_add(span.0 / 1_000));
-    change(
-        &args.place,
-        DrainChange::Add,
-        &args.names,
-        begins_ms,
-        ends_ms,
-    )
+    let ends_ms = args.span.map_or(u64::MAX, |span| begins_ms.saturating_add(span.0 / 1_000));
+    change(&args.place, DrainChange::Add, &args.names, begins_ms, ends_ms)
 }
 
 /// Removes drains, and prints the remaining drains.
@@ -80,11 +72,7 @@ fn change(
     begins_ms: u64,
     ends_ms: u64,
 ) -> Result<ExitCode, CommandError> {
-    let windows = names.iter().map(|name| DrainWindow {
-        name: name.clone(),
-        begins_ms,
-        ends_ms,
-    });
+    let windows = names.iter().map(|name| DrainWindow { name: name.clone(), begins_ms, ends_ms });
     let Some(result) = target.change(change, windows.collect())? else {
         eprintln!(
             "muster: the master runs an earlier release, which cannot drain hosts: upgrade it"
@@ -93,10 +81,7 @@ fn change(
     };
     if change == DrainChange::Add && !names.is_empty() {
         let known = result.known_names.as_ref();
-        for name in names
-            .iter()
-            .filter(|name| known.is_some_and(|known| !known.contains(*name)))
-        {
+        for name in names.iter().filter(|name| known.is_some_and(|known| !known.contains(*name))) {
             eprintln!(
                 "muster: warning: no worker, host or site has the name {} now; `muster workers` lists them",
                 escape_control(name)
@@ -152,17 +137,11 @@ mod tests {
             window("campus", 12 * hour, 40 * hour),
         ];
         let table = table(&windows, 10 * hour);
-        let rows: Vec<Vec<&str>> = table
-            .lines()
-            .skip(1)
-            .map(|line| line.split_whitespace().collect())
-            .collect();
+        let rows: Vec<Vec<&str>> =
+            table.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(
             rows,
-            [
-                vec!["node7", "now", "at", "undrain"],
-                vec!["campus", "in", "2h00m", "in", "1d06h"]
-            ]
+            [vec!["node7", "now", "at", "undrain"], vec!["campus", "in", "2h00m", "in", "1d06h"]]
         );
     }
 }

@@ -36,11 +36,7 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
     match args.source.find()? {
         (_, LogLocation::File(path)) => print_file(args, &path),
         (name, LogLocation::Master(master)) => runtime()?.block_on(async {
-            let timeout = if args.follow {
-                RECONNECT_TIMEOUT
-            } else {
-                CONNECT_TIMEOUT
-            };
+            let timeout = if args.follow { RECONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
             let client = master.connect(timeout).await?;
             let result = print_from_master(args, &client, name).await;
             client.close().await;
@@ -67,10 +63,9 @@ async fn print_from_master(
             );
         }
         let mut out = io::stdout();
-        if let Some(exit) = exit_if_pipe_closed(
-            out.write_all(lines.text.as_bytes())
-                .and_then(|()| out.flush()),
-        )? {
+        if let Some(exit) =
+            exit_if_pipe_closed(out.write_all(lines.text.as_bytes()).and_then(|()| out.flush()))?
+        {
             return Ok(exit);
         }
         position = lines.end;

@@ -137,10 +137,7 @@ impl ExecArgs {
                         memory_bytes: self.memory.unwrap_or(0),
                         ..Resources::default()
                     },
-                    policy: Policy {
-                        wall_max: self.time_limit,
-                        ..Policy::default()
-                    },
+                    policy: Policy { wall_max: self.time_limit, ..Policy::default() },
                     environment: select_variables(&self.environment, passed_variables),
                     gpu_share_milli: self.gpus.share_milli,
                     streams: streams.paths.clone(),
@@ -180,14 +177,8 @@ impl ExecArgs {
                 includes_runs: false,
             };
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            let code = run_task(
-                &client,
-                MasterUse::Shared,
-                run_plan,
-                scratch,
-                &mut interrupt,
-            )
-            .await;
+            let code =
+                run_task(&client, MasterUse::Shared, run_plan, scratch, &mut interrupt).await;
             client.close().await;
             return code;
         }
@@ -200,14 +191,9 @@ impl ExecArgs {
             ..federation_plan
         })
         .await?;
-        let code = run_task(
-            federation.client(),
-            MasterUse::Exclusive,
-            run_plan,
-            scratch,
-            &mut interrupt,
-        )
-        .await;
+        let code =
+            run_task(federation.client(), MasterUse::Exclusive, run_plan, scratch, &mut interrupt)
+                .await;
         federation.kill().await;
         code
     }
@@ -221,11 +207,7 @@ async fn run_task(
     scratch: &Scratch,
     interrupt: &mut Interrupt,
 ) -> Result<u8, CommandError> {
-    let policy = RunPolicy {
-        master_use,
-        is_recorded: false,
-        ..RunPolicy::default()
-    };
+    let policy = RunPolicy { master_use, is_recorded: false, ..RunPolicy::default() };
     let mut run = Run::begin(
         client,
         policy,

@@ -62,11 +62,8 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             // For `--run` or a local run, answer from the run's record instead of asking a master.
             if let Some((run, entry)) = args.run.find(&args.subject, &master)? {
                 let outcome = entry.failure.as_deref().unwrap_or("done");
-                let outcome = format!(
-                    "{outcome} at {} after {}",
-                    entry.worker,
-                    Span::millis(entry.wall_ms)
-                );
+                let outcome =
+                    format!("{outcome} at {} after {}", entry.worker, Span::millis(entry.wall_ms));
                 return print(&to_text(&[
                     muster_frontend::records::run_record::with_shell(
                         &entry.command,
@@ -104,9 +101,8 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         let mut lines: Vec<String> = command.into_iter().chain(history).collect();
         if let Some(record) = record.filter(|record| record.ended_ms.is_some()) {
             let retry = record.retried_as;
-            let retry = retry.map_or_else(String::new, |new_task| {
-                format!("; runs again as {new_task}")
-            });
+            let retry =
+                retry.map_or_else(String::new, |new_task| format!("; runs again as {new_task}"));
             // Keep the task's current state as the last line.
             let last = lines.len().saturating_sub(1);
             lines.insert(last, format!("{}{retry}", describe_end(record)));
@@ -114,10 +110,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         if let Some((run, entry)) =
             RecordedTasks::open(client.master_id())?.find_end(client, *first)?
         {
-            lines.insert(
-                lines.len().saturating_sub(1),
-                describe_delivery(run, &entry),
-            );
+            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &entry));
         }
         return Ok(to_text(&lines));
     }
@@ -128,9 +121,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
     }
     // This master cannot list task records, so use the last line of each task's history.
     let submitted = client.status().await?.tasks.submitted;
-    let tasks = ranges
-        .iter()
-        .flat_map(|(first, last)| first.0..=last.0.min(submitted));
+    let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0.min(submitted));
     let mut tasks = tasks.map(TaskId);
     let mut text = String::new();
     for task in tasks.by_ref().take(EXPLAINED_MAX) {
@@ -150,9 +141,7 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
         records.push(record.clone());
         Ok(())
     };
-    TaskFilter::of(ranges.to_vec())
-        .for_each(client, add)
-        .await?;
+    TaskFilter::of(ranges.to_vec()).for_each(client, add).await?;
     let (mut text, mut histories_fetched) = (String::new(), 0);
     for record in &records {
         let task = record.task;
@@ -220,9 +209,7 @@ fn parse_subject(text: &str) -> Result<Subject, CommandError> {
     if let Some(page) = page.and_then(|page| page.contents_utf8()) {
         return Ok(Subject::Error(page));
     }
-    let unknown = || UnknownSubject {
-        text: text.to_owned(),
-    };
+    let unknown = || UnknownSubject { text: text.to_owned() };
     let path = Path::new(text);
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => {}

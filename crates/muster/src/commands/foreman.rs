@@ -22,12 +22,7 @@ pub struct ForemanArgs {
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: String,
     /// Masters or foremen to take work from [default: found through the catalog]
-    #[arg(
-        long = "parent",
-        alias = "superior",
-        value_name = "ADDR:PORT",
-        value_delimiter = ','
-    )]
+    #[arg(long = "parent", alias = "superior", value_name = "ADDR:PORT", value_delimiter = ',')]
     parents: Vec<String>,
     /// Serve registered projects whose whole name matches this regular expression [default: all, unless --parent is
     /// given]
@@ -93,10 +88,8 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     let rules = RulesWatch::open(state_dir.clone(), args.weight.clone())?;
     let listen = wildcard_address(FOREMAN_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
-    let cache_dir = options
-        .scratch_dir
-        .clone()
-        .unwrap_or_else(|| options.state_dir.join(daemon::STORE_DIR));
+    let cache_dir =
+        options.scratch_dir.clone().unwrap_or_else(|| options.state_dir.join(daemon::STORE_DIR));
     let cache_bytes_max = args.cache.unwrap_or_else(|| cache_bytes(&cache_dir));
     let parents = parents.iter().map(|text| given_address(text));
     let projects = match &args.projects {
@@ -131,10 +124,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
 fn parse_weight(text: &str) -> Result<(String, Weight), String> {
     let (project, weight) = text.split_once('=').ok_or("write it as PROJECT=N")?;
     let parsed: Result<Weight, _> = weight.parse();
-    Ok((
-        parse_name(project)?,
-        parsed.map_err(|error| error.to_string())?,
-    ))
+    Ok((parse_name(project)?, parsed.map_err(|error| error.to_string())?))
 }
 
 fn parse_file_source(text: &str) -> Result<UrlPolicy, String> {

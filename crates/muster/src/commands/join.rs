@@ -80,11 +80,8 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     if args.visible_token.is_some() {
         return Err(CannotJoin::Visible.into());
     }
-    let (text, dir, ssh) = (
-        read_token(args.token_file.as_deref())?,
-        args.keys.dir()?,
-        args.ssh.as_deref(),
-    );
+    let (text, dir, ssh) =
+        (read_token(args.token_file.as_deref())?, args.keys.dir()?, args.ssh.as_deref());
     // With `--ssh` and an empty token, a host that has already joined only sets up the tunnel.
     if let (Some(login), Some(host), "") = (ssh, joined::host(Some(&dir)), text.trim()) {
         join_through(&dir, ssh, &[], || Ok(host))?;
@@ -130,19 +127,16 @@ fn next_step(joined: &JoinedHost, dir: &Path) -> String {
         [] => joined
             .parents()
             .first()
-            .map_or("--project NAME".to_owned(), |address| {
-                format!("--master {address}")
-            }),
+            .map_or("--project NAME".to_owned(), |address| format!("--master {address}")),
         _ => "--project NAME".to_owned(),
     };
     match peer.role {
         Role::Foreman => format!("Start its foreman:  muster foreman --site {}", peer.site),
         Role::Worker => format!("Start a worker:  muster worker --site {}", peer.site),
         Role::Master => "Start a master:  muster master --project NAME".to_owned(),
-        Role::Catalog => format!(
-            "Start the replica:  muster catalog start{}",
-            site_option(&peer.site)
-        ),
+        Role::Catalog => {
+            format!("Start the replica:  muster catalog start{}", site_option(&peer.site))
+        }
         Role::User | Role::Submitter => {
             format!("Submit tasks:  muster submit {} PROGRAM", project_option())
         }
@@ -161,9 +155,9 @@ fn site_option(site: &str) -> String {
 fn read_token(file: Option<&Path>) -> Result<String, CommandError> {
     let stdin = io::stdin();
     match file {
-        Some(path) if path.as_os_str() != "-" => Ok(plain_text(
-            &fs::read(path).map_err(|source| FileError::new(path, source))?,
-        )),
+        Some(path) if path.as_os_str() != "-" => {
+            Ok(plain_text(&fs::read(path).map_err(|source| FileError::new(path, source))?))
+        }
         None if stdin.is_terminal() => {
             eprint!("Token: ");
             io::stderr().flush().ok();

@@ -98,10 +98,7 @@ impl JournalRole {
     /// Infers the role from the first record: `Opened` or `Restored` for a master, `Created` for a
     /// catalog replica, and anything else for a foreman.
     fn of(first: &[u8]) -> JournalRole {
-        match (
-            master::MasterEvent::decode(first),
-            catalog::CatalogRecord::decode(first),
-        ) {
+        match (master::MasterEvent::decode(first), catalog::CatalogRecord::decode(first)) {
             // The bytes of a replica's `Created` record can also decode as `Opened` with epoch 0,
             // if the replica joined an existing catalog. A real master's epoch (its start counter)
             // is at least 1.
@@ -234,9 +231,8 @@ fn make_readable(value: &mut Value) {
                         }
                         ("tail", Some(bytes)) => *value = String::from_utf8_lossy(&bytes).into(),
                         ("words" | "Exec", _) => {
-                            let args = value
-                                .as_str()
-                                .map(|text| text.split('\0').collect::<Vec<_>>());
+                            let args =
+                                value.as_str().map(|text| text.split('\0').collect::<Vec<_>>());
                             *value = json!(args);
                         }
                         _ => pending.push(value),
@@ -262,17 +258,11 @@ mod tests {
     #[test]
     fn first_record_identifies_the_journal_role() {
         let mut bytes = Vec::new();
-        let opened = master::Opened {
-            master: MasterId(7),
-            epoch: Epoch(1),
-        };
+        let opened = master::Opened { master: MasterId(7), epoch: Epoch(1) };
         master::MasterEvent::Opened(opened).encode(&mut bytes);
         let role = JournalRole::of(&bytes);
         assert!(matches!(role, JournalRole::Master));
-        assert_eq!(
-            role.event(&bytes),
-            Ok(json!({"opened": {"master": 7, "epoch": 1}}))
-        );
+        assert_eq!(role.event(&bytes), Ok(json!({"opened": {"master": 7, "epoch": 1}})));
         bytes.clear();
         catalog::CatalogRecord::Created(muster_proto::catalog::NodeId(7), None).encode(&mut bytes);
         assert!(matches!(JournalRole::of(&bytes), JournalRole::Catalog));

@@ -30,11 +30,7 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
     let directory = &args.directory;
     fs::create_dir_all(directory).map_err(|source| FileError::new(directory, source))?;
     let program = env::current_exe().map_err(SystemError)?;
-    let names: Vec<&str> = if args.slurm {
-        muster_slurm::NAMES.into()
-    } else {
-        old_names::names()
-    };
+    let names: Vec<&str> = if args.slurm { muster_slurm::NAMES.into() } else { old_names::names() };
     for name in &names {
         let link = directory.join(name);
         match fs::read_link(&link) {

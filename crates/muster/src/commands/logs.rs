@@ -91,20 +91,14 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         };
         // `stores_submits` serves as a version check here: it is false for older masters.
         if args.follow && client.stores_submits() && task <= numbering.last_used {
-            TaskFilter::of(vec![(task, task)])
-                .for_each(&client, note_checkpoints)
-                .await?;
+            TaskFilter::of(vec![(task, task)]).for_each(&client, note_checkpoints).await?;
         }
         // Subscribe to the outcome before reading, because the master drops an outcome once the
         // submitter has collected it.
         let subscribes_early =
             args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = OutputReader {
-            outcomes: if subscribes_early {
-                Some(client.follow(task).await?)
-            } else {
-                None
-            },
+            outcomes: if subscribes_early { Some(client.follow(task).await?) } else { None },
             has_checkpoints,
             client: &client,
             task,
@@ -163,20 +157,13 @@ fn print_recorded(
             saved.len()
         );
     }
-    print(
-        saved
-            .get(from.saturating_sub(first_saved_offset) as usize..)
-            .unwrap_or_default(),
-    )?;
-    failure_stderr.map_or(Ok(()), |bytes| {
-        Ok(io::stderr().write_all(bytes).map_err(stdout_error)?)
-    })
+    print(saved.get(from.saturating_sub(first_saved_offset) as usize..).unwrap_or_default())?;
+    failure_stderr
+        .map_or(Ok(()), |bytes| Ok(io::stderr().write_all(bytes).map_err(stdout_error)?))
 }
 
 fn not_single_task_error(text: &str) -> BadSelector {
-    BadSelector::NotOne {
-        text: text.to_owned(),
-    }
+    BadSelector::NotOne { text: text.to_owned() }
 }
 
 /// Prints a stream or file of one task, from its beginning to its end.
@@ -209,8 +196,7 @@ impl OutputReader<'_> {
     async fn read(&mut self, follow: bool) -> Result<(), CommandError> {
         loop {
             let response =
-                self.client
-                    .read_output(self.task, self.source.clone(), self.printed_bytes);
+                self.client.read_output(self.task, self.source.clone(), self.printed_bytes);
             match response.await? {
                 Ok(chunk) => match self.print(&chunk).map_err(stdout_error)? {
                     Progress::Partial => continue,
@@ -300,11 +286,9 @@ impl OutputReader<'_> {
                 self.source_name()
             )));
         };
-        self.print_complete(output, self.printed_bytes, io::stdout())
-            .await?;
+        self.print_complete(output, self.printed_bytes, io::stdout()).await?;
         if ran.result.is_err() && self.source == OutputSource::Stdout {
-            self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr())
-                .await?;
+            self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr()).await?;
         }
         Ok(())
     }
@@ -354,11 +338,7 @@ impl OutputReader<'_> {
         let name =
             RelPath::new("written").map_err(|error| stdout_error(io::Error::other(error)))?;
         let path = scratch.path().join(name.as_str());
-        let target = DownloadTarget {
-            name,
-            file,
-            executable: false,
-        };
+        let target = DownloadTarget { name, file, executable: false };
         self.client.get_files(scratch.path(), &[target]).await?;
         let opened = File::open(&path).and_then(|mut file| {
             file.seek(SeekFrom::Start(from))?;
@@ -378,11 +358,7 @@ impl OutputReader<'_> {
     }
 
     fn no_output(&self, reason: &str) -> CommandError {
-        NoOutput {
-            task: self.task,
-            why: reason.to_owned(),
-        }
-        .into()
+        NoOutput { task: self.task, why: reason.to_owned() }.into()
     }
 }
 
@@ -417,14 +393,9 @@ enum CompleteOutput<'a> {
 
 impl CompleteOutput<'_> {
     fn of(stream: &CapturedStream) -> CompleteOutput<'_> {
-        stream
-            .file
-            .map_or(CompleteOutput::Inline(&stream.tail), |digest| {
-                CompleteOutput::File(FileRef {
-                    digest,
-                    bytes: stream.bytes,
-                })
-            })
+        stream.file.map_or(CompleteOutput::Inline(&stream.tail), |digest| {
+            CompleteOutput::File(FileRef { digest, bytes: stream.bytes })
+        })
     }
 }
 

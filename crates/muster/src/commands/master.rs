@@ -159,9 +159,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
             tasks: args.max_open_tasks,
             // Default to a quarter of the memory, because journal compaction holds two more copies
             // of the tasks.
-            bytes: args
-                .max_open_memory
-                .unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
+            bytes: args.max_open_memory.unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
         },
         address_file: registration_file,
         discovery,
@@ -172,13 +170,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
 /// Runs `muster web` as a child process that exits with this master.
 fn spawn_web_server(project: &str, keys: &Path, address: SocketAddr) -> Result<(), CommandError> {
     let mut web = Command::new(env::current_exe().map_err(DaemonError::System)?);
-    web.args([
-        "web",
-        "--project",
-        project,
-        "--listen",
-        &address.to_string(),
-    ]);
+    web.args(["web", "--project", project, "--listen", &address.to_string()]);
     web.arg("--keys").arg(keys);
     web.args(["--with-parent", &std::process::id().to_string()]);
     // The child is killed as soon as the thread that started it exits (see `PR_SET_PDEATHSIG`).

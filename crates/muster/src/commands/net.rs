@@ -89,26 +89,14 @@ impl Steps {
 
     fn warn(&mut self, name: &'static str, text: impl Into<String>) {
         let (verdict, text) = (Verdict::Warning, text.into());
-        self.0.push(Step {
-            name,
-            verdict,
-            text,
-        });
+        self.0.push(Step { name, verdict, text });
     }
 
     /// Records the step `name` as passed if `is_ok` is true, and otherwise as failed.
     fn add(&mut self, name: &'static str, is_ok: bool, text: impl Into<String>) {
         let text = text.into();
-        let verdict = if is_ok {
-            Verdict::Passed
-        } else {
-            Verdict::Failed
-        };
-        self.0.push(Step {
-            name,
-            verdict,
-            text,
-        });
+        let verdict = if is_ok { Verdict::Passed } else { Verdict::Failed };
+        self.0.push(Step { name, verdict, text });
     }
 }
 
@@ -126,15 +114,11 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
         runtime()?.block_on(check_steps(args, &mut steps))?;
         if args.address.is_none()
             && steps.0.iter().all(|step| step.verdict != Verdict::Failed)
-            && let Ok(status) = args
-                .master
-                .with_client(async |client| Ok(client.status().await?))
+            && let Ok(status) = args.master.with_client(async |client| Ok(client.status().await?))
         {
             // Report project problems as warnings, because without `--all` only the connection
             // determines the exit status.
-            status
-                .problems()
-                .for_each(|problem| steps.warn("project", problem.to_string()));
+            status.problems().for_each(|problem| steps.warn("project", problem.to_string()));
         }
     }
     let is_ok = steps.0.iter().all(|step| step.verdict != Verdict::Failed);
@@ -153,19 +137,11 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
                 Verdict::Warning => "no",
                 Verdict::Failed => "FAILS",
             };
-            format!(
-                "{:<12} {verdict:<6} {}\n",
-                step.name,
-                escape_control(&step.text)
-            )
+            format!("{:<12} {verdict:<6} {}\n", step.name, escape_control(&step.text))
         };
         print(&steps.0.iter().map(line).collect::<String>())?;
     }
-    Ok(if is_ok {
-        ExitCode::Success
-    } else {
-        ExitCode::Failed
-    })
+    Ok(if is_ok { ExitCode::Success } else { ExitCode::Failed })
 }
 
 /// Checks the connection to one daemon, stopping at the first step that fails.
@@ -181,20 +157,12 @@ async fn check_steps(args: &CheckArgs, steps: &mut Steps) -> Result<(), CommandE
         None => args.master.location().address().await?,
     };
     let target = args.address.as_deref().unwrap_or("the master");
-    steps.add(
-        "name",
-        true,
-        format!("{target} is {}", route::describe(address)),
-    );
+    steps.add("name", true, format!("{target} is {}", route::describe(address)));
     let keys = args.master.keys.clone().map_or_else(dirs::keys, Ok)?;
     if route::is_tunnelled(address) {
         let credentials = issue_user_credentials(&keys, "net")?;
         match dial(address, &credentials, LinkKind::Control, &[Role::Master]).await {
-            Ok(link) => steps.add(
-                "tunnel",
-                true,
-                format!("{} answers through ssh", link.peer()),
-            ),
+            Ok(link) => steps.add("tunnel", true, format!("{} answers through ssh", link.peer())),
             Err(error) => steps.add("tunnel", false, error.to_string()),
         }
         return Ok(());
@@ -211,11 +179,7 @@ async fn check_path(
     match source_address(address) {
         Ok(source) => steps.add("route", true, format!("packets leave from {}", source.ip())),
         Err(error) => {
-            steps.add(
-                "route",
-                false,
-                format!("this host has no route to {address}: {error}"),
-            );
+            steps.add("route", false, format!("this host has no route to {address}: {error}"));
             return Ok(());
         }
     }
@@ -250,19 +214,13 @@ async fn check_path(
     match link.carrier() {
         Carrier::Udp => steps.add("UDP", true, success_text),
         Carrier::Tcp => {
-            let text = format!(
-                "no UDP reply arrives, so TCP is used. {}",
-                firewall_request(address)
-            );
+            let text =
+                format!("no UDP reply arrives, so TCP is used. {}", firewall_request(address));
             steps.warn("UDP", text);
             steps.add("TCP", true, success_text);
         }
     }
-    steps.add(
-        "certificate",
-        true,
-        format!("{} of your federation", link.peer()),
-    );
+    steps.add("certificate", true, format!("{} of your federation", link.peer()));
     measure(&link, steps).await;
     check_clock(keys, address, steps).await;
     link.finish(CloseCode::Done).await;
@@ -305,11 +263,7 @@ async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
 
 /// Returns the local address that packets to `remote` would use, without sending any.
 fn source_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
-    let bind_address = if remote.is_ipv4() {
-        "0.0.0.0:0"
-    } else {
-        "[::]:0"
-    };
+    let bind_address = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(bind_address)?;
     socket.connect(remote)?;
     socket.local_addr()
@@ -321,11 +275,7 @@ async fn is_port_closed(remote: SocketAddr) -> bool {
     if matches!(tcp, Ok(Ok(_))) {
         return false;
     }
-    let bind_address = if remote.is_ipv4() {
-        "0.0.0.0:0"
-    } else {
-        "[::]:0"
-    };
+    let bind_address = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let answer = async {
         let socket = tokio::net::UdpSocket::bind(bind_address).await?;
         socket.connect(remote).await?;
@@ -386,11 +336,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
             return steps.add("version", false, format!("{error}{advice}"));
         }
     };
-    steps.add(
-        "version",
-        true,
-        format!("both speak version {}", frames.version()),
-    );
+    steps.add("version", true, format!("both speak version {}", frames.version()));
     if link.peer().role == Role::Catalog {
         return;
     }
@@ -401,12 +347,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
             send_stream.write_all(&request).await.ok()?;
             frames.next(link.peer().role).await.ok()
         };
-        if timeout(CONNECT_TIMEOUT, answer)
-            .await
-            .ok()
-            .flatten()
-            .is_none()
-        {
+        if timeout(CONNECT_TIMEOUT, answer).await.ok().flatten().is_none() {
             return steps.add("requests", false, "an answer did not come within 5 s");
         }
         tokio::time::sleep(REQUEST_INTERVAL).await;
@@ -418,11 +359,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
     // QUIC retransmits lost packets, so a link with up to 10% loss is still usable.
     let is_usable = lost * 10 <= sent;
     steps.add("loss", is_usable, format!("{lost} of {sent} packets"));
-    steps.add(
-        "packet size",
-        true,
-        format!("{} bytes pass", statistics.packet_bytes),
-    );
+    steps.add("packet size", true, format!("{} bytes pass", statistics.packet_bytes));
 }
 
 /// How long to wait for a host to report a closed port.

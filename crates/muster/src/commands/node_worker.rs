@@ -39,9 +39,7 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
     }
     let plan = dir.read()?;
     let parse_variable = |name: &str| env::var(name).ok()?.parse().ok();
-    let node = args
-        .node
-        .or_else(|| NODE_INDEX_VARIABLES.into_iter().find_map(parse_variable));
+    let node = args.node.or_else(|| NODE_INDEX_VARIABLES.into_iter().find_map(parse_variable));
     let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
     // Only the first process on a node starts a worker, because PBS's launcher `pbsdsh` starts
     // several processes per node if the job requests `mpiprocs`.
@@ -81,9 +79,7 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
     worker.args(["worker", &plan.parent, "--site", &plan.site, "--name", name]);
     worker.args(["--share", "none", "--parent-timeout", PARENT_TIMEOUT]);
     // `--requested=0,0,0` marks the worker as part of a batch job, without stating the job's size.
-    worker
-        .arg("--requested=0,0,0")
-        .args(plan.is_pinned.then_some("--pin"));
+    worker.arg("--requested=0,0,0").args(plan.is_pinned.then_some("--pin"));
     worker.arg("--keys").arg(PlanDir(args.dir.clone()).keys());
     worker.envs(plan.environment).env_remove("MUSTER_CATALOG");
     if let Some(slots) = args.slots {

@@ -154,11 +154,8 @@ fn note_missing_foreman(site: &Site) {
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let (site, dir) = args.pool.find()?;
     let mut definition = dir.definition()?;
-    definition.desired = if args.keep_jobs {
-        Desired::RemovedWithoutJobs
-    } else {
-        Desired::Removed
-    };
+    definition.desired =
+        if args.keep_jobs { Desired::RemovedWithoutJobs } else { Desired::Removed };
     dir.save_definition(&definition)?;
     wait_for_removal(&site, &dir)?;
     let name = &args.pool.name;
@@ -178,11 +175,7 @@ fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     let is_refused = answers.iter().any(|output| output.code != Some(0));
     let answers: Vec<String> = answers.iter().map(describe).collect();
     print(&answers.concat())?;
-    Ok(if is_refused {
-        ExitCode::Failed
-    } else {
-        ExitCode::Success
-    })
+    Ok(if is_refused { ExitCode::Failed } else { ExitCode::Success })
 }
 
 /// Reads the definition and the state of a pool.

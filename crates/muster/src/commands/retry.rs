@@ -150,9 +150,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         &mut records,
     );
     let mut selection = runtime.block_on(selection)?;
-    selection
-        .tasks
-        .retain(|task, _| !download_only.contains(*task));
+    selection.tasks.retain(|task, _| !download_only.contains(*task));
     let count = selection.tasks.len() as u64;
     if count == 0 && download_only.is_empty() {
         eprintln!(" no tasks to retry");
@@ -193,11 +191,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let is_complete =
         report_retries(&retry, selection.tasks, &retried)? && !selection.is_incomplete;
     runtime.block_on(client.close());
-    Ok(if is_complete {
-        download_exit
-    } else {
-        ExitCode::Failed
-    })
+    Ok(if is_complete { download_exit } else { ExitCode::Failed })
 }
 
 /// Redirects standard input to `/dev/null`. Otherwise, replaying a submit that read its arguments
@@ -221,29 +215,16 @@ async fn download_pending_results(
     let submitted_tasks = SubmittedTasks::read(client.master_id())?;
     let undownloaded = submitted_tasks.unplaced(client, &scope.into_iter().collect());
     let states = client
-        .task_states(
-            &undownloaded
-                .iter()
-                .flat_map(|(tasks, _)| tasks.ranges())
-                .collect(),
-        )
+        .task_states(&undownloaded.iter().flat_map(|(tasks, _)| tasks.ranges()).collect())
         .await?;
-    let undelivered = states
-        .iter()
-        .filter(|entry| entry.is_undelivered && entry.state == KnownState::Done);
+    let undelivered =
+        states.iter().filter(|entry| entry.is_undelivered && entry.state == KnownState::Done);
     let tasks = Vec::from_iter(undelivered.map(|entry| entry.range));
     if tasks.is_empty() {
         return Ok((TaskSet::default(), ExitCode::Success));
     }
-    eprintln!(
-        " {}: downloading the results that the master has kept",
-        describe_tasks(&tasks)
-    );
-    let args = ReceiveArgs {
-        output_dir: None,
-        timeout: None,
-        json: false,
-    };
+    eprintln!(" {}: downloading the results that the master has kept", describe_tasks(&tasks));
+    let args = ReceiveArgs { output_dir: None, timeout: None, json: false };
     let mut waiter = Waiter::begin(client, &args, Some(People::Caller)).await?;
     // Hide what the tasks printed, because the user has already seen it, and standard output is
     // reserved for the new task numbers.
@@ -258,10 +239,7 @@ async fn download_pending_results(
 fn print_commands(submits: &[RememberedSubmit], tasks: &TaskSet) {
     let mut by_submit = BTreeMap::<usize, Vec<TaskId>>::new();
     for task in tasks.ranges().flat_map(tasks_of) {
-        if let Some(index) = submits
-            .iter()
-            .rposition(|submit| submit.row(task).is_some())
-        {
+        if let Some(index) = submits.iter().rposition(|submit| submit.row(task).is_some()) {
             by_submit.entry(index).or_default().push(task);
         }
     }
@@ -288,9 +266,7 @@ fn print_command(subject: &str, directory: &str, args: &[String]) {
     }
     eprintln!(
         " {}",
-        escape_control(&os_text::display(&format!(
-            "{subject}, in {directory}: {arguments}"
-        )))
+        escape_control(&os_text::display(&format!("{subject}, in {directory}: {arguments}")))
     );
 }
 
@@ -380,25 +356,15 @@ fn report_retries(
         let command = escape_control(&shell_quote(&record.shown_command()));
         let inputs = match &record.inputs[..] {
             [] => String::new(),
-            inputs => format!(
-                "; its input files were {}",
-                escape_control(&inputs.join(", "))
-            ),
+            inputs => format!("; its input files were {}", escape_control(&inputs.join(", "))),
         };
         eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
     }
     if !new_ids.is_empty() {
         let (old_ids, new_ids) = (to_ranges(old_ids), to_ranges(new_ids));
-        LastSubmit {
-            ranges: new_ids.clone(),
-            ..LastSubmit::of(&retry.start, retry.master_name)
-        }
-        .write(retry.client)?;
-        eprintln!(
-            " retrying {} as {}",
-            describe_tasks(&old_ids),
-            describe_tasks(&new_ids)
-        );
+        LastSubmit { ranges: new_ids.clone(), ..LastSubmit::of(&retry.start, retry.master_name) }
+            .write(retry.client)?;
+        eprintln!(" retrying {} as {}", describe_tasks(&old_ids), describe_tasks(&new_ids));
         print(&format!("{}\n", format_ranges(&new_ids)))?;
     }
     Ok(tasks.is_empty())

@@ -136,11 +136,7 @@ pub struct RunArgs {
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // With `--in-place`, tasks run in this directory, which workers recognise by a marker file.
     // Unless the master is embedded, tasks can run after this command exits, so the marker stays.
-    let lifetime = if args.is_embedded() {
-        MarkerLifetime::Command
-    } else {
-        MarkerLifetime::Queue
-    };
+    let lifetime = if args.is_embedded() { MarkerLifetime::Command } else { MarkerLifetime::Queue };
     let (_marker, in_place) = args.tasks.mark_directory(lifetime)?.unzip();
     let (spec, planning, master) = (args.spec(in_place)?, &args.planning, args.running_master());
     args.check_nodes(&spec.command)?;
@@ -325,11 +321,7 @@ impl RunArgs {
     }
 
     fn cleanup(&self) -> Cleanup {
-        if self.keep {
-            Cleanup::Keep
-        } else {
-            Cleanup::Remove
-        }
+        if self.keep { Cleanup::Keep } else { Cleanup::Remove }
     }
 
     fn halt_condition(&self) -> Option<HaltCondition> {
@@ -338,19 +330,12 @@ impl RunArgs {
 
     fn plan(&self, spec: &EnsembleSpec, job_log: &JobLogPath) -> Result<RunPlan, CommandError> {
         let master = self.on.clone().or(self.master.clone()).unwrap_or_default();
-        let mut plan = RunPlan::new(
-            spec,
-            RunStart {
-                master,
-                ..RunStart::now(Some(&job_log.path))
-            },
-        )?;
+        let mut plan =
+            RunPlan::new(spec, RunStart { master, ..RunStart::now(Some(&job_log.path)) })?;
         // The report is Muster's own file, so a resume must not list it as changed.
-        plan.start.own_files.extend(
-            self.report
-                .as_ref()
-                .map(|path| plan.start.recorded_path(path)),
-        );
+        plan.start
+            .own_files
+            .extend(self.report.as_ref().map(|path| plan.start.recorded_path(path)));
         // A table is a file with one row of arguments per task.
         plan.start.table =
             (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
@@ -423,16 +408,9 @@ impl RunArgs {
         if !self.quiet {
             printer.progress = ProgressPrinter::detect(clock);
         }
-        let result_files = self
-            .results
-            .as_deref()
-            .map(|path| ResultFiles::new(path, &plan.ensemble));
-        RunOutput {
-            printer,
-            job_log,
-            result_files,
-            durability: client.durability(),
-        }
+        let result_files =
+            self.results.as_deref().map(|path| ResultFiles::new(path, &plan.ensemble));
+        RunOutput { printer, job_log, result_files, durability: client.durability() }
     }
 
     fn running_master(&self) -> MasterAddressArgs {

@@ -50,16 +50,7 @@ pub fn runs(args: &RunsArgs) -> Result<ExitCode, CommandError> {
 fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
     let mut runs = Vec::new();
     let mut table = TextTable::new([Right, Left, Left, Right, Right, Right, Left, Left]);
-    table.row([
-        &"run",
-        &"started",
-        &"state",
-        &"tasks",
-        &"ok",
-        &"failed",
-        &"directory",
-        &"command",
-    ]);
+    table.row([&"run", &"started", &"state", &"tasks", &"ok", &"failed", &"directory", &"command"]);
     for number in run_numbers(state) {
         let Some(run) = RecordedRun::read(state, number)? else {
             continue;
@@ -83,10 +74,7 @@ fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
         runs.extend(args.json.then(|| run.to_json()));
     }
     if args.json {
-        return print(&format!(
-            "{}\n",
-            json!({ "schema": "muster.runs/1", "runs": runs })
-        ));
+        return print(&format!("{}\n", json!({ "schema": "muster.runs/1", "runs": runs })));
     }
     print(&table.to_string())
 }
@@ -96,43 +84,27 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
     if args.json {
         let mut shown = summary.to_json();
         shown["schema"] = json!("muster.runs/1");
-        shown["ended"] = summary
-            .outcomes
-            .values()
-            .map(|task| task_json(run, task))
-            .collect();
+        shown["ended"] = summary.outcomes.values().map(|task| task_json(run, task)).collect();
         return print(&format!("{shown}\n"));
     }
     let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
-    let planned = run
-        .planned
-        .values()
-        .map(|task| (task.number, (&task.command, None)));
-    let ended = summary
-        .outcomes
-        .iter()
-        .map(|(number, task)| (*number, (&task.command, Some(*task))));
+    let planned = run.planned.values().map(|task| (task.number, (&task.command, None)));
+    let ended =
+        summary.outcomes.iter().map(|(number, task)| (*number, (&task.command, Some(*task))));
     let mut table = TextTable::new([Right, Left, Right, Right, Left]);
     table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
     for (number, (command, entry)) in BTreeMap::from_iter(planned.chain(ended)) {
-        let outcome = entry.map_or("not delivered", |task| {
-            task.failure.as_deref().unwrap_or("ok")
-        });
-        let seconds = entry
-            .map(|task| format!("{:.1}", task.wall_ms as f64 / 1e3))
-            .unwrap_or_default();
-        let memory = entry
-            .map(|task| format!("{:.0}", task.memory_bytes as f64 / 1e6))
-            .unwrap_or_default();
+        let outcome = entry.map_or("not delivered", |task| task.failure.as_deref().unwrap_or("ok"));
+        let seconds =
+            entry.map(|task| format!("{:.1}", task.wall_ms as f64 / 1e3)).unwrap_or_default();
+        let memory =
+            entry.map(|task| format!("{:.0}", task.memory_bytes as f64 / 1e6)).unwrap_or_default();
         table.row([
             &number,
             &escape_control(outcome),
             &seconds,
             &memory,
-            &printable(&with_shell(
-                command,
-                entry.map_or(prefers_bash, |entry| entry.is_in_bash),
-            )),
+            &printable(&with_shell(command, entry.map_or(prefers_bash, |entry| entry.is_in_bash))),
         ]);
     }
     print(&format!(
@@ -149,10 +121,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
 }
 
 fn task_json(run: &RecordedRun, task: &TaskEntry) -> Value {
-    let files = task
-        .delivered
-        .iter()
-        .map(|(path, _)| os_text::display(path));
+    let files = task.delivered.iter().map(|(path, _)| os_text::display(path));
     json!({
         "task": task.number,
         "task_at_master": (!run.is_embedded()).then_some(task.task),

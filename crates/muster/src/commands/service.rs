@@ -147,12 +147,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     }
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),
-        Some("catalog")
-            if !args
-                .words
-                .iter()
-                .any(|argument| argument.starts_with("--keys")) =>
-        {
+        Some("catalog") if !args.words.iter().any(|argument| argument.starts_with("--keys")) => {
             // Make the new catalog the user's default, unless there already is one.
             text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
@@ -165,10 +160,7 @@ fn restart(name: &str) -> Result<ExitCode, CommandError> {
     let definition = definition::open(name, None)?;
     services::find_here(name)?;
     // A foreman's site may have its own keys. If so, use them.
-    if let Some(site) = name
-        .strip_prefix(&services::foreman_name(""))
-        .and_then(SiteKeys::find)
-    {
+    if let Some(site) = name.strip_prefix(&services::foreman_name("")).and_then(SiteKeys::find) {
         site.select();
     }
     let mut launch = Manager::find().replace(&definition, &definition)?;
@@ -179,35 +171,18 @@ fn restart(name: &str) -> Result<ExitCode, CommandError> {
 /// Warns if the service is a foreman without a parent. This is not an error, because a foreman may
 /// be installed before its master.
 fn warn_if_no_parent(definition: &ServiceDefinition, address: &str) {
-    let is_foreman = definition
-        .words()
-        .first()
-        .is_some_and(|argument| argument == "foreman");
-    let uses_default_keys = !definition
-        .words()
-        .iter()
-        .any(|argument| argument.starts_with("--keys"));
-    let (true, Ok(address), Ok(keys), Ok(runtime)) = (
-        is_foreman && uses_default_keys,
-        address.parse(),
-        dirs::keys(),
-        runtime(),
-    ) else {
+    let is_foreman = definition.words().first().is_some_and(|argument| argument == "foreman");
+    let uses_default_keys =
+        !definition.words().iter().any(|argument| argument.starts_with("--keys"));
+    let (true, Ok(address), Ok(keys), Ok(runtime)) =
+        (is_foreman && uses_default_keys, address.parse(), dirs::keys(), runtime())
+    else {
         return;
     };
     // A link with `is_below` leads to a child, so any other link leads to a parent.
     let wait_for_parent = async {
-        let client = connect(same_host_address(address), Role::Foreman, &keys)
-            .await
-            .ok()?;
-        while client
-            .status()
-            .await
-            .ok()?
-            .links
-            .iter()
-            .all(|link| link.is_below)
-        {
+        let client = connect(same_host_address(address), Role::Foreman, &keys).await.ok()?;
+        while client.status().await.ok()?.links.iter().all(|link| link.is_below) {
             sleep(LINK_POLL_INTERVAL).await;
         }
         client.close().await;
@@ -255,11 +230,7 @@ fn service_name_for(parsed: &ArgMatches) -> Option<String> {
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let definition = definition::open(&args.name, None)?;
     if let (ServiceLocation::Elsewhere(host), false) = (definition.location()?, args.force) {
-        return Err(OtherHost {
-            name: args.name.clone(),
-            host,
-        }
-        .into());
+        return Err(OtherHost { name: args.name.clone(), host }.into());
     }
     let address = definition.last_address();
     services::remove(&definition)?;

@@ -46,9 +46,7 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     // Tolerate an unreachable master. A local `muster run` stops its master when it ends, but may
     // have kept the directories of its failed tasks.
     let status = master.with_client(async |client| Ok(client.status().await?));
-    let running = status
-        .ok()
-        .and_then(|status| find_running(status.master, task));
+    let running = status.ok().and_then(|status| find_running(status.master, task));
     let context = match running {
         Some(context) => context,
         None => find_kept(task)?.ok_or_else(|| args.no_directory_error(task))?,
@@ -61,18 +59,14 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(&context.directory);
     command.envs(context.variables);
-    let status = command.status().map_err(|source| CannotStart {
-        directory: context.directory,
-        source,
-    })?;
+    let status =
+        command.status().map_err(|source| CannotStart { directory: context.directory, source })?;
     let signal = status.signal().map(|signal| 128 + signal);
     Ok(status.code().or(signal).unwrap_or(1))
 }
 
 fn not_single_task_error(text: &str) -> BadSelector {
-    BadSelector::NotOne {
-        text: text.to_owned(),
-    }
+    BadSelector::NotOne { text: text.to_owned() }
 }
 
 /// A task's working directory and environment.
@@ -134,10 +128,7 @@ impl ShellArgs {
         let records = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));
         let record = records.ok().flatten().and_then(|mut list| list.pop());
         let host = record.map(|record| record.host);
-        NoDirectory {
-            task,
-            host: host.filter(|host| !host.is_empty()),
-        }
+        NoDirectory { task, host: host.filter(|host| !host.is_empty()) }
     }
 }
 
@@ -151,10 +142,7 @@ struct NoDirectory {
 
 fn ssh_hint(task: TaskId, host: Option<&str>) -> String {
     host.map_or_else(String::new, |host| {
-        format!(
-            "; it last ran on {host}: try ssh -t {host} muster shell {}",
-            task.0
-        )
+        format!("; it last ran on {host}: try ssh -t {host} muster shell {}", task.0)
     })
 }
 

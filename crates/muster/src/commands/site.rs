@@ -87,11 +87,7 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
         SiteCommand::Forget(args) => forget::forget(args),
         SiteCommand::Stop(args) => {
             let order = StopOrder {
-                state: if args.now {
-                    SiteState::Stopped
-                } else {
-                    SiteState::Closed
-                },
+                state: if args.now { SiteState::Stopped } else { SiteState::Closed },
                 reason: args.reason.clone(),
             };
             write_stop_order(&args.site, Some(&order))?;
@@ -125,9 +121,7 @@ fn write_stop_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), Co
 
 fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {
     let dir = site.dir()?;
-    let rules = RulesFile::read(&dir)
-        .map_err(NoSite::Rules)?
-        .current_rules(None);
+    let rules = RulesFile::read(&dir).map_err(NoSite::Rules)?.current_rules(None);
     let path = rules_path(&dir);
     let text = match fs::read_to_string(&path) {
         Ok(text) => format!(
@@ -135,10 +129,7 @@ fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {
             admitted::describe(&dir, &rules),
             path.display()
         ),
-        Err(_) => format!(
-            "There are no rules. Write them to {}:\n\n{EXAMPLE}",
-            path.display()
-        ),
+        Err(_) => format!("There are no rules. Write them to {}:\n\n{EXAMPLE}", path.display()),
     };
     print(&text)
 }

@@ -36,11 +36,7 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
             continue;
         };
         // The key has the form SITE/FOREMAN.
-        let (name, foreman) = entry
-            .key
-            .name
-            .split_once('/')
-            .unwrap_or((&entry.key.name, ""));
+        let (name, foreman) = entry.key.name.split_once('/').unwrap_or((&entry.key.name, ""));
         let site = sites.entry(name.to_owned()).or_default();
         site.workers += u64::from(registration.workers);
         // Foremen register thousandths of a core.
@@ -69,12 +65,7 @@ pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left, Right, Right, Left]);
     table.row([&"site", &"workers", &"cores", &"foremen"]);
     for (name, site) in &sites {
-        table.row([
-            name,
-            &site.workers,
-            &site.cores,
-            &site.foreman_names.join(" "),
-        ]);
+        table.row([name, &site.workers, &site.cores, &site.foreman_names.join(" ")]);
     }
     print(&table.to_string())
 }

@@ -168,9 +168,7 @@ async fn group_unretried(
     let (mut groups, mut next_task) = (BTreeMap::new(), TaskId(1));
     let mut run_records = RecordedTasks::open(client.numbering().await?.master).ok();
     for _ in 0..FAILURE_PAGES_MAX {
-        let page = client
-            .list_phase((next_task, TaskId(u64::MAX)), Phase::Failed)
-            .await?;
+        let page = client.list_phase((next_task, TaskId(u64::MAX)), Phase::Failed).await?;
         let page = page.unwrap_or_default();
         let Some(last) = page.last() else {
             let mut groups = Vec::from_iter(groups.into_values());
@@ -182,14 +180,11 @@ async fn group_unretried(
         next_task = TaskId(last.task.0.saturating_add(1));
         // Consult this computer's run records, because the master does not know that `--resume` has
         // rerun a task.
-        let failed = page
-            .iter()
-            .map(|record| (record.task, record.task))
-            .collect();
+        let failed = page.iter().map(|record| (record.task, record.task)).collect();
         let superseded = match &mut run_records {
-            Some(run_records) => Superseded::find(client, &failed, run_records)
-                .await
-                .unwrap_or_default(),
+            Some(run_records) => {
+                Superseded::find(client, &failed, run_records).await.unwrap_or_default()
+            }
             None => Superseded::default(),
         };
         for record in page {
@@ -199,9 +194,8 @@ async fn group_unretried(
                 // for example by a later successful run of the same command. Repaired failures form
                 // their own groups, which are sorted last.
                 let is_repaired = superseded.replaced.contains(record.task);
-                let (count, first) = groups
-                    .entry((is_repaired, record.failure_pattern()))
-                    .or_insert((0, record));
+                let (count, first) =
+                    groups.entry((is_repaired, record.failure_pattern())).or_insert((0, record));
                 *count += 1;
                 first.repaired += u64::from(is_repaired);
             }
@@ -214,9 +208,7 @@ async fn group_unretried(
 /// Returns whether several people share the federation: either this user was invited, or this user
 /// owns it and another person has joined.
 fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
-    let keys = KeysArgs {
-        keys: master.keys.clone(),
-    };
+    let keys = KeysArgs { keys: master.keys.clone() };
     let members = || Authority::open(&keys.dir().ok()?).ok()??.members().ok();
     // An invited person has the marker `PEOPLE` in place of a site name.
     client.user().site == PEOPLE
@@ -225,20 +217,13 @@ fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
 
 fn to_json(master: &MasterAddressArgs, live: &LiveProject) -> String {
     let mut json = status_json::status(master.location().project_name().as_deref(), &live.status);
-    json["queues"] = live
-        .overview
-        .queues
-        .iter()
-        .map(status_json::waiting_queue)
-        .collect();
+    json["queues"] = live.overview.queues.iter().map(status_json::waiting_queue).collect();
     format!("{json}\n")
 }
 
 fn describe_other_runs(project: &str) -> String {
     let others = running_runs().into_iter().filter(|run| run.name != project);
-    others
-        .map(|run| format!("also running: muster status --project {}\n", run.name))
-        .collect()
+    others.map(|run| format!("also running: muster status --project {}\n", run.name)).collect()
 }
 
 /// Moves to the first line of a terminal and clears what is below.

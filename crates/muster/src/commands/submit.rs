@@ -30,22 +30,15 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let (spec, planning) = (args.spec(in_place), &args.planning);
     // A dry run also works if no master is selected.
-    let master_name = args
-        .master
-        .name()
-        .or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
+    let master_name =
+        args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
     let context = args.context(&spec, &args.master, &master_name)?;
     let mut plan = args.plan(&spec, &master_name)?;
     print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &plan.ensemble));
     plan.ensemble_mut().set_dependencies(
-        context
-            .predecessors
-            .iter()
-            .cloned()
-            .chain(args.after.outputs())
-            .collect(),
+        context.predecessors.iter().cloned().chain(args.after.outputs()).collect(),
     )?;
     print_warnings(plan.ensemble.surplus_predecessors_warning());
     plan.start.context = Some(context);
@@ -82,11 +75,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     runtime.shutdown_background();
     let exit = exit?;
     let has_failed = args.wait && exit == ExitCode::Failed;
-    print_warnings(
-        related_files
-            .unwrap_or_default()
-            .describe(Syntax::CommandLine, has_failed),
-    );
+    print_warnings(related_files.unwrap_or_default().describe(Syntax::CommandLine, has_failed));
     print_warnings(hint.filter(|_| has_failed));
     UnreadPipe::default().check();
     Ok(report_kept(&kept_tasks, exit))
@@ -125,9 +114,7 @@ async fn send(
     if !args.wait {
         return Ok(waiter.printer.exit_code());
     }
-    waiter
-        .receive(async { Ok(WaitSelection::submitted(client.master_id(), ranges)) })
-        .await
+    waiter.receive(async { Ok(WaitSelection::submitted(client.master_id(), ranges)) }).await
 }
 
 /// Estimates how much room the tasks need in the master's queue. The middle task's command line is
@@ -135,19 +122,15 @@ async fn send(
 fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let (ensemble, count) = (&plan.ensemble, plan.new_task_count());
     let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
-    let task = TaskBody {
-        argv,
-        ..TaskBody::default()
-    };
+    let task = TaskBody { argv, ..TaskBody::default() };
     let count = count.saturating_add(args.on_done.is_some().into());
     let bytes = count.saturating_mul(task.weight() as u64);
     // Consecutive tasks share one template (their common settings) while they request the same
     // resources. For example, tasks that request 1, 1, 4 and 1 cores need three templates.
     let requests = (0..).map_while(|row| ensemble.request_of(row));
     let mut previous_request = None;
-    let templates = requests
-        .filter(|request| previous_request.replace(*request) != Some(*request))
-        .count();
+    let templates =
+        requests.filter(|request| previous_request.replace(*request) != Some(*request)).count();
     let template_bytes = templates as u64 * ensemble.row_request_bytes();
     QueueSize::of(count, bytes.saturating_add(template_bytes))
 }
@@ -170,11 +153,8 @@ async fn submit_on_done_task(
     command: &str,
     ranges: &[TaskRange],
 ) -> Result<(), CommandError> {
-    let dependencies = ranges.iter().map(|&(first, last)| Dependency {
-        first,
-        last,
-        kind: DependencyKind::Ended,
-    });
+    let dependencies =
+        ranges.iter().map(|&(first, last)| Dependency { first, last, kind: DependencyKind::Ended });
     let command = os_text::encode(command.as_bytes()).into_owned();
     let argv = Argv::new(&["/bin/sh", "-c", &command]).map_err(|_| LongCommand)?;
     let template = Template {
@@ -184,10 +164,7 @@ async fn submit_on_done_task(
         prefers_bash: true,
         ..Template::default()
     };
-    let on_done_task = TaskBody {
-        dependencies: dependencies.collect(),
-        ..TaskBody::default()
-    };
+    let on_done_task = TaskBody { dependencies: dependencies.collect(), ..TaskBody::default() };
     let submitted = client.submit(&template, vec![on_done_task]).await?;
     eprintln!(
         " task {} runs the --on-done command when the other tasks have ended",

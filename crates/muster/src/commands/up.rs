@@ -53,11 +53,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
     // This account has joined as a remote site, and the master runs elsewhere.
     if account::is_joined_site_only(name)? {
-        return up_without_master(&joined_site::plan(
-            &Site::named(name)?,
-            choice,
-            &args.given.0,
-        )?);
+        return up_without_master(&joined_site::plan(&Site::named(name)?, choice, &args.given.0)?);
     }
     // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
@@ -83,11 +79,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         print("         it is the standby now; `muster master hand-over` makes it the primary\n")?;
     }
     if let Some(site) = &site {
-        let parent = started
-            .address
-            .parse::<SocketAddr>()
-            .ok()
-            .map(same_host_address);
+        let parent = started.address.parse::<SocketAddr>().ok().map(same_host_address);
         print_steps(site.apply(service_manager, Some(name), parent)?)?;
         primary::wait_for_site(&location, name)?;
     } else {
@@ -96,18 +88,10 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     tunnel::start_all(service_manager)?;
     let repairs = muster_deploy::remote_site::repair::repair_all(&location)?;
     let not_ready = Vec::from_iter(repairs.iter().filter_map(|step| {
-        if let Step::SiteNotReady { site, .. } = step {
-            Some(site.clone())
-        } else {
-            None
-        }
+        if let Step::SiteNotReady { site, .. } = step { Some(site.clone()) } else { None }
     }));
     print_steps(repairs)?;
-    print(&describe_next_steps(
-        name,
-        &not_ready,
-        site.as_ref().and_then(SitePlan::pool),
-    ))
+    print(&describe_next_steps(name, &not_ready, site.as_ref().and_then(SitePlan::pool)))
 }
 
 /// Starts the services of a site that `muster site add` has set up.

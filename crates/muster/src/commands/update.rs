@@ -43,12 +43,7 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "TIME", group = "change")]
     time_limit: Option<String>,
     /// Tasks with a higher priority run first
-    #[arg(
-        allow_negative_numbers = true,
-        long,
-        value_name = "N",
-        group = "change"
-    )]
+    #[arg(allow_negative_numbers = true, long, value_name = "N", group = "change")]
     priority: Option<String>,
     /// Number of times to retry a failed task
     #[arg(long, value_name = "N", group = "change")]
@@ -81,15 +76,8 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
             request.ranges =
                 confirm_others(client, request.ranges, "Change those tasks too?").await?;
         }
-        warn_of_excluded(
-            client,
-            request.changes.excluded.as_deref().unwrap_or_default(),
-        )
-        .await;
-        let updated = client
-            .update(request)
-            .await?
-            .ok_or(EarlierMaster("update tasks"))?;
+        warn_of_excluded(client, request.changes.excluded.as_deref().unwrap_or_default()).await;
+        let updated = client.update(request).await?.ok_or(EarlierMaster("update tasks"))?;
         let mut unreached_sites = BTreeSet::from_iter(updated.unreached);
         // Also check the status for sites that missed the update. The master takes seconds to
         // notice a dead link, and cannot see links between foremen.
@@ -103,11 +91,7 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
                 }
             }
         }
-        print_warnings(
-            unreached_sites
-                .iter()
-                .map(|site| Updated::describe_unreached(site)),
-        );
+        print_warnings(unreached_sites.iter().map(|site| Updated::describe_unreached(site)));
         Ok(updated.selected)
     })?;
     if count == 0 {
@@ -133,14 +117,9 @@ impl UpdateArgs {
             ("jobs", self.jobs.as_slice()),
         ];
         let settings = options.into_iter().flat_map(|(name, values)| {
-            values
-                .iter()
-                .map(move |value| (name.to_owned(), OptionValue::Text(value.clone())))
+            values.iter().map(move |value| (name.to_owned(), OptionValue::Text(value.clone())))
         });
         let request = parse_update(&Vec::from_iter(settings)).map_err(InvalidOptions)?;
-        Ok(UpdateTasks {
-            hold: (self.hold || self.release).then_some(self.hold),
-            ..request
-        })
+        Ok(UpdateTasks { hold: (self.hold || self.release).then_some(self.hold), ..request })
     }
 }

@@ -32,12 +32,7 @@ pub struct UsageArgs {
     /// State directory of a foreman [default: all foremen on this host]
     dir: Option<PathBuf>,
     /// Comma-separated fields to group the rows by
-    #[arg(
-        long,
-        value_name = "WHAT",
-        value_delimiter = ',',
-        default_value = "person,project,site"
-    )]
+    #[arg(long, value_name = "WHAT", value_delimiter = ',', default_value = "person,project,site")]
     by: Vec<Column>,
     /// Count only tasks that ended within this time, such as 7d
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_span)]
@@ -49,12 +44,7 @@ pub struct UsageArgs {
     #[arg(long, conflicts_with = "dir")]
     all_sites: bool,
     /// Show all sites of this project
-    #[arg(
-        long,
-        alias = "project",
-        value_name = "PROJECT",
-        conflicts_with = "dir"
-    )]
+    #[arg(long, alias = "project", value_name = "PROJECT", conflicts_with = "dir")]
     on: Option<String>,
     #[command(flatten)]
     catalog: CatalogAddressArgs,
@@ -88,19 +78,11 @@ type TotalsByRow = BTreeMap<Vec<String>, RowTotals>;
 /// Prints the totals, ordered by descending core time.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     // A `Span` holds microseconds.
-    let (since_ms, mut totals) = (
-        wall_ms().saturating_sub(args.since.0 / 1_000),
-        TotalsByRow::new(),
-    );
+    let (since_ms, mut totals) =
+        (wall_ms().saturating_sub(args.since.0 / 1_000), TotalsByRow::new());
     if args.all_sites || args.on.is_some() {
         for (account, usage) in args.fetch_from_masters(since_ms)? {
-            let UsageAccount {
-                site,
-                project,
-                person,
-                pool,
-                ..
-            } = account;
+            let UsageAccount { site, project, person, pool, .. } = account;
             args.add(
                 &mut totals,
                 &SiteTask {
@@ -130,30 +112,19 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     .map(str::to_owned);
     // Omit the GPU and "paid" columns if they are all zero, so that scripts see the same format
     // as in earlier releases.
-    let has_extras = totals
-        .values()
-        .any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
+    let has_extras =
+        totals.values().any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
     // The first four numeric columns, up to "CPU hours", are always shown.
     let column_count = if has_extras { numbers.len() } else { 4 };
-    let mut table = Table::new(
-        "Use of the sites",
-        names.chain(numbers.into_iter().take(column_count)),
-    );
+    let mut table =
+        Table::new("Use of the sites", names.chain(numbers.into_iter().take(column_count)));
     let mut rows = Vec::from_iter(totals);
     rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
     for (key, RowTotals { used, paid }) in rows {
-        let hours = [
-            used.core_time,
-            used.cpu_time,
-            used.gpu_time,
-            paid.core_time,
-            paid.gpu_time,
-        ]
-        .map(|time| number(time.as_secs_f64() / 3_600.0));
-        let numbers = [count(used.tasks), count(used.failed)]
-            .into_iter()
-            .chain(hours)
-            .take(column_count);
+        let hours = [used.core_time, used.cpu_time, used.gpu_time, paid.core_time, paid.gpu_time]
+            .map(|time| number(time.as_secs_f64() / 3_600.0));
+        let numbers =
+            [count(used.tasks), count(used.failed)].into_iter().chain(hours).take(column_count);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
     print(&if args.csv { table.csv() } else { table.plain() })
@@ -162,18 +133,9 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
 impl UsageArgs {
     fn add(&self, totals: &mut TotalsByRow, entry: &SiteTask, usage: Usage) {
         let sum = totals
-            .entry(
-                self.by
-                    .iter()
-                    .map(|column| column.value_in(entry))
-                    .collect(),
-            )
+            .entry(self.by.iter().map(|column| column.value_in(entry)).collect())
             .or_default();
-        let part = if entry.paid.is_some() {
-            &mut sum.paid
-        } else {
-            &mut sum.used
-        };
+        let part = if entry.paid.is_some() { &mut sum.paid } else { &mut sum.used };
         *part = part.plus(usage);
     }
 
@@ -184,11 +146,8 @@ impl UsageArgs {
                 for entry in read_task_log(&path).map_err(to_file_error)? {
                     let mut entry = entry.map_err(to_file_error)?;
                     if entry.site.is_empty() {
-                        entry.site = dir
-                            .file_name()
-                            .unwrap_or_default()
-                            .to_string_lossy()
-                            .into_owned();
+                        entry.site =
+                            dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
                     }
                     if entry.ended_ms >= since_ms {
                         self.add(totals, &entry, entry.paid.unwrap_or_else(|| entry.usage()));
@@ -207,10 +166,8 @@ impl UsageArgs {
         &self,
         since_ms: u64,
     ) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
-        if let Some(column) = self
-            .by
-            .iter()
-            .find(|column| matches!(column, Column::Host | Column::Program))
+        if let Some(column) =
+            self.by.iter().find(|column| matches!(column, Column::Host | Column::Program))
         {
             return Err(InvalidOptions(format!("only a site's own log can be grouped by {}; run this command there, without --all-sites or --on", column.name())).into());
         }
@@ -229,9 +186,8 @@ impl UsageArgs {
             projects.insert(master.name()?);
         }
         if self.on.is_none() {
-            let stopped = stored_projects()
-                .into_iter()
-                .filter(|project| !projects.contains(project));
+            let stopped =
+                stored_projects().into_iter().filter(|project| !projects.contains(project));
             print_warnings(stopped.map(|project| {
                 format!("the project {project} is not included: its master is stopped")
             }));
@@ -240,18 +196,14 @@ impl UsageArgs {
         for project in &projects {
             master.project = Some(project.clone());
             match master.with_client(async |client| {
-                Ok(client
-                    .usage(since_ms)
-                    .await?
-                    .ok_or(EarlierMaster("report usage"))?)
+                Ok(client.usage(since_ms).await?.ok_or(EarlierMaster("report usage"))?)
             }) {
                 Err(error) if projects.len() > 1 => {
                     print_warnings([format!("the project {project} is not included: {error}")])
                 }
                 answer => {
-                    for (account, usage) in answer?
-                        .into_iter()
-                        .filter(|(_, usage)| *usage != Usage::default())
+                    for (account, usage) in
+                        answer?.into_iter().filter(|(_, usage)| *usage != Usage::default())
                     {
                         let total = accounts.entry(account).or_default();
                         *total = usage.max(*total);
@@ -268,10 +220,7 @@ impl UsageArgs {
         }
         let foremen = dirs::state()?.join("foremen");
         let entries = fs::read_dir(foremen).into_iter().flatten().flatten();
-        Ok(entries
-            .map(|entry| entry.path())
-            .filter(|path| path.is_dir())
-            .collect())
+        Ok(entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect())
     }
 }
 

@@ -50,14 +50,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let filter = TaskFilter::parse(&selector, &args.master)?;
     if args.discard {
         return args.master.with_client(async |client| {
-            discard(
-                client,
-                &selector,
-                &filter,
-                &master_name,
-                args.people(client)?,
-            )
-            .await
+            discard(client, &selector, &filter, &master_name, args.people(client)?).await
         });
     }
     let runtime = runtime()?;

@@ -48,9 +48,7 @@ pub struct WavefrontArgs {
 }
 
 fn parse_start(text: &str) -> Result<[usize; 2], String> {
-    let numbers = text
-        .split(',')
-        .map(|number| number.parse().ok().filter(|number| *number > 0));
+    let numbers = text.split(',').map(|number| number.parse().ok().filter(|number| *number > 0));
     let numbers: Option<Vec<usize>> = numbers.collect();
     let numbers = numbers.and_then(|numbers| numbers.try_into().ok());
     numbers

@@ -57,16 +57,13 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     runtime.block_on(LocalSet::new().run_until(async {
         let mut interrupt = Interrupt::listen()?;
         let to_bind_error = |source| FileError::new(args.listen.to_string(), source);
-        let (previous_address, previous_token) = previous_address_and_token()
-            .filter(|_| args.with_parent.is_none())
-            .unzip();
+        let (previous_address, previous_token) =
+            previous_address_and_token().filter(|_| args.with_parent.is_none()).unzip();
         let previous_address = previous_address
             .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
         // Try the previous address first, and fall back to `--listen`.
         let candidates = Vec::from_iter(previous_address.into_iter().chain([args.listen]));
-        let listener = TcpListener::bind(&candidates[..])
-            .await
-            .map_err(to_bind_error)?;
+        let listener = TcpListener::bind(&candidates[..]).await.map_err(to_bind_error)?;
         let address = listener.local_addr().map_err(to_bind_error)?;
         let name = project.as_deref().unwrap_or("federation");
         let access = Access::new(name, address, args.token.clone().or(previous_token))?;
@@ -115,8 +112,5 @@ async fn open_projects(
         ..master.location()
     };
     let catalog = CatalogFollower::new(replicas, credentials);
-    Ok(ServedProjects::new(
-        selected_project,
-        Some((catalog, location)),
-    ))
+    Ok(ServedProjects::new(selected_project, Some((catalog, location))))
 }

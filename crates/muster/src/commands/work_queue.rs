@@ -84,9 +84,7 @@ impl ManagerArgs {
 
 /// Prints a usage error in clap's format, and exits.
 fn exit_with_usage(message: &str) -> ! {
-    Command::new("work_queue")
-        .error(ErrorKind::ValueValidation, message)
-        .exit()
+    Command::new("work_queue").error(ErrorKind::ValueValidation, message).exit()
 }
 
 /// Asks the kernel for SIGTERM when the parent process exits. The request survives `exec`.

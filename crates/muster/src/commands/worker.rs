@@ -180,9 +180,8 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         Some(dir) => (dir.clone(), daemon::lock_state_dir(dir)?),
         None => worker_dir::lock_unused_state_dir()?,
     };
-    let cache_bytes_max = args
-        .cache
-        .unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
+    let cache_bytes_max =
+        args.cache.unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
 
     let grant = args.grant();
     let deadline = args.time_left(&grant).map(|left| clock.now() + left);
@@ -196,11 +195,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     fork_server.arg(FORK_SERVER);
     let shape = args.offered_resources(&grant, &gpus);
     let cores = shape.cores_milli.div_ceil(1_000);
-    let pinning = if args.pin {
-        Pinning::Always
-    } else {
-        Pinning::OnRequest
-    };
+    let pinning = if args.pin { Pinning::Always } else { Pinning::OnRequest };
     let (options, protection) = args.daemon_options(state_dir, &parent)?;
     daemon::run_worker(WorkerOptions {
         protection,
@@ -218,16 +213,11 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         features: args.all_features(gpus.count()),
         topology: host::detect_topology(cores, &gpus, pinning),
         // Cores that the batch job was granted on this node, but that the worker does not offer.
-        unoffered_cores: args
-            .requested
-            .map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
+        unoffered_cores: args.requested.map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
         clock,
         exits_at: deadline,
-        people: ServedPeople {
-            served: args.served_people()?,
-            banned: Vec::new(),
-        },
+        people: ServedPeople { served: args.served_people()?, banned: Vec::new() },
         user_namespace: args.user_namespace,
         overlay: args.overlay.to_overlay(),
         env_source: match (args.inherit_environment, args.clean_env) {
@@ -261,9 +251,7 @@ impl WorkerArgs {
     /// Returns the resources that the worker offers.
     fn offered_resources(&self, grant: &Grant, gpus: &Gpus) -> Resources {
         Resources {
-            cores_milli: self
-                .cores
-                .unwrap_or_else(|| grant.usable_cores().saturating_mul(1_000)),
+            cores_milli: self.cores.unwrap_or_else(|| grant.usable_cores().saturating_mul(1_000)),
             gpus: gpus.count(),
             memory_bytes: self.memory.unwrap_or_else(|| grant.usable_memory_bytes()),
             disk_bytes: self.disk.unwrap_or(WORKER_DISK_BYTES),
@@ -277,9 +265,7 @@ impl WorkerArgs {
         }
         let has_state_dir = self.daemon.state_dir.is_some() || self.daemon.is_embedded();
         let is_job = self.identity.is_some() || host::is_in_batch_job();
-        (is_job && !has_state_dir)
-            .then(worker_dir::JobDir::create)
-            .transpose()
+        (is_job && !has_state_dir).then(worker_dir::JobDir::create).transpose()
     }
 
     /// Returns the common daemon options, and the settings that keep tasks from reading keys.
@@ -291,18 +277,13 @@ impl WorkerArgs {
         let mut options = match &self.identity {
             // A worker with `--identity` needs no key directory, and its job may have no home
             // directory.
-            Some(_) => self
-                .daemon
-                .options_with_keys(PathBuf::new(), state_dir, None)?,
+            Some(_) => self.daemon.options_with_keys(PathBuf::new(), state_dir, None)?,
             None => self.daemon.options(state_dir, None)?,
         };
         // Keys are not hidden from tasks if the worker only serves the command that started it.
         let serves_one_command = self.inherit_environment && self.daemon.is_embedded();
         let protection = (!serves_one_command)
-            .then(|| {
-                self.protection
-                    .protection(&options, self.identity.as_deref())
-            })
+            .then(|| self.protection.protection(&options, self.identity.as_deref()))
             .transpose()?;
         // If this host was invited without the worker role, a worker for a parent on this host uses
         // the keys of the host's own certificate authority instead.
@@ -321,11 +302,7 @@ impl WorkerArgs {
         let job_time_left = (!self.daemon.is_embedded())
             .then(|| grant.time_left.or_else(host::job_time_left))
             .flatten();
-        self.time_limit
-            .into_iter()
-            .chain(job_time_left)
-            .min()
-            .map(usable_time)
+        self.time_limit.into_iter().chain(job_time_left).min().map(usable_time)
     }
 
     /// Starts the timers that end the worker. Some timers read a `ParentState`, which says whether
@@ -335,10 +312,8 @@ impl WorkerArgs {
         let parent_state = Arc::new(ParentState::default());
         // Adds `--result-timeout` to a timeout while the worker holds undelivered results.
         let extend_for_results = |timeout: Span| {
-            let (state, extension) = (
-                Arc::clone(&parent_state),
-                self.result_timeout.unwrap_or_default(),
-            );
+            let (state, extension) =
+                (Arc::clone(&parent_state), self.result_timeout.unwrap_or_default());
             move || {
                 if state.has_results.load(Ordering::Relaxed) {
                     timeout + extension
@@ -385,10 +360,7 @@ impl WorkerArgs {
     /// Returns the features given as options, and the host's detected features.
     fn all_features(&self, gpus: u32) -> BTreeSet<String> {
         let gpus = (gpus > 0).then(gpu_features).into_iter().flatten();
-        { self.features.iter().cloned() }
-            .chain(host_features())
-            .chain(gpus)
-            .collect()
+        { self.features.iter().cloned() }.chain(host_features()).chain(gpus).collect()
     }
 
     /// Returns the person to whom the worker is restricted, or an empty list if it serves everyone.
@@ -406,10 +378,8 @@ impl WorkerArgs {
             self.fetch_identity(token_file, parent, path)?;
         }
         let text = fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
-        let credentials = Credentials::from_pem(&text).map_err(|error| IdentityError::Damaged {
-            path: path.clone(),
-            error,
-        })?;
+        let credentials = Credentials::from_pem(&text)
+            .map_err(|error| IdentityError::Damaged { path: path.clone(), error })?;
         Ok(Some(credentials))
     }
 
@@ -424,16 +394,8 @@ impl WorkerArgs {
             .and_then(|text| text.parse::<Token>().map_err(io::Error::other));
         let token = token.map_err(|source| FileError::new(token_file, source))?;
         let timeout = Duration::from_micros(self.parent_timeout.unwrap_or(TOKEN_TIMEOUT).0);
-        let pem = block_on(redeem_worker_token(
-            &token,
-            &parent.given_addresses(),
-            timeout,
-        ))??;
-        let file = fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path);
+        let pem = block_on(redeem_worker_token(&token, &parent.given_addresses(), timeout))??;
+        let file = fs::File::options().write(true).create_new(true).mode(0o600).open(path);
         Ok(file
             .and_then(|mut file| file.write_all(pem.as_bytes()))
             .map_err(|source| FileError::new(path, source))?)
@@ -441,9 +403,7 @@ impl WorkerArgs {
 
     /// Returns the parent's address, or how to find a parent in the catalog.
     fn parent(&self) -> Result<ParentSource, CommandError> {
-        let catalog = self
-            .catalog
-            .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
+        let catalog = self.catalog.replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if let Some(parent) = &self.parent {
             // The list may give several names for the parent's host, and a compute node may know
             // only some of them. Fail only if an address is malformed, or if no name resolves.
@@ -465,16 +425,11 @@ impl WorkerArgs {
             && self.project.is_none()
             && let Some(parent) = self.daemon.joined_parent_addresses()?.first()
         {
-            return Ok(ParentSource::Address(
-                vec![given_address(parent)?],
-                Vec::new(),
-            ));
+            return Ok(ParentSource::Address(vec![given_address(parent)?], Vec::new()));
         }
         let option = "the ADDR:PORT of a foreman or master";
-        let discovery = Discovery {
-            catalog: catalog.ok_or(NoParent { option })?,
-            advertise: Vec::new(),
-        };
+        let discovery =
+            Discovery { catalog: catalog.ok_or(NoParent { option })?, advertise: Vec::new() };
         let projects = self.project.clone().unwrap_or_else(NamePattern::match_all);
         Ok(ParentSource::Catalog(discovery, projects))
     }

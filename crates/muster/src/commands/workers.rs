@@ -44,9 +44,7 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
     let page = page.ok_or(NotListed("workers"))?;
     let selected = page.workers.iter().filter(|worker| {
         let pool = pool_of_worker(&worker.key.name);
-        args.site
-            .as_ref()
-            .is_none_or(|site| *site == worker.key.site)
+        args.site.as_ref().is_none_or(|site| *site == worker.key.site)
             && (args.pool.is_none() || args.pool.as_deref() == pool)
     });
     let text = if args.json {
@@ -67,22 +65,12 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
     };
     let exit_code = print(&text)?;
     for note in unresponsive_notes {
-        eprintln!(
-            " the list may be outdated: {}",
-            escape_control(&note.to_string())
-        );
+        eprintln!(" the list may be outdated: {}", escape_control(&note.to_string()));
     }
     for note in &page.notes {
-        eprintln!(
-            " the list is incomplete: {}",
-            escape_control(&note.to_string())
-        );
+        eprintln!(" the list is incomplete: {}", escape_control(&note.to_string()));
     }
-    Ok(if page.notes.is_empty() {
-        exit_code
-    } else {
-        ExitCode::Unreachable
-    })
+    Ok(if page.notes.is_empty() { exit_code } else { ExitCode::Unreachable })
 }
 
 fn worker_json(worker: &WorkerInfo) -> Json {

@@ -45,9 +45,7 @@ fn read_options_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
     };
     let mut args = Vec::new();
     for (name, value) in options {
-        let text = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         match (name.as_str(), &value) {
             ("argv", _) => args.extend(read_options_file(&PathBuf::from(text), depth + 1)),
             ("MAKEFLOW", _) => args.push(text.into()),

@@ -51,9 +51,5 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
             "addresses": member.addresses,
         }),
     };
-    if let Json::Object(fields) = json {
-        fields
-    } else {
-        Map::new()
-    }
+    if let Json::Object(fields) = json { fields } else { Map::new() }
 }

@@ -12,10 +12,7 @@ pub fn print_steps(steps: impl IntoIterator<Item = Step>) -> Result<ExitCode, Co
 }
 
 pub fn describe_steps(steps: impl IntoIterator<Item = Step>) -> String {
-    steps
-        .into_iter()
-        .map(|step| describe(step) + "\n")
-        .collect()
+    steps.into_iter().map(|step| describe(step) + "\n").collect()
 }
 
 pub fn print_notice(notice: &Notice) {
@@ -41,11 +38,7 @@ fn describe(step: Step) -> String {
             "data     no longer offered: {}; to keep it, give it together with the new options",
             shell_quote(&options)
         ),
-        Step::Pool {
-            change,
-            description,
-            before,
-        } => {
+        Step::Pool { change, description, before } => {
             let state = match change {
                 PoolChangeKind::New => "added",
                 PoolChangeKind::Same => "unchanged",
@@ -57,11 +50,7 @@ fn describe(step: Step) -> String {
         }
         Step::NoPool { is_requested } => format!(
             "pool     none added{}; `muster pool add` or `muster worker` adds workers to the site",
-            if is_requested {
-                ""
-            } else {
-                " (found no batch system)"
-            }
+            if is_requested { "" } else { " (found no batch system)" }
         ),
         Step::OtherPoolKept(name) => format!(
             "pool     {name} is unchanged; `muster pool remove {name}` at the site removes it"
@@ -71,10 +60,9 @@ fn describe(step: Step) -> String {
         ),
         Step::TunnelOpen { host } => format!("tunnel   to {host} (open)"),
         Step::SiteStarted(site) => format!("site     {site} (started)"),
-        Step::SiteNotReady { site, problem } => format!(
-            "site     {site} is not ready: {}",
-            describe_problem(&site, &problem)
-        ),
+        Step::SiteNotReady { site, problem } => {
+            format!("site     {site} is not ready: {}", describe_problem(&site, &problem))
+        }
         Step::DeputyAdded { site } => format!(
             "deputy   your account at {site} may fetch results, cancel, drain and back up this project"
         ),

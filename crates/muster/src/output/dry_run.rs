@@ -53,11 +53,7 @@ pub fn dry_run(
         }
     }
     print_warnings(ensemble.take_warnings());
-    print_warnings(
-        ensemble
-            .related_files()
-            .describe(Syntax::CommandLine, false),
-    );
+    print_warnings(ensemble.related_files().describe(Syntax::CommandLine, false));
     Ok(ExitCode::Success)
 }
 
@@ -74,11 +70,7 @@ fn describe_files(
     let printable = |text: &str| escape_control(&os_text::display(text));
     let mut text = String::new();
     for input in ensemble.planned_inputs(row) {
-        let slash = if local_path(&input.source).is_dir() {
-            "/"
-        } else {
-            ""
-        };
+        let slash = if local_path(&input.source).is_dir() { "/" } else { "" };
         let source = input.source.trim_start_matches("./").trim_end_matches('/');
         let _ = write!(text, "\n  # sent: {}{slash}", printable(source));
         if source != input.name {
@@ -88,11 +80,8 @@ fn describe_files(
     let directory = ensemble.fill(output_dir, row);
     for output in spec.options.outputs() {
         let name = printable(&ensemble.fill_output(output.name, row));
-        if let Some((_, site_path)) = spec
-            .options
-            .output_to
-            .iter()
-            .find(|destination| destination.0 == output.name)
+        if let Some((_, site_path)) =
+            spec.options.output_to.iter().find(|destination| destination.0 == output.name)
         {
             let _ = write!(
                 text,
@@ -111,11 +100,9 @@ fn describe_files(
                 write!(text, "\n  # stays at its site: {name}")
             }
             "." => write!(text, "\n  # returned{condition}: {name}"),
-            directory => write!(
-                text,
-                "\n  # returned{condition}: {name} to {}/",
-                printable(directory)
-            ),
+            directory => {
+                write!(text, "\n  # returned{condition}: {name} to {}/", printable(directory))
+            }
         };
     }
     if spec.options.outputs().next().is_none() {

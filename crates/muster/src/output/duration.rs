@@ -14,8 +14,6 @@ pub fn format_minutes(ms: u64) -> String {
 /// Formats a Unix timestamp in milliseconds as a local date and time.
 pub fn local_time(ms: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default());
-    let time = time
-        .unwrap_or_default()
-        .to_zoned_datetime(jiff::tz::TimeZone::system());
+    let time = time.unwrap_or_default().to_zoned_datetime(jiff::tz::TimeZone::system());
     time.strftime("%Y-%m-%d %H:%M").to_string()
 }

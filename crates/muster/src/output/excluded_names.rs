@@ -30,10 +30,7 @@ pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
 
 /// Warns about names that match none of a local run's workers.
 pub fn warn_of_excluded_here(workers: OwnWorkers, excluded: &[String]) {
-    print_warnings(describe_unknown(
-        excluded,
-        &workers.names().flatten().collect(),
-    ));
+    print_warnings(describe_unknown(excluded, &workers.names().flatten().collect()));
 }
 
 /// Timeout for fetching the master's worker list.

@@ -36,11 +36,8 @@ pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
 /// warnings.
 pub fn report_nothing_to_run(kept: &ResumeNotes) {
     if kept.failed == 0 {
-        let summary = if kept.warnings().is_empty() {
-            "all tasks are done"
-        } else {
-            "no tasks were rerun"
-        };
+        let summary =
+            if kept.warnings().is_empty() { "all tasks are done" } else { "no tasks were rerun" };
         eprintln!(" {summary}{}", kept.describe_older_tasks());
     }
 }

@@ -13,10 +13,7 @@ pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
     // `BASH_OR_SH` is a command line that runs its next argument in bash, or in sh if there is no
     // bash. Its first element is the program, `sh`.
     let mut shell = Command::new("/bin/sh");
-    shell
-        .args(&BASH_OR_SH[1..])
-        .arg(command)
-        .env("MUSTER_EXIT", (exit as u8).to_string());
+    shell.args(&BASH_OR_SH[1..]).arg(command).env("MUSTER_EXIT", (exit as u8).to_string());
     match shell.status() {
         Ok(status) if status.success() => {}
         Ok(status) => eprintln!(" the --on-done command failed with {status}"),

@@ -49,17 +49,11 @@ pub fn outcome_json(
         let is_plain_file = |output: &&ReturnedFile| output.is_written_file();
         let outputs = ran.outputs.iter().filter(is_plain_file);
         // `packed` holds the outputs that arrived together in an archive.
-        let names = outputs
-            .map(|output| &output.name)
-            .chain(streams.packed.iter().map(|file| &file.name));
-        line["outputs"] = json!(Vec::from_iter(
-            names.map(|name| os_text::display(name.as_str()))
-        ));
+        let names =
+            outputs.map(|output| &output.name).chain(streams.packed.iter().map(|file| &file.name));
+        line["outputs"] = json!(Vec::from_iter(names.map(|name| os_text::display(name.as_str()))));
         // Outputs that stay at the task's site instead of being downloaded.
-        let site_outputs = ran
-            .outputs
-            .iter()
-            .filter(|output| output.location.is_at_site());
+        let site_outputs = ran.outputs.iter().filter(|output| output.location.is_at_site());
         let site_outputs =
             site_outputs.map(|output| (output.name.as_str(), output.file.reference()));
         line["staying"] = json!(site_outputs.collect::<BTreeMap<_, _>>());

@@ -37,14 +37,11 @@ pub fn stdout_error(source: io::Error) -> FileError {
 pub fn sync_redirected_output(
     durability: muster_store::Durability,
 ) -> Result<(), muster_store::FileError> {
-    for (name, stream) in [
-        ("standard output", rustix::stdio::stdout()),
-        ("standard error", rustix::stdio::stderr()),
-    ] {
+    for (name, stream) in
+        [("standard output", rustix::stdio::stdout()), ("standard error", rustix::stdio::stderr())]
+    {
         if let Ok(file) = stream.try_clone_to_owned().map(std::fs::File::from)
-            && file
-                .metadata()
-                .is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
+            && file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
         {
             muster_store::publish::flush(&file, durability)
                 .map_err(|error| muster_store::FileError::new(name, error))?;

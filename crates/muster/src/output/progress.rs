@@ -46,10 +46,7 @@ impl ProgressPrinter {
     pub fn detect(clock: Clock) -> ProgressPrinter {
         let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
         let style = if io::stderr().is_terminal() && !dumb {
-            Style::Bars {
-                drawn: 0,
-                lines: Vec::new(),
-            }
+            Style::Bars { drawn: 0, lines: Vec::new() }
         } else {
             Style::Lines
         };
@@ -58,13 +55,7 @@ impl ProgressPrinter {
 
     fn new(clock: Clock, style: Style) -> ProgressPrinter {
         let now = clock.now();
-        ProgressPrinter {
-            style,
-            clock,
-            started: now,
-            last_line_at: now,
-            sent_bytes: 0,
-        }
+        ProgressPrinter { style, clock, started: now, last_line_at: now, sent_bytes: 0 }
     }
 
     /// Returns the time between updates.
@@ -118,15 +109,9 @@ impl ProgressPrinter {
                 self.last_line_at = now;
                 let waiting = tally.waiting_note().map(|note| format!(";{note}"));
                 let waiting = waiting.unwrap_or_default();
-                format!(
-                    "{}{upload_note}{waiting}\n",
-                    totals(tally, now.since(self.started))
-                )
+                format!("{}{upload_note}{waiting}\n", totals(tally, now.since(self.started)))
             }
-            Style::Bars {
-                drawn,
-                lines: last_lines,
-            } => {
+            Style::Bars { drawn, lines: last_lines } => {
                 let mut lines = bars(tally, now.since(self.started), terminal_width());
                 lines.extend(Some(upload_note).filter(|upload_note| !upload_note.is_empty()));
                 let text = redraw(*drawn, &lines);
@@ -191,11 +176,7 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
     let name_width = name_width.unwrap_or(0).clamp(3, 20);
     let has_several_sites = tally.sites().count() > 1;
-    for (name, site) in tally
-        .sites()
-        .filter(|_| has_several_sites)
-        .take(SITES_SHOWN_MAX)
-    {
+    for (name, site) in tally.sites().filter(|_| has_several_sites).take(SITES_SHOWN_MAX) {
         let assigned = site.done + site.running;
         let bar = bar(site.done, assigned);
         lines.push(format!(
@@ -204,16 +185,8 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
             site.done
         ));
     }
-    let name = if has_several_sites {
-        format!("{:name_width$}  ", "all")
-    } else {
-        String::new()
-    };
-    lines.push(format!(
-        " {name}{}  {}",
-        bar(tally.done(), tally.total),
-        totals(tally, elapsed)
-    ));
+    let name = if has_several_sites { format!("{:name_width$}  ", "all") } else { String::new() };
+    lines.push(format!(" {name}{}  {}", bar(tally.done(), tally.total), totals(tally, elapsed)));
     // Show why tasks wait only after three seconds, because workers take a moment to connect.
     lines.extend(tally.waiting_note().filter(|_| elapsed >= Span::secs(3)));
     let truncate = |line: String| line.chars().take(width.saturating_sub(1)).collect();
@@ -221,10 +194,7 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
 }
 
 fn bar(done: u64, total: u64) -> String {
-    let filled = (done * BAR_CHARS)
-        .checked_div(total)
-        .unwrap_or(0)
-        .min(BAR_CHARS);
+    let filled = (done * BAR_CHARS).checked_div(total).unwrap_or(0).min(BAR_CHARS);
     let filled = usize::try_from(filled).unwrap_or(0);
     format!("{:width$}", "#".repeat(filled), width = BAR_CHARS as usize)
 }
@@ -234,21 +204,13 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
     let done = tally.done();
     let seconds = elapsed.as_secs_f64().max(0.001);
     let rate = done as f64 / seconds;
-    let mut text = format!(
-        "{done}/{} tasks  {rate:.*}/s",
-        tally.total,
-        usize::from(rate < 10.0)
-    );
+    let mut text = format!("{done}/{} tasks  {rate:.*}/s", tally.total, usize::from(rate < 10.0));
     if done > 0 && done < tally.total && !tally.is_stalled {
         let seconds_left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(seconds_left));
     }
     let running = tally.running;
-    let scope = if tally.includes_other_commands {
-        " in the project"
-    } else {
-        ""
-    };
+    let scope = if tally.includes_other_commands { " in the project" } else { "" };
     text + &format!("  failed {}  {running} running{scope}", tally.failed)
 }
 
@@ -292,10 +254,7 @@ mod tests {
         let mut tally = Tally::new(100);
         tally.set_running("a\u{1b}[31m-very-long-name-of-a-site", 3);
         for line in bars(&tally, Span::secs(2), 40) {
-            assert!(
-                line.chars().count() < 40 && !line.contains('\u{1b}'),
-                "{line:?}"
-            );
+            assert!(line.chars().count() < 40 && !line.contains('\u{1b}'), "{line:?}");
         }
     }
 }

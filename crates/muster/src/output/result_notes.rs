@@ -21,11 +21,7 @@ pub fn describe_unsaved(unsaved: &UnplacedResults, can_resume: bool) -> String {
         let advice = match &unsaved.dir {
             Some(dir) => format!(
                 "{}kept in {}",
-                if can_resume {
-                    "--resume tries again with the files "
-                } else {
-                    ""
-                },
+                if can_resume { "--resume tries again with the files " } else { "" },
                 display_path(dir)
             ),
             None => format!(
@@ -72,10 +68,7 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
     for result in &notes.renamed {
         let kind = discriminant(&result.reason);
-        match by_reason
-            .iter_mut()
-            .find(|group| discriminant(&group[0].reason) == kind)
-        {
+        match by_reason.iter_mut().find(|group| discriminant(&group[0].reason) == kind) {
             Some(group) => group.push(result),
             None => by_reason.push(vec![result]),
         }
@@ -84,10 +77,8 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
         text += &describe_renamed(group[0]);
         if let others @ [_, ..] = &group[1..] {
             let count = counted(others.len(), "more result");
-            let names = join_names(
-                others.iter().map(|result| display_path(&result.path)),
-                others.len(),
-            );
+            let names =
+                join_names(others.iter().map(|result| display_path(&result.path)), others.len());
             let _ = write!(text, " ({count} renamed for the same reason: {names})");
         }
         text.push('\n');
@@ -106,17 +97,10 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
             counted(count, "file")
         );
     }
-    for WorkerUlimit {
-        worker,
-        limit,
-        value,
-    } in notes.lower_limits.iter().take(NAMES_SHOWN_MAX)
-    {
+    for WorkerUlimit { worker, limit, value } in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
         let (worker, limit) = (escape_control(worker), escape_control(limit));
-        let _ = writeln!(
-            text,
-            " at worker {worker} the limit of {limit} is {value}, lower than here"
-        );
+        let _ =
+            writeln!(text, " at worker {worker} the limit of {limit} is {value}, lower than here");
     }
     if !notes.left_out.is_empty() {
         let names = notes.left_out.iter().map(|name| escape_control(name));
@@ -130,11 +114,8 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 }
 
 fn describe_renamed(result: &RenamedResult) -> String {
-    let (task, intended_path, path) = (
-        result.task.0,
-        display_path(&result.requested_path),
-        display_path(&result.path),
-    );
+    let (task, intended_path, path) =
+        (result.task.0, display_path(&result.requested_path), display_path(&result.path));
     let reason = match result.reason {
         RenameReason::SameName(TaskId(other)) => {
             format!("tasks {other} and {task} both returned {intended_path}")
@@ -200,9 +181,6 @@ mod tests {
             " tasks 1 and 2 both returned run.log; the file of task 2 is saved as run.log.t2\n";
         assert_eq!(describe_renamed_results(&notes), renamed);
         assert!(text.contains("s.sock"), "{text}");
-        assert!(
-            text.contains("worker w1 the limit of open files is 256,"),
-            "{text}"
-        );
+        assert!(text.contains("worker w1 the limit of open files is 256,"), "{text}");
     }
 }

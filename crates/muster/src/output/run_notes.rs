@@ -41,26 +41,18 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
     let is_option = |argument: &&String| {
         let name = argument.split('=').next().unwrap_or(argument);
         match name.strip_prefix("--") {
-            Some(long) => command
-                .get_arguments()
-                .any(|option| option.get_long() == Some(long)),
+            Some(long) => command.get_arguments().any(|option| option.get_long() == Some(long)),
             None => name.strip_prefix('-').is_some_and(|short| {
-                let short = short
-                    .trim_end_matches(|digit: char| digit.is_ascii_digit())
-                    .parse::<char>();
+                let short =
+                    short.trim_end_matches(|digit: char| digit.is_ascii_digit()).parse::<char>();
                 short.is_ok_and(|short| {
-                    command
-                        .get_arguments()
-                        .any(|option| option.get_short() == Some(short))
+                    command.get_arguments().any(|option| option.get_short() == Some(short))
                 })
             }),
         }
     };
-    let argument = spec
-        .command
-        .iter()
-        .skip_while(|argument| !argument.starts_with(":::"))
-        .find(is_option)?;
+    let argument =
+        spec.command.iter().skip_while(|argument| !argument.starts_with(":::")).find(is_option)?;
     Some(format!(
         "{argument} follows :::, so it is an argument for a task; Muster's options go before the command"
     ))
@@ -75,22 +67,11 @@ pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<Str
     const PER_HOST_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
     let is_missing = |name: &String| {
         std::env::var_os(name).is_some()
-            && !spec
-                .settings
-                .environment
-                .iter()
-                .any(|(passed, _)| passed == name)
-            && !PER_HOST_VARIABLES
-                .split(' ')
-                .any(|variable| variable == name)
-            && !PER_HOST_PREFIXES
-                .split(' ')
-                .any(|prefix| name.starts_with(prefix))
+            && !spec.settings.environment.iter().any(|(passed, _)| passed == name)
+            && !PER_HOST_VARIABLES.split(' ').any(|variable| variable == name)
+            && !PER_HOST_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
     };
-    let name = ensemble
-        .unassigned_variables()
-        .into_iter()
-        .find(is_missing)?;
+    let name = ensemble.unassigned_variables().into_iter().find(is_missing)?;
     Some(format!(
         "${name} is set here, but a task has the environment of its worker: add --env {name}"
     ))

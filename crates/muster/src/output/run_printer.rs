@@ -126,10 +126,7 @@ impl RunPrinter {
 
     /// Returns the exit code for what has happened so far.
     pub fn exit_code(&self) -> ExitCode {
-        match (
-            self.tally.failed > 0 || self.has_error,
-            self.tally.cancelled > 0,
-        ) {
+        match (self.tally.failed > 0 || self.has_error, self.tally.cancelled > 0) {
             (true, _) => ExitCode::Failed,
             (false, true) => ExitCode::Cancelled,
             (false, false) => ExitCode::Success,
@@ -138,10 +135,8 @@ impl RunPrinter {
 
     /// Prints the failures and warnings and, unless `is_quiet` is set, the notes about files.
     pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
-        let [retried_failures, retries] = self
-            .failed_and_retries
-            .each_ref()
-            .map(|tasks| Vec::from_iter(tasks.ranges()));
+        let [retried_failures, retries] =
+            self.failed_and_retries.each_ref().map(|tasks| Vec::from_iter(tasks.ranges()));
         let failures = match (self.style, self.format) {
             (PrintStyle::Exec, _) | (PrintStyle::Wait, StreamFormat::Json) => String::new(),
             // For a single task, omit the excerpt of its standard error, which is still on the
@@ -161,9 +156,7 @@ impl RunPrinter {
                 describe_tasks(&retries)
             );
         }
-        self.unmatched_patterns
-            .values()
-            .for_each(UnmatchedPatterns::warn);
+        self.unmatched_patterns.values().for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
         print_warnings(describe_name_clashes(&report.notes));
         eprint!("{}", describe_renamed_results(&report.notes));
@@ -175,10 +168,7 @@ impl RunPrinter {
                 .for_each(|note| eprintln!(" {note}"));
             eprint!("{}", describe_notes(&report.notes));
         }
-        eprint!(
-            "{}",
-            describe_unsaved(&report.unplaced, self.style != PrintStyle::Exec)
-        );
+        eprint!("{}", describe_unsaved(&report.unplaced, self.style != PrintStyle::Exec));
     }
 
     /// Reports tasks whose input files cannot be read. `rows` holds (row, error message) pairs.
@@ -187,10 +177,9 @@ impl RunPrinter {
         for (row, error) in rows {
             match self.style {
                 PrintStyle::Run => self.tally.count_unreadable(*row, error),
-                PrintStyle::Wait => by_error
-                    .entry(error)
-                    .or_default()
-                    .push(TaskId(ensemble.number_of(*row))),
+                PrintStyle::Wait => {
+                    by_error.entry(error).or_default().push(TaskId(ensemble.number_of(*row)))
+                }
                 PrintStyle::Exec => eprintln!("muster: {}", escape_control(error)),
             }
             self.streams.add(*row, TaggedStreams::default())?;
@@ -237,13 +226,10 @@ impl RunPrinter {
             self.progress.clear();
             self.last_byte = Some(last);
         }
-        self.streams
-            .add(task.row.as_ref().map_or(0, |row| row.position), formatted)?;
+        self.streams.add(task.row.as_ref().map_or(0, |row| row.position), formatted)?;
         // Warn if an input was recomputed, and other tasks have read a different version of it.
-        if let Some(warning) = outcome
-            .mixed_input
-            .as_ref()
-            .filter(|_| self.format != StreamFormat::Json)
+        if let Some(warning) =
+            outcome.mixed_input.as_ref().filter(|_| self.format != StreamFormat::Json)
         {
             self.progress.clear();
             eprintln!(" warning for {}: {warning}", outcome.task);
@@ -257,28 +243,22 @@ impl RunPrinter {
     /// Counts an outcome. `is_reported` says whether a failure is listed in the final summary.
     fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
         let (outcome, failed_before) = (task.outcome, self.tally.failed);
-        self.tally
-            .count(outcome, is_reported.then_some(|| task.command()));
+        self.tally.count(outcome, is_reported.then_some(|| task.command()));
         if self.style != PrintStyle::Wait {
             return;
         }
         if outcome.is_cancelled() {
             self.tally.reports.add(outcome, || task.command());
         }
-        let awaits_others = self
-            .to_download
-            .ranges()
-            .any(|range| range != (outcome.task, outcome.task));
+        let awaits_others =
+            self.to_download.ranges().any(|range| range != (outcome.task, outcome.task));
         // Announce the first failure at once, because the summary comes only after all tasks end.
         if (failed_before, self.tally.failed) == (0, 1)
             && awaits_others
             && self.format != StreamFormat::Json
             && io::stderr().is_terminal()
         {
-            eprintln!(
-                " {} has failed; all failures are reported when the wait ends",
-                outcome.task
-            );
+            eprintln!(" {} has failed; all failures are reported when the wait ends", outcome.task);
         }
     }
 
@@ -286,10 +266,8 @@ impl RunPrinter {
     /// because its program is missing.
     fn add_notes(&mut self, task: &DeliveredTask<'_>, output: &TaskStreams) -> bool {
         let outcome = task.outcome;
-        if let Some(EnsembleTask {
-            ensemble,
-            position: row,
-        }) = task.row.as_ref().filter(|_| !task.was_printed)
+        if let Some(EnsembleTask { ensemble, position: row }) =
+            task.row.as_ref().filter(|_| !task.was_printed)
         {
             self.unmatched_patterns
                 .entry(None)
@@ -307,8 +285,7 @@ impl RunPrinter {
             return false;
         };
         self.warn_at_once(task, ran);
-        self.notes
-            .add_logs(ran, || task.output_dir.to_owned(), task.facts());
+        self.notes.add_logs(ran, || task.output_dir.to_owned(), task.facts());
         let missing = self.notes.add(ran, &output.stderr, task.facts());
         missing
             .inspect(|missing| self.notes.add_affected_task(missing, outcome.task))
@@ -318,21 +295,14 @@ impl RunPrinter {
     /// Warns immediately about problems that will affect all later tasks, so that the user can stop
     /// the run.
     fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
-        let submit = task
-            .submit
-            .map(|(_, submit)| submit)
-            .or(self.own_submit.as_ref());
-        let row = task
-            .row
-            .as_ref()
-            .filter(|row| row.ensemble.task_count() > 1);
+        let submit = task.submit.map(|(_, submit)| submit).or(self.own_submit.as_ref());
+        let row = task.row.as_ref().filter(|row| row.ensemble.task_count() > 1);
         let warnings = [
             warn_of_discarded(
                 ran,
                 Syntax::CommandLine,
                 submit.is_some_and(|submit| submit.returns_whole_directory),
-                &row.map(|row| row.ensemble.arguments_of(row.position))
-                    .unwrap_or_default(),
+                &row.map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default(),
             ),
             submit.and_then(|submit| submit.environment.compare(ran, Syntax::CommandLine)),
         ];
@@ -352,10 +322,7 @@ impl RunPrinter {
         output: TaskStreams,
     ) -> io::Result<TaggedStreams> {
         let arguments = || {
-            task.row
-                .as_ref()
-                .map(|row| row.ensemble.arguments_of(row.position))
-                .unwrap_or_default()
+            task.row.as_ref().map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default()
         };
         let mut formatted = TaggedStreams::default();
         match self.format {
@@ -393,10 +360,9 @@ impl RunObserver for RunPrinter {
             }
             // This row has nothing to print. Add empty output, so that `--keep-order` moves past
             // it.
-            RunEvent::CollectedElsewhere(row) => self
-                .streams
-                .add(row, TaggedStreams::default())
-                .map_err(stdout_error)?,
+            RunEvent::CollectedElsewhere(row) => {
+                self.streams.add(row, TaggedStreams::default()).map_err(stdout_error)?
+            }
             RunEvent::Ended(task, output) => self.add_ended(task, output).map_err(stdout_error)?,
             RunEvent::Flush => {
                 if let Some(last) = self.last_byte.take() {

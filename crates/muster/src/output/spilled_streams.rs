@@ -33,10 +33,7 @@ struct SpillFiles {
 impl SpilledStreams {
     /// Creates an empty map whose files are in `dir`.
     pub fn new(dir: &Path) -> SpilledStreams {
-        SpilledStreams {
-            dir: dir.to_owned(),
-            files: None,
-        }
+        SpilledStreams { dir: dir.to_owned(), files: None }
     }
 
     /// Returns whether no row is stored.
@@ -48,9 +45,8 @@ impl SpilledStreams {
     pub fn insert(&mut self, row: u64, streams: TaggedStreams) -> io::Result<()> {
         let mut record = Vec::new();
         let tag = StreamContents::Memory(streams.tag.into_bytes());
-        for (field, contents) in [tag, streams.written.stdout, streams.written.stderr]
-            .iter()
-            .enumerate()
+        for (field, contents) in
+            [tag, streams.written.stdout, streams.written.stderr].iter().enumerate()
         {
             if let StreamContents::File(path) = contents {
                 fs::rename(path, field_path(&self.dir, row, field))?;
@@ -72,9 +68,7 @@ impl SpilledStreams {
             }),
         };
         files.records.write_all_at(&record, files.end)?;
-        files
-            .index
-            .write_all_at(&files.end.to_le_bytes(), row.saturating_mul(8))?;
+        files.index.write_all_at(&files.end.to_le_bytes(), row.saturating_mul(8))?;
         files.end += record.len() as u64;
         files.row_count += 1;
         Ok(())
@@ -101,10 +95,7 @@ impl SpilledStreams {
             Ok(StreamContents::Memory(bytes))
         };
         let tag = String::from_utf8(read_field(0)?.read()?).map_err(io::Error::other)?;
-        let mut streams = TaggedStreams {
-            tag,
-            ..TaggedStreams::default()
-        };
+        let mut streams = TaggedStreams { tag, ..TaggedStreams::default() };
         streams.written.stdout = read_field(1)?;
         streams.written.stderr = read_field(2)?;
         files.row_count -= 1;
@@ -140,25 +131,15 @@ mod tests {
         for row in [9_u8, 2] {
             let long = dir.path().join("long");
             fs::write(&long, [row; 5_000]).unwrap();
-            let mut streams = TaggedStreams {
-                tag: row.to_string(),
-                ..TaggedStreams::default()
-            };
+            let mut streams = TaggedStreams { tag: row.to_string(), ..TaggedStreams::default() };
             streams.written.stdout = StreamContents::File(long);
             streams.written.stderr = StreamContents::Memory(vec![row]);
             spilled.insert(row.into(), streams).unwrap();
         }
         for row in 0..12_u8 {
-            let taken = spilled
-                .take(row.into())
-                .unwrap()
-                .map(|TaggedStreams { written, tag }| {
-                    (
-                        tag,
-                        written.stdout.read().unwrap(),
-                        written.stderr.read().unwrap(),
-                    )
-                });
+            let taken = spilled.take(row.into()).unwrap().map(|TaggedStreams { written, tag }| {
+                (tag, written.stdout.read().unwrap(), written.stderr.read().unwrap())
+            });
             let expected = (row.to_string(), vec![row; 5_000], vec![row]);
             assert_eq!(taken, [2, 9].contains(&row).then_some(expected));
         }

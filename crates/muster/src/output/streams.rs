@@ -49,11 +49,7 @@ struct TagWriter<'a, W> {
 impl<'a, W: Write> TagWriter<'a, W> {
     fn new(out: W, tag: &'a str) -> Self {
         let is_line_start = true;
-        TagWriter {
-            out,
-            tag,
-            is_line_start,
-        }
+        TagWriter { out, tag, is_line_start }
     }
 }
 
@@ -85,10 +81,7 @@ impl Streams {
 
     /// Prints in the order in which tasks end.
     pub fn in_completion_order() -> Streams {
-        Streams {
-            order: Order::Completion,
-            is_stdout_open: true,
-        }
+        Streams { order: Order::Completion, is_stdout_open: true }
     }
 
     /// Prints in row order. Buffered output may spill to files in `dir`.
@@ -108,12 +101,7 @@ impl Streams {
     /// # Errors
     /// Fails on a write error other than a closed pipe.
     pub fn add(&mut self, row: u64, output: TaggedStreams) -> io::Result<()> {
-        let Order::Submitted {
-            next,
-            early,
-            spilled,
-        } = &mut self.order
-        else {
+        let Order::Submitted { next, early, spilled } = &mut self.order else {
             return self.print(output);
         };
         if row != *next && early.len() >= EARLY_ROWS_MAX {
@@ -131,11 +119,7 @@ impl Streams {
     /// # Errors
     /// Fails on a write error other than a closed pipe.
     pub fn print_remaining(&mut self) -> io::Result<()> {
-        while let Order::Submitted {
-            next,
-            early,
-            spilled,
-        } = &self.order
+        while let Order::Submitted { next, early, spilled } = &self.order
             && (early.range(*next..).next().is_some() || !spilled.is_empty())
         {
             // Fill the unfinished row with empty output, which releases the rows behind it.
@@ -146,12 +130,7 @@ impl Streams {
 
     /// Takes the streams of the next row, if its task has ended.
     fn take_next_row(&mut self) -> io::Result<Option<TaggedStreams>> {
-        let Order::Submitted {
-            next,
-            early,
-            spilled,
-        } = &mut self.order
-        else {
+        let Order::Submitted { next, early, spilled } = &mut self.order else {
             return Ok(None);
         };
         let next_output = match early.remove(next) {
@@ -181,10 +160,7 @@ impl Streams {
         if is_empty(&written.stderr) {
             return Ok(());
         }
-        match written
-            .stderr
-            .write_to(&mut TagWriter::new(&mut io::stderr().lock(), &tag))
-        {
+        match written.stderr.write_to(&mut TagWriter::new(&mut io::stderr().lock(), &tag)) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }

@@ -96,10 +96,7 @@ impl Tally {
         };
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
             let stderr = String::from_utf8_lossy(&ran.stderr.tail);
-            self.first_missing = self
-                .first_missing
-                .take()
-                .or_else(|| MissingPart::find(&stderr));
+            self.first_missing = self.first_missing.take().or_else(|| MissingPart::find(&stderr));
         }
         self.reports.add(outcome, command);
     }
@@ -134,18 +131,10 @@ impl Tally {
         self.includes_other_commands = phases.open() > self.total.saturating_sub(self.done());
         self.waiting = status.tasks.waiting;
         self.is_stalled = !status.can_progress();
-        let notes = status
-            .problems()
-            .map(|problem| problem.note)
-            .chain(&status.notes);
+        let notes = status.problems().map(|problem| problem.note).chain(&status.notes);
         self.wait_reasons = notes.take(1).map(ToString::to_string).collect();
-        if !status
-            .links
-            .iter()
-            .any(|link| link.is_below && link.slots > 0)
-        {
-            self.wait_reasons
-                .push("no worker is connected yet".to_owned());
+        if !status.links.iter().any(|link| link.is_below && link.slots > 0) {
+            self.wait_reasons.push("no worker is connected yet".to_owned());
             self.is_stalled |= self.waiting > 0;
         }
         self.losses = status.losses;
@@ -163,11 +152,7 @@ impl Tally {
     pub fn waiting_note(&self) -> Option<String> {
         let reason = self.wait_reasons.first()?;
         (self.waiting > 0).then(|| {
-            format!(
-                " {} waiting: {}",
-                counted(self.waiting, "task"),
-                escape_control(reason)
-            )
+            format!(" {} waiting: {}", counted(self.waiting, "task"), escape_control(reason))
         })
     }
 
@@ -220,26 +205,12 @@ pub(super) mod tests {
     pub fn outcome(task: u64, kind: OutcomeKind, attempts: u32) -> Outcome {
         let task = TaskId(task);
         let site = "site-a".to_owned();
-        Outcome {
-            task,
-            kind,
-            attempts,
-            site: site.into(),
-            output_dir: None,
-            mixed_input: None,
-        }
+        Outcome { task, kind, attempts, site: site.into(), output_dir: None, mixed_input: None }
     }
 
     pub fn ran(result: Result<(), Failure>, stderr: &str) -> OutcomeKind {
-        let stderr = CapturedStream {
-            bytes: stderr.len() as u64,
-            tail: stderr.into(),
-            file: None,
-        };
-        let attempt_no = AttemptNo {
-            epoch: Epoch(1),
-            n: 1,
-        };
+        let stderr = CapturedStream { bytes: stderr.len() as u64, tail: stderr.into(), file: None };
+        let attempt_no = AttemptNo { epoch: Epoch(1), n: 1 };
         let ran = RunResult {
             result,
             worker: "w1".to_owned(),
@@ -261,10 +232,7 @@ pub(super) mod tests {
             lower_limits: muster_proto::task::ThinVec::new(),
             list_layout: muster_proto::legacy::outputs::ListLayout::default(),
         };
-        OutcomeKind::Ran {
-            attempt_no,
-            ran: ran.into(),
-        }
+        OutcomeKind::Ran { attempt_no, ran: ran.into() }
     }
 
     #[test]
@@ -273,10 +241,7 @@ pub(super) mod tests {
         // Task ID, outcome, number of attempts. `Vec::new` produces an empty command line.
         tally.count(&outcome(1, ran(Ok(()), ""), 1), Some(Vec::new));
         tally.count(&outcome(2, ran(Ok(()), ""), 3), Some(Vec::new));
-        tally.count(
-            &outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften), 1),
-            Some(Vec::new),
-        );
+        tally.count(&outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften), 1), Some(Vec::new));
         tally.count(&outcome(4, OutcomeKind::Cancelled, 0), Some(Vec::new));
         tally.update_status(StatusReply {
             losses: vec![("link".to_owned(), 2), ("evicted".to_owned(), 0)],

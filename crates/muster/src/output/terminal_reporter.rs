@@ -12,9 +12,7 @@ pub struct TerminalReporter {
 
 impl Default for TerminalReporter {
     fn default() -> TerminalReporter {
-        TerminalReporter {
-            is_terminal: io::stderr().is_terminal(),
-        }
+        TerminalReporter { is_terminal: io::stderr().is_terminal() }
     }
 }
 

@@ -100,11 +100,7 @@ impl UnmatchedPatterns {
 
     /// Prints a warning for each pattern without a match to standard error.
     pub fn warn(&self) {
-        for pattern in self
-            .patterns
-            .iter()
-            .filter(|pattern| self.is_unmatched(pattern))
-        {
+        for pattern in self.patterns.iter().filter(|pattern| self.is_unmatched(pattern)) {
             let text = escape_control(&os_text::display(&pattern.text));
             eprintln!(" warning: the output pattern '{text}' matched nothing in any task");
         }
@@ -163,10 +159,7 @@ mod tests {
             ("{1}-{2}/*/x", "a-b/c/x", "a-b/c/y"),
         ] {
             let widened = PathPattern::new(&widen_placeholders(pattern));
-            assert!(
-                widened.covers(matching) && !widened.covers(non_matching),
-                "{pattern}"
-            );
+            assert!(widened.covers(matching) && !widened.covers(non_matching), "{pattern}");
         }
     }
 }

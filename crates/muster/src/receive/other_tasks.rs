@@ -34,10 +34,7 @@ pub async fn await_ends(
             if entry.state == KnownState::Open {
                 still_unfinished.insert_range(entry.range);
             } else {
-                ended
-                    .entry((entry.is_own, entry.state))
-                    .or_default()
-                    .insert_range(entry.range);
+                ended.entry((entry.is_own, entry.state)).or_default().insert_range(entry.range);
             }
         }
         if !still_unfinished.is_empty() {
@@ -48,9 +45,7 @@ pub async fn await_ends(
         unfinished = still_unfinished;
         // Next, poll only the lowest-numbered unfinished tasks, to limit the size of the request.
         let first = unfinished.ranges().next().unwrap_or_default().0;
-        batch = unfinished
-            .present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX)))
-            .collect();
+        batch = unfinished.present_in((first, TaskId(first.0 + TASKS_PER_POLL_MAX))).collect();
     }
     let mut exit = report_unsaved_outputs(client, tasks)?;
     for ((is_own, state), tasks) in ended {
@@ -59,26 +54,20 @@ pub async fn await_ends(
             KnownState::Done => (ExitCode::Success, "done"),
             KnownState::Failed => (ExitCode::Failed, "failed"),
             KnownState::Cancelled => (ExitCode::Cancelled, "cancelled"),
-            KnownState::Open | KnownState::Forgotten => (
-                ExitCode::Failed,
-                "ended, and the master no longer has the outcome",
-            ),
+            KnownState::Open | KnownState::Forgotten => {
+                (ExitCode::Failed, "ended, and the master no longer has the outcome")
+            }
         };
         let reason = if is_own {
             "the result was delivered or discarded earlier"
         } else {
             "submitted by another person, so the result is not downloaded"
         };
-        eprintln!(
-            " {}: {outcome}; {reason}",
-            describe_tasks(&Vec::from_iter(tasks.ranges()))
-        );
+        eprintln!(" {}: {outcome}; {reason}", describe_tasks(&Vec::from_iter(tasks.ranges())));
         if args.json && !is_own {
             let filter = TaskFilter::of(tasks.ranges().collect());
             filter
-                .for_each(client, |record| {
-                    print(&format!("{}\n", to_json(record))).map(drop)
-                })
+                .for_each(client, |record| print(&format!("{}\n", to_json(record))).map(drop))
                 .await?;
         }
         exit = worse(exit, code);
@@ -90,16 +79,9 @@ pub async fn await_ends(
 /// destination could not be written. Returns a failure code if there are any.
 fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
-    for (tasks, dir) in index
-        .unplaced(client, tasks)
-        .iter()
-        .filter(|(_, dir)| !dir.is_empty())
-    {
+    for (tasks, dir) in index.unplaced(client, tasks).iter().filter(|(_, dir)| !dir.is_empty()) {
         let tasks = describe_tasks(&Vec::from_iter(tasks.ranges()));
-        eprintln!(
-            " {tasks}: outputs could not be saved, and were kept in {}",
-            escape_control(dir)
-        );
+        eprintln!(" {tasks}: outputs could not be saved, and were kept in {}", escape_control(dir));
         exit = ExitCode::Failed;
     }
     Ok(exit)

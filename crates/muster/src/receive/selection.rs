@@ -99,9 +99,7 @@ impl WaitSelection {
         // If the master cannot report these states, `pending` is `None` and every selected result
         // is requested.
         let states = client.durable_states(&selection.must_succeed).await?;
-        let pending = states
-            .as_deref()
-            .map(|states| pending_tasks(states, people));
+        let pending = states.as_deref().map(|states| pending_tasks(states, people));
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
             note_results_of_others(client, &states.unwrap_or_default(), people);
             selection.to_download = pending.clone().unwrap_or(selection.must_succeed);
@@ -168,9 +166,7 @@ impl WaitSelection {
             }
             Ok(())
         };
-        TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))])
-            .for_each(client, add)
-            .await?;
+        TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))]).for_each(client, add).await?;
         self.uncategorized = pending_tasks(&client.task_states(&without_category).await?, people);
         if self.must_succeed.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
             let name = name.to_owned();
@@ -241,9 +237,7 @@ pub async fn warn_of_tasks_outside_retry(
 
 /// Tells the project's owner about other people's results, which this wait does not download.
 pub fn note_results_of_others(client: &Client, states: &[StateRange], people: People) {
-    let skipped = states
-        .iter()
-        .filter(|entry| entry.is_undelivered && !people.include(entry));
+    let skipped = states.iter().filter(|entry| entry.is_undelivered && !people.include(entry));
     note_left_results(client, &skipped.map(|entry| entry.range).collect());
 }
 

@@ -57,12 +57,8 @@ pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<Str
         }
     }
     if addresses.is_empty() {
-        addresses.extend(
-            interface_addresses(local)
-                .iter()
-                .take(ADDRESSES_MAX)
-                .map(ToString::to_string),
-        );
+        addresses
+            .extend(interface_addresses(local).iter().take(ADDRESSES_MAX).map(ToString::to_string));
     }
     if addresses.is_empty() {
         addresses.push(same_host_address(local).to_string());
@@ -74,9 +70,7 @@ pub fn advertised_addresses(local: SocketAddr, remote: &[SocketAddr]) -> Vec<Str
 /// node often has an internal network in addition to its external one.
 pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
     let mut addresses = advertised_addresses(local, &[]);
-    let others = interface_addresses(local)
-        .into_iter()
-        .filter(|_| local.ip().is_unspecified());
+    let others = interface_addresses(local).into_iter().filter(|_| local.ip().is_unspecified());
     for other in others.map(|address| address.to_string()) {
         if !addresses.contains(&other) && addresses.len() < ADDRESSES_MAX {
             addresses.push(other);
@@ -163,10 +157,7 @@ fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
         IpAddr::V6(ip) => local.is_ipv6() && !ip.is_loopback() && !ip.is_unicast_link_local(),
     };
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let ips = interfaces
-        .iter()
-        .map(if_addrs::Interface::ip)
-        .filter(is_usable);
+    let ips = interfaces.iter().map(if_addrs::Interface::ip).filter(is_usable);
     let mut addresses: Vec<SocketAddr> = ips.map(|ip| SocketAddr::new(ip, local.port())).collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses

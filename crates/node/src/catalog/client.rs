@@ -100,11 +100,7 @@ impl Diagnostic for CatalogError {
     /// Uses a separate exit code for an unknown outcome, so that scripts can detect a change that
     /// may have been applied.
     fn exit_code(&self) -> ExitCode {
-        if *self == CatalogError::OutcomeUnknown {
-            ExitCode::Unreachable
-        } else {
-            ExitCode::Failed
-        }
+        if *self == CatalogError::OutcomeUnknown { ExitCode::Unreachable } else { ExitCode::Failed }
     }
 }
 
@@ -131,10 +127,7 @@ impl CatalogClient {
         scope: ClientScope,
         credentials: Arc<Credentials>,
     ) -> CatalogClient {
-        assert!(
-            !members.is_empty(),
-            "at least one replica address is required"
-        );
+        assert!(!members.is_empty(), "at least one replica address is required");
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
@@ -173,10 +166,7 @@ impl CatalogClient {
     /// # Errors
     /// See [`CatalogError`].
     pub async fn members(&self, time_limit: Duration) -> Result<Vec<Member>, CatalogError> {
-        let filter = Filter {
-            kind: KeyKind::Member,
-            names: Pattern::All,
-        };
+        let filter = Filter { kind: KeyKind::Member, names: Pattern::All };
         let (items, _) = self.list(&filter, Freshness::Stale, time_limit).await?;
         let member_of = |named: NamedItem| {
             let Value::Member(member) = named.item.value else {
@@ -201,11 +191,7 @@ impl CatalogClient {
         let status = client.status(time_limit).await?;
         client.close().await;
         let peer = connection::identity_at(address, credentials).await;
-        Ok(Member {
-            node: status.node,
-            peer: peer.map_err(CatalogError::Unreachable)?,
-            addresses,
-        })
+        Ok(Member { node: status.node, peer: peer.map_err(CatalogError::Unreachable)?, addresses })
     }
 
     /// Applies a command that modifies the catalog.
@@ -224,10 +210,7 @@ impl CatalogClient {
                 None => self.open_session(deadline).await?,
             };
             session.seq += 1;
-            let command_id = CommandId {
-                session: session.number,
-                seq: session.seq,
-            };
+            let command_id = CommandId { session: session.number, seq: session.seq };
             let operation = CatalogOperation::Command(Some(command_id), command.clone());
             let (response, is_first_attempt) = self.request(operation, deadline).await?;
             let Response::Applied(reply) = response else {
@@ -268,9 +251,7 @@ impl CatalogClient {
         time_limit: Duration,
     ) -> Result<(Option<Item>, ItemPage), CatalogError> {
         let deadline = self.deadline_after(time_limit);
-        let mut page = self
-            .fetch_page(Query::Get(key), freshness, deadline)
-            .await?;
+        let mut page = self.fetch_page(Query::Get(key), freshness, deadline).await?;
         let item = page.items.pop().map(|named| named.item);
         Ok((item, page))
     }
@@ -334,10 +315,7 @@ impl CatalogClient {
     /// See [`CatalogError`].
     pub async fn status(&self, time_limit: Duration) -> Result<ReplicaStatus, CatalogError> {
         let operation = CatalogOperation::Query(Query::Status, Freshness::Stale);
-        let response = self
-            .request(operation, self.deadline_after(time_limit))
-            .await?
-            .0;
+        let response = self.request(operation, self.deadline_after(time_limit)).await?.0;
         let Response::Status(status) = response else {
             return Err(unexpected_response(&response));
         };
@@ -355,10 +333,7 @@ impl CatalogClient {
         time_limit: Duration,
     ) -> Result<(), CatalogError> {
         let operation = CatalogOperation::ChangeMembership(change);
-        let response = self
-            .request(operation, self.deadline_after(time_limit))
-            .await?
-            .0;
+        let response = self.request(operation, self.deadline_after(time_limit)).await?.0;
         if response == Response::MembershipChanged {
             Ok(())
         } else {
@@ -380,12 +355,7 @@ impl CatalogClient {
     }
 
     fn with_sessions<T>(&self, access: impl FnOnce(&mut Vec<Session>) -> T) -> T {
-        access(
-            &mut self
-                .idle_sessions
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        access(&mut self.idle_sessions.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn take_session(&self) -> Option<Session> {
@@ -439,9 +409,8 @@ impl CatalogClient {
                 // Extend the deadline by the network latency of three steps: connecting, opening a
                 // session and running the command.
                 let deadline = deadline + Span(3 * latency_allowance(&self.connection_info).0);
-                let result = self
-                    .request_once(operation.clone(), deadline.min(now + ATTEMPT_TIMEOUT))
-                    .await;
+                let result =
+                    self.request_once(operation.clone(), deadline.min(now + ATTEMPT_TIMEOUT)).await;
                 let error = match result {
                     Ok(Response::Error(
                         RequestError::NotLeader { .. } | RequestError::NoQuorum,
@@ -463,11 +432,7 @@ impl CatalogClient {
                 }
                 let pause = backoff.next_wait().min(RETRY_DELAY_MAX);
                 if self.clock.now() + to_span(pause) >= deadline {
-                    return Err(if may_be_applied {
-                        CatalogError::OutcomeUnknown
-                    } else {
-                        error
-                    });
+                    return Err(if may_be_applied { CatalogError::OutcomeUnknown } else { error });
                 }
                 is_first_attempt = false;
                 sleep(pause).await;
@@ -482,15 +447,8 @@ impl CatalogClient {
     ) -> Result<Response, RequestLost> {
         let (reply, reply_receiver) = oneshot::channel();
         let closed_error = || RequestLost::NotSent("the client is closed".to_owned());
-        let request = PendingRequest {
-            operation,
-            deadline,
-            reply,
-        };
-        self.requests
-            .send(request)
-            .await
-            .map_err(|_| closed_error())?;
+        let request = PendingRequest { operation, deadline, reply };
+        self.requests.send(request).await.map_err(|_| closed_error())?;
         reply_receiver.await.unwrap_or_else(|_| Err(closed_error()))
     }
 }

@@ -52,30 +52,17 @@ async fn try_to_raise(
     client: &CatalogClient,
     credentials: &Credentials,
 ) -> Result<RaiseOutcome, CatalogError> {
-    let match_all = |kind| Filter {
-        kind,
-        names: Pattern::All,
-    };
+    let match_all = |kind| Filter { kind, names: Pattern::All };
     if client
-        .list(
-            &match_all(KeyKind::Project),
-            Freshness::Stale,
-            REQUEST_TIMEOUT,
-        )
+        .list(&match_all(KeyKind::Project), Freshness::Stale, REQUEST_TIMEOUT)
         .await?
         .0
         .is_empty()
     {
         return Ok(RaiseOutcome::NotNeeded);
     }
-    for entry in client
-        .list(
-            &match_all(KeyKind::Member),
-            Freshness::Linearizable,
-            REQUEST_TIMEOUT,
-        )
-        .await?
-        .0
+    for entry in
+        client.list(&match_all(KeyKind::Member), Freshness::Linearizable, REQUEST_TIMEOUT).await?.0
     {
         // A replica lacks claims if it speaks a legacy wire protocol (up to `LAST_VERSION`). A
         // replica that does not answer also counts as not upgraded, because `None < Some(_)`.
@@ -86,12 +73,7 @@ async fn try_to_raise(
         }
     }
     client
-        .command(
-            CatalogCommand::SetCommandVersion {
-                version: CLAIMS_VERSION,
-            },
-            REQUEST_TIMEOUT,
-        )
+        .command(CatalogCommand::SetCommandVersion { version: CLAIMS_VERSION }, REQUEST_TIMEOUT)
         .await?;
     tracing::info!(
         version = CLAIMS_VERSION,

@@ -100,12 +100,7 @@ struct PendingDials {
 impl Default for PendingDials {
     fn default() -> PendingDials {
         let (sender, results) = mpsc::channel(1);
-        PendingDials {
-            tasks: Tasks::new(),
-            sender,
-            results,
-            in_flight: 0,
-        }
+        PendingDials { tasks: Tasks::new(), sender, results, in_flight: 0 }
     }
 }
 
@@ -166,10 +161,8 @@ impl ClientConnection {
         requests: mpsc::Receiver<PendingRequest>,
         info: Arc<ConnectionInfo>,
     ) -> ClientConnection {
-        let (saved, route) = (
-            KnownReplicas::of(&credentials, &replicas),
-            SshRoute::of_credentials(&credentials),
-        );
+        let (saved, route) =
+            (KnownReplicas::of(&credentials, &replicas), SshRoute::of_credentials(&credentials));
         if let (Some(route), ClientScope::Catalog) = (&route, scope) {
             route.prepend(Destination::Catalog, &mut replicas);
         }
@@ -270,10 +263,8 @@ impl ClientConnection {
             let replica = (self.last_replica + offset) % self.replicas.len();
             let addresses = resolve(std::slice::from_ref(&self.replicas[replica])).await;
             if addresses.is_empty() {
-                self.last_error = format!(
-                    "{} is not a valid address (HOST:PORT)",
-                    self.replicas[replica]
-                );
+                self.last_error =
+                    format!("{} is not a valid address (HOST:PORT)", self.replicas[replica]);
             }
             let delay = STAGGER * u32::try_from(offset - 1).unwrap_or(u32::MAX);
             dials.extend(addresses.into_iter().map(|address| PlannedDial {
@@ -293,22 +284,14 @@ impl ClientConnection {
         dials: Vec<PlannedDial>,
         time_limit: Duration,
     ) -> Option<NewConnection> {
-        for PlannedDial {
-            replica,
-            delay,
-            address,
-        } in dials
-        {
+        for PlannedDial { replica, delay, address } in dials {
             let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
             self.last_error = format!("no answer from {address}");
             self.dials.in_flight += 1;
             self.dials.tasks.spawn("catalog client dial", async move {
                 sleep(delay).await;
                 // Ignore the error, which means that another address answered first.
-                sender
-                    .send((replica, connect_to(address, &credentials).await))
-                    .await
-                    .ok();
+                sender.send((replica, connect_to(address, &credentials).await)).await.ok();
             });
         }
         let first = async {
@@ -396,9 +379,7 @@ impl ClientConnection {
         self.connection_info
             .round_trip
             .send_replace(round_trip + quorum_latency.min(ROUND_TRIP_MAX));
-        self.connection_info
-            .seen_from
-            .send_replace(addresses.seen_from.parse().ok());
+        self.connection_info.seen_from.send_replace(addresses.seen_from.parse().ok());
     }
 
     /// Requests the member list if this client tracks it.
@@ -409,10 +390,7 @@ impl ClientConnection {
             || self.connection_info.members.receiver_count() > 0
         {
             let query = Query::List {
-                filter: Filter {
-                    kind: KeyKind::Member,
-                    names: Pattern::All,
-                },
+                filter: Filter { kind: KeyKind::Member, names: Pattern::All },
                 after: None,
                 limit: MEMBERS_MAX,
             };
@@ -436,17 +414,10 @@ impl ClientConnection {
             return;
         }
         let addresses = page.items.into_iter().flat_map(|entry| {
-            if let Value::Member(member) = entry.item.value {
-                member.addresses
-            } else {
-                Vec::new()
-            }
+            if let Value::Member(member) = entry.item.value { member.addresses } else { Vec::new() }
         });
         let members = Vec::from_iter(addresses);
-        let saved = self
-            .saved_replicas
-            .as_ref()
-            .map(|saved| saved.update(members.iter().cloned()));
+        let saved = self.saved_replicas.as_ref().map(|saved| saved.update(members.iter().cloned()));
         (self.connection_info.members)
             .send_if_modified(|current| std::mem::replace(current, members.clone()) != members);
         seen_members::record(self.credentials.federation(), &self.replicas, &members);
@@ -461,22 +432,14 @@ impl ClientConnection {
     }
 
     fn add_replicas(&mut self, addresses: Vec<String>) {
-        for address in addresses
-            .into_iter()
-            .filter(|_| self.scope == ClientScope::Catalog)
-        {
-            self.replicas
-                .extend((!self.replicas.contains(&address)).then_some(address));
+        for address in addresses.into_iter().filter(|_| self.scope == ClientScope::Catalog) {
+            self.replicas.extend((!self.replicas.contains(&address)).then_some(address));
         }
     }
 
     /// Encodes a request into `write_buffer`, and records the request as sent.
     fn send_request(&mut self, request: PendingRequest, write_buffer: &mut Vec<u8>) {
-        let PendingRequest {
-            operation,
-            deadline,
-            reply,
-        } = request;
+        let PendingRequest { operation, deadline, reply } = request;
         if self.wire_version <= LAST_VERSION && needs_upgrade(&operation) {
             // The replica uses the old wire version 8 (`LAST_VERSION`), and would close the
             // connection on receiving this operation. Refuse the operation locally instead.
@@ -488,17 +451,9 @@ impl ClientConnection {
         self.next_request += 1;
         let deadline = deadline + latency_allowance(&self.connection_info);
         let timeout = deadline.since(self.clock.now());
-        Frame::from(CatalogRequest {
-            id: request,
-            timeout,
-            operation,
-        })
-        .encode(write_buffer);
-        self.next_timeout = if self.sent.is_empty() {
-            deadline
-        } else {
-            self.next_timeout.min(deadline)
-        };
+        Frame::from(CatalogRequest { id: request, timeout, operation }).encode(write_buffer);
+        self.next_timeout =
+            if self.sent.is_empty() { deadline } else { self.next_timeout.min(deadline) };
         self.sent.insert(request, SentRequest { deadline, reply });
     }
 
@@ -519,9 +474,8 @@ impl ClientConnection {
         }
         let should_switch = match &response {
             Response::Error(RequestError::NotLeader { hint }) => {
-                self.leader_hint = hint
-                    .as_ref()
-                    .map_or_else(Vec::new, |hint| hint.addresses.clone());
+                self.leader_hint =
+                    hint.as_ref().map_or_else(Vec::new, |hint| hint.addresses.clone());
                 true
             }
             Response::Error(RequestError::NoQuorum) => true,
@@ -541,10 +495,7 @@ impl ClientConnection {
 
     /// Cancels the requests whose callers are gone.
     fn cancel_abandoned(&mut self, write_buffer: &mut Vec<u8>) {
-        let abandoned = self
-            .sent
-            .iter()
-            .filter(|(_, pending)| pending.reply.is_closed());
+        let abandoned = self.sent.iter().filter(|(_, pending)| pending.reply.is_closed());
         for request in abandoned.map(|(request, _)| *request).collect::<Vec<_>>() {
             self.sent.remove(&request);
             Frame::from(CatalogCancel { id: request }).encode(write_buffer);
@@ -578,10 +529,7 @@ impl ClientConnection {
         self.unsent = waiting;
         self.unsent.retain(|request| !request.reply.is_closed());
         for request in expired {
-            request
-                .reply
-                .send(Err(RequestLost::NotSent(self.last_error.clone())))
-                .ok();
+            request.reply.send(Err(RequestLost::NotSent(self.last_error.clone()))).ok();
         }
     }
 }

@@ -20,10 +20,7 @@ pub async fn find_project(
     project: &str,
     timeout: Duration,
 ) -> Result<Vec<SocketAddr>, CatalogError> {
-    let key = Key {
-        kind: KeyKind::Project,
-        name: project.to_owned(),
-    };
+    let key = Key { kind: KeyKind::Project, name: project.to_owned() };
     let (item, _) = client.get(key, Freshness::Linearizable, timeout).await?;
     let Some(Value::Project(project)) = item.map(|item| item.value) else {
         return Ok(Vec::new());
@@ -34,14 +31,8 @@ pub async fn find_project(
 /// Returns the id of the master that has claimed the name `project`, or `None` if the name is
 /// unclaimed or the lookup fails.
 pub async fn find_id(client: &CatalogClient, project: &str, timeout: Duration) -> Option<MasterId> {
-    let key = Key {
-        kind: KeyKind::Claim,
-        name: project.to_owned(),
-    };
-    let (item, _) = client
-        .get(key, Freshness::Linearizable, timeout)
-        .await
-        .ok()?;
+    let key = Key { kind: KeyKind::Claim, name: project.to_owned() };
+    let (item, _) = client.get(key, Freshness::Linearizable, timeout).await.ok()?;
     let Value::Claim(claim) = item?.value else {
         return None;
     };
@@ -51,14 +42,9 @@ pub async fn find_id(client: &CatalogClient, project: &str, timeout: Duration) -
 /// Returns whether `project` has a standby that is in sync, even if the name is not currently
 /// registered. Returns `false` if the lookup fails.
 pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duration) -> bool {
-    let filter = Filter {
-        kind: KeyKind::Primary,
-        names: Pattern::All,
-    };
-    let (items, _) = client
-        .list(&filter, Freshness::Linearizable, timeout)
-        .await
-        .unwrap_or_default();
+    let filter = Filter { kind: KeyKind::Primary, names: Pattern::All };
+    let (items, _) =
+        client.list(&filter, Freshness::Linearizable, timeout).await.unwrap_or_default();
     items.iter().any(|entry| {
         let Value::Primary(record) = &entry.item.value else {
             return false;
@@ -76,15 +62,10 @@ pub async fn find_primary(
     master: MasterId,
     timeout: Duration,
 ) -> Result<Option<VersionedRecord>, CatalogError> {
-    let (item, _) = client
-        .get(Key::of_primary(master), Freshness::Linearizable, timeout)
-        .await?;
+    let (item, _) = client.get(Key::of_primary(master), Freshness::Linearizable, timeout).await?;
     let Some(item) = item else { return Ok(None) };
     let Value::Primary(record) = item.value else {
         return Err(CatalogError::UnexpectedResponse);
     };
-    Ok(Some(VersionedRecord {
-        version: item.version,
-        record,
-    }))
+    Ok(Some(VersionedRecord { version: item.version, record }))
 }

@@ -95,11 +95,7 @@ struct GatewayReply {
 
 impl GatewayReply {
     fn error(status: StatusCode, message: String) -> GatewayReply {
-        GatewayReply {
-            status,
-            content_type: TEXT,
-            body: message,
-        }
+        GatewayReply { status, content_type: TEXT, body: message }
     }
 }
 
@@ -153,11 +149,7 @@ async fn render_resource(
     if let Some(filter) = filter {
         records.retain(|record| filter.is_true_for(record));
     }
-    GatewayReply {
-        status: StatusCode::OK,
-        content_type,
-        body: format(&records),
-    }
+    GatewayReply { status: StatusCode::OK, content_type, body: format(&records) }
 }
 
 fn decode_filter(encoded: &str) -> Result<Expression, String> {
@@ -224,10 +216,7 @@ async fn fetch_page(
     after: Option<String>,
 ) -> Option<ItemPage> {
     let query = Query::List {
-        filter: Filter {
-            kind,
-            names: Pattern::All,
-        },
+        filter: Filter { kind, names: Pattern::All },
         after,
         limit: u32::try_from(PAGE_ITEMS_MAX).unwrap_or(u32::MAX),
     };
@@ -238,11 +227,7 @@ async fn fetch_page(
         response,
     };
     local_requests.send(local).await.ok()?;
-    if let Response::Found(page) = response_receiver.await.ok()? {
-        Some(page)
-    } else {
-        None
-    }
+    if let Response::Found(page) = response_receiver.await.ok()? { Some(page) } else { None }
 }
 
 /// Converts a catalog entry to a record with Work Queue's field names. `age` says how stale the
@@ -297,11 +282,8 @@ fn make_record(entry: &NamedItem, age: Span) -> Record {
         | Value::Primary(_)
         | Value::Claim(_) => json!({}),
     };
-    let mut record = if let serde_json::Value::Object(record) = value {
-        record
-    } else {
-        Record::new()
-    };
+    let mut record =
+        if let serde_json::Value::Object(record) = value { record } else { Record::new() };
     record.insert("age_ms".to_owned(), (age.0 / 1_000).into());
     record
 }

@@ -203,13 +203,7 @@ impl ReplicaLinks {
             new_link.link.close(CloseCode::Superseded);
             return InsertResult::Rejected;
         }
-        match self.links.insert(
-            node,
-            ActiveLink {
-                link: new_link,
-                connected_at: now,
-            },
-        ) {
+        match self.links.insert(node, ActiveLink { link: new_link, connected_at: now }) {
             Some(existing) => {
                 existing.link.link.close(CloseCode::Superseded);
                 InsertResult::Replaced
@@ -299,17 +293,10 @@ async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     }
     match connection {
         Some((link, (send_stream, frames))) => {
-            context
-                .run_replica_link(node, link, send_stream, frames, true)
-                .await;
+            context.run_replica_link(node, link, send_stream, frames, true).await;
         }
         // Ignore a send error, which means that this replica has stopped.
-        None => drop(
-            context
-                .events
-                .send(CatalogLinkEvent::DialFailed { node })
-                .await,
-        ),
+        None => drop(context.events.send(CatalogLinkEvent::DialFailed { node }).await),
     }
 }
 
@@ -365,8 +352,7 @@ impl LinkContext {
             // Reject the link if `to` is not this node's id. The dialer is then looking for an
             // earlier replica that had this address and lost its disk.
             if hello_result.is_some() && replica.to == self.own_id {
-                self.run_replica_link(replica.from, link, send_stream, frames, false)
-                    .await;
+                self.run_replica_link(replica.from, link, send_stream, frames, false).await;
             } else {
                 timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             }
@@ -391,19 +377,8 @@ impl LinkContext {
         tasks.spawn("catalog writer", async move {
             outbox::run_writer(&writer, send_stream, writer_link).await;
         });
-        let new_link = ReplicaLink {
-            node,
-            link: link.clone(),
-            link_id,
-            outbox,
-            is_outgoing,
-        };
-        if self
-            .events
-            .send(CatalogLinkEvent::ReplicaLinked(Box::new(new_link)))
-            .await
-            .is_err()
-        {
+        let new_link = ReplicaLink { node, link: link.clone(), link_id, outbox, is_outgoing };
+        if self.events.send(CatalogLinkEvent::ReplicaLinked(Box::new(new_link))).await.is_err() {
             return;
         }
         while let Ok(frame) = frames.next(Role::Catalog).await {
@@ -411,20 +386,13 @@ impl LinkContext {
                 break;
             };
             let message = raft_frame.message;
-            let event = CatalogLinkEvent::RaftMessage {
-                node,
-                link: link_id,
-                message,
-            };
+            let event = CatalogLinkEvent::RaftMessage { node, link: link_id, message };
             if self.events.send(event).await.is_err() {
                 return;
             }
         }
         link.close(CloseCode::Done);
-        let lost_event = CatalogLinkEvent::ReplicaLinkLost {
-            node,
-            link: link_id,
-        };
+        let lost_event = CatalogLinkEvent::ReplicaLinkLost { node, link: link_id };
         self.events.send(lost_event).await.ok();
     }
 
@@ -470,10 +438,7 @@ impl LinkContext {
             }
             next = frames.next(role).await;
         }
-        self.events
-            .send(CatalogLinkEvent::ClientLinkLost { client })
-            .await
-            .ok();
+        self.events.send(CatalogLinkEvent::ClientLinkLost { client }).await.ok();
         outbox.close_after_peer(&link).await;
     }
 }

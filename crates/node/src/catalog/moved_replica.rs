@@ -52,19 +52,15 @@ async fn register_if_changed(
     credentials: &Credentials,
 ) -> Result<(), CatalogError> {
     let members = client.members(REQUEST_TIMEOUT).await?;
-    let (this_member, others): (Vec<Member>, _) = members
-        .into_iter()
-        .partition(|member| member.node == replica.node);
+    let (this_member, others): (Vec<Member>, _) =
+        members.into_iter().partition(|member| member.node == replica.node);
     let Some(this_member) = this_member.first() else {
         return Ok(());
     };
     let Some(addresses) = new_addresses(replica, this_member, &others).await else {
         return Ok(());
     };
-    let command = CatalogCommand::MoveReplica {
-        node: replica.node,
-        addresses: addresses.clone(),
-    };
+    let command = CatalogCommand::MoveReplica { node: replica.node, addresses: addresses.clone() };
     let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
     // `NeedsUpgrade` means that the catalog has not enabled `MoveReplica` yet. Enable it by raising
     // the command version, and try again. That is safe only if every other replica understands the
@@ -76,19 +72,12 @@ async fn register_if_changed(
             }
         }
         let version = COMMAND_VERSION;
-        (client.command(
-            CatalogCommand::SetCommandVersion { version },
-            REQUEST_TIMEOUT,
-        ))
-        .await?;
+        (client.command(CatalogCommand::SetCommandVersion { version }, REQUEST_TIMEOUT)).await?;
         client.command(command, REQUEST_TIMEOUT).await?;
     } else {
         result?;
     }
-    tracing::info!(
-        addresses = addresses.join(","),
-        "this replica has new addresses"
-    );
+    tracing::info!(addresses = addresses.join(","), "this replica has new addresses");
     Ok(())
 }
 
@@ -109,31 +98,21 @@ async fn new_addresses(
     if this_member.addresses.iter().all(is_still_valid) {
         return None;
     }
-    let remotes = Vec::from_iter(
-        others
-            .iter()
-            .flat_map(|member| member.addresses.first().cloned()),
-    );
+    let remotes =
+        Vec::from_iter(others.iter().flat_map(|member| member.addresses.first().cloned()));
     let mut addresses = advertised_addresses(replica.listen_address, &resolve(&remotes).await);
     // Keep the registered addresses while the host has no network.
     let is_offline = replica.listen_address.ip().is_unspecified()
-        && addresses
-            .iter()
-            .all(|address| super::addresses::is_loopback(address));
+        && addresses.iter().all(|address| super::addresses::is_loopback(address));
     if is_offline {
         return None;
     }
-    let host_names = this_member
-        .addresses
-        .iter()
-        .filter(|address| address.parse::<SocketAddr>().is_err());
+    let host_names =
+        this_member.addresses.iter().filter(|address| address.parse::<SocketAddr>().is_err());
     addresses.splice(..0, host_names.cloned());
     // Keep one seemingly outdated address as a last resort. It may belong to a router that forwards
     // to this host, if an operator added the replica under that address.
-    let old_address = this_member
-        .addresses
-        .iter()
-        .find(|address| !is_still_valid(address));
+    let old_address = this_member.addresses.iter().find(|address| !is_still_valid(address));
     addresses.extend(old_address.cloned());
     addresses.truncate(muster_proto::limits::ADDRESSES_MAX);
     (addresses != this_member.addresses).then_some(addresses)

@@ -79,20 +79,14 @@ pub async fn keep_registered(
     };
     let mut logged_error = None;
     loop {
-        let (mut value, was_registered) = (
-            values.borrow_and_update().clone(),
-            registration.is_registered,
-        );
+        let (mut value, was_registered) =
+            (values.borrow_and_update().clone(), registration.is_registered);
         let addresses = own_addresses.as_ref().map(OwnAddresses::current);
-        addresses
-            .iter()
-            .for_each(|addresses| set_addresses(&mut value, addresses));
+        addresses.iter().for_each(|addresses| set_addresses(&mut value, addresses));
         let name = registration.key.name.clone();
         let result = registration.update(value).await;
-        let is_quorum_lost = matches!(
-            result,
-            Err(CatalogError::NoQuorum | CatalogError::Unreachable(_))
-        );
+        let is_quorum_lost =
+            matches!(result, Err(CatalogError::NoQuorum | CatalogError::Unreachable(_)));
         if is_quorum_lost || result.is_ok() {
             crate::host_notes::set_quorum_lost(&name, is_quorum_lost);
         }
@@ -226,16 +220,9 @@ impl Registration {
                 value: (self.published.as_ref() != Some(value)).then(|| value.clone()),
             }
         } else {
-            CatalogCommand::Register {
-                key,
-                value: value.clone(),
-                lease: LEASE,
-            }
+            CatalogCommand::Register { key, value: value.clone(), lease: LEASE }
         };
-        self.client
-            .command(command, REGISTER_TIMEOUT)
-            .await
-            .map(drop)
+        self.client.command(command, REGISTER_TIMEOUT).await.map(drop)
     }
 
     /// Unregisters the name. If the catalog does not answer, the name expires with its lease.
@@ -255,10 +242,7 @@ impl Registration {
                 return;
             }
         }
-        self.client
-            .command(CatalogCommand::Remove { key: self.key }, REMOVE_TIMEOUT)
-            .await
-            .ok();
+        self.client.command(CatalogCommand::Remove { key: self.key }, REMOVE_TIMEOUT).await.ok();
     }
 }
 

@@ -137,10 +137,7 @@ impl Replica {
             own_id: catalog.id(),
         };
         let mut tasks = Tasks::new();
-        tasks.spawn(
-            "catalog listener",
-            links::accept_links(context.clone(), resources.listener),
-        );
+        tasks.spawn("catalog listener", links::accept_links(context.clone(), resources.listener));
         Ok(Replica {
             journal: JournalWriter::start(log, next, None).map_err(DriverError::Thread)?,
             catalog,
@@ -180,13 +177,9 @@ impl Replica {
     /// Waits for the next input; every branch is cancel safe.
     async fn next_wake(&mut self) -> Result<ReplicaWake, JournalLost> {
         let raft_deadline = self.catalog.deadline().map(|deadline| deadline.at);
-        let wake_at = raft_deadline
-            .into_iter()
-            .chain(self.replica_links.deadline())
-            .min();
-        let sleep_time = wake_at.map_or(SLEEP_MAX, |wake_at| {
-            self.clock.until(wake_at).min(SLEEP_MAX)
-        });
+        let wake_at = raft_deadline.into_iter().chain(self.replica_links.deadline()).min();
+        let sleep_time =
+            wake_at.map_or(SLEEP_MAX, |wake_at| self.clock.until(wake_at).min(SLEEP_MAX));
         let is_full = self.journal.is_full();
         Ok(tokio::select! {
             changed = self.journal.changed() => {
@@ -233,11 +226,7 @@ impl Replica {
         if now.since(self.measured_at) >= MEASURE_INTERVAL {
             self.measure_links();
         }
-        if self
-            .catalog
-            .deadline()
-            .is_some_and(|deadline| deadline.at <= now)
-        {
+        if self.catalog.deadline().is_some_and(|deadline| deadline.at <= now) {
             self.handle_input(ReplicaInput::Tick);
         }
         self.journal.flush()?;
@@ -263,11 +252,7 @@ impl Replica {
     fn perform(&mut self, output: ReplicaOutput) {
         match output {
             ReplicaOutput::Record(event) => self.journal.record(&event),
-            ReplicaOutput::Send {
-                node,
-                message,
-                gate,
-            } => match gate {
+            ReplicaOutput::Send { node, message, gate } => match gate {
                 Gate::Durable(lsn) if lsn > self.journal.durable() => {
                     self.awaiting_durability.push(lsn, (node, message));
                 }
@@ -294,8 +279,7 @@ impl Replica {
         if self.is_paused_by_disk_stall() {
             return;
         }
-        self.replica_links
-            .send(node, &Frame::from(RaftMessage { message }));
+        self.replica_links.send(node, &Frame::from(RaftMessage { message }));
     }
 
     /// Tells the state machine which records are durable, then sends the messages that were waiting
@@ -311,11 +295,7 @@ impl Replica {
     fn handle_link_event(&mut self, event: CatalogLinkEvent) {
         match event {
             CatalogLinkEvent::ReplicaLinked(new_link) => self.handle_replica_link(*new_link),
-            CatalogLinkEvent::RaftMessage {
-                node,
-                link,
-                message,
-            } => {
+            CatalogLinkEvent::RaftMessage { node, link, message } => {
                 if self.replica_links.is_current(node, link) && !self.is_paused_by_disk_stall() {
                     let from = node;
                     self.handle_input(ReplicaInput::Message { from, message });
@@ -329,31 +309,16 @@ impl Replica {
             CatalogLinkEvent::DialFailed { node } => {
                 self.replica_links.dial_failed(self.clock.now(), node)
             }
-            CatalogLinkEvent::ClientLinked {
-                client,
-                peer,
-                address,
-                outbox,
-            } => {
+            CatalogLinkEvent::ClientLinked { client, peer, address, outbox } => {
                 let requests = BTreeMap::new();
-                self.add_client(
-                    client,
-                    ClientState {
-                        peer,
-                        outbox,
-                        requests,
-                    },
-                    address,
-                );
+                self.add_client(client, ClientState { peer, outbox, requests }, address);
             }
             CatalogLinkEvent::ClientRequest { client, request } => {
                 self.handle_client_request(client, request)
             }
             CatalogLinkEvent::ClientCancel { client, request } => {
-                let request = self
-                    .clients
-                    .get_mut(&client)
-                    .and_then(|state| state.requests.remove(&request));
+                let request =
+                    self.clients.get_mut(&client).and_then(|state| state.requests.remove(&request));
                 self.cancel_request(request);
             }
             CatalogLinkEvent::ClientLinkLost { client } => {
@@ -476,10 +441,7 @@ impl Replica {
 
     fn send_response(&mut self, id: ClientId, request: u64, response: Response) {
         if let Some(client) = self.clients.get(&id) {
-            let frame = Frame::from(CatalogResponse {
-                id: request,
-                response,
-            });
+            let frame = Frame::from(CatalogResponse { id: request, response });
             if client.outbox.push(&frame).is_err() {
                 client.outbox.close(CloseCode::Slow);
             }

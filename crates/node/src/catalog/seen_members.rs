@@ -25,8 +25,7 @@ pub(super) fn record(federation: &str, replicas: &[String], members: &[String]) 
 /// Returns the member addresses last recorded for any of `replicas`.
 pub(super) fn lookup(federation: &str, replicas: &[String]) -> Vec<String> {
     let seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let lists = replicas
-        .iter()
-        .filter_map(|replica| seen.get(&(federation.to_owned(), replica.clone())));
+    let lists =
+        replicas.iter().filter_map(|replica| seen.get(&(federation.to_owned(), replica.clone())));
     lists.flatten().cloned().collect()
 }

@@ -11,27 +11,15 @@ use muster_transport::route::{Destination, SshRoute};
 pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
     let add = |item: &mut Item| {
         if let Value::Project(project) = &mut item.value {
-            route.prepend(
-                Destination::Project(item.owner.name.clone()),
-                &mut project.addresses,
-            );
+            route.prepend(Destination::Project(item.owner.name.clone()), &mut project.addresses);
         } else if let Value::Member(member) = &mut item.value {
-            route.prepend(
-                Destination::Replica(member.peer.clone()),
-                &mut member.addresses,
-            );
+            route.prepend(Destination::Replica(member.peer.clone()), &mut member.addresses);
         }
     };
     if let Response::Found(page) = response {
-        page.items
-            .iter_mut()
-            .map(|entry| &mut entry.item)
-            .for_each(add);
+        page.items.iter_mut().map(|entry| &mut entry.item).for_each(add);
     } else if let Response::Changes { changes, .. } = response {
-        changes
-            .iter_mut()
-            .filter_map(|change| change.item.as_mut())
-            .for_each(add);
+        changes.iter_mut().filter_map(|change| change.item.as_mut()).for_each(add);
     }
 }
 

@@ -18,10 +18,7 @@ pub type KnownItems = Option<BTreeMap<String, Item>>;
 ///
 /// Keeps the last known items while the catalog is unreachable, so that running work is unaffected.
 pub async fn watch_items(client: CatalogClient, kind: KeyKind, items: watch::Sender<KnownItems>) {
-    let filter = Filter {
-        kind,
-        names: Pattern::All,
-    };
+    let filter = Filter { kind, names: Pattern::All };
     let mut backoff = Backoff::default();
     let mut logged_error = None;
     while !items.is_closed() {
@@ -51,13 +48,10 @@ async fn list_and_watch(
     items: &watch::Sender<KnownItems>,
     logged_error: &mut Option<CatalogError>,
 ) -> Result<(), CatalogError> {
-    let (entries, mut revision) = client
-        .list(filter, Freshness::Linearizable, LIST_TIMEOUT)
-        .await?;
+    let (entries, mut revision) =
+        client.list(filter, Freshness::Linearizable, LIST_TIMEOUT).await?;
     *logged_error = None;
-    let items_by_name = entries
-        .into_iter()
-        .map(|entry| (entry.key.name, entry.item));
+    let items_by_name = entries.into_iter().map(|entry| (entry.key.name, entry.item));
     items.send_replace(Some(items_by_name.collect()));
     loop {
         let stopwatch = Clock::start();

@@ -58,11 +58,8 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    let state::OpenedJournal {
-        journal,
-        next: next_lsn,
-        events,
-    } = state::open_journal::<CatalogRecord>(&common.state_dir)?;
+    let state::OpenedJournal { journal, next: next_lsn, events } =
+        state::open_journal::<CatalogRecord>(&common.state_dir)?;
     let identity = state::WantedIdentity {
         role: Role::Catalog,
         site: &options.site,
@@ -70,9 +67,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     };
     let credentials = Arc::new(state::load_or_issue_identity(common, &identity, &[])?);
     runtime()?.block_on(async {
-        let address = common
-            .listen
-            .unwrap_or_else(|| wildcard_address(CATALOG_PORT));
+        let address = common.listen.unwrap_or_else(|| wildcard_address(CATALOG_PORT));
         let listener = open_listener(common, address, &credentials, &ROLES)?;
         let address = listener.local_address();
         let addresses = match &options.advertise[..] {
@@ -101,11 +96,8 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         tasks.spawn("addresses", address_updater);
         if !join.is_empty() {
             let client = CatalogClient::new(join, Arc::clone(&credentials));
-            let this_member = Member {
-                node: catalog.id(),
-                peer: credentials.peer().clone(),
-                addresses,
-            };
+            let this_member =
+                Member { node: catalog.id(), peer: credentials.peer().clone(), addresses };
             tasks.spawn("joiner", join_catalog(client, this_member));
         }
         let (requests, local_requests) = mpsc::channel(LOCAL_REQUESTS_MAX);
@@ -128,9 +120,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
 }
 
 async fn open_gateway(address: SocketAddr) -> Result<gateway::Gateway, DaemonError> {
-    let gateway = gateway::open_gateway(address)
-        .await
-        .map_err(DaemonError::System)?;
+    let gateway = gateway::open_gateway(address).await.map_err(DaemonError::System)?;
     tracing::info!(address = %gateway.address(), "the list of projects is served over HTTP");
     Ok(gateway)
 }
@@ -150,10 +140,7 @@ async fn start_maintenance_tasks(
         }
     }
     tasks.spawn("trusted keys", keep_exchanging((**credentials).clone()));
-    tasks.spawn(
-        "command version",
-        raise_when_upgraded(address, Arc::clone(credentials)),
-    );
+    tasks.spawn("command version", raise_when_upgraded(address, Arc::clone(credentials)));
     tasks
 }
 
@@ -184,10 +171,7 @@ async fn find_catalog_to_join(
     let mut others = Vec::new();
     for text in &options.configured_replicas {
         let resolved = resolve(std::slice::from_ref(text)).await;
-        if !resolved
-            .iter()
-            .any(|address| is_own_address(*address, port))
-        {
+        if !resolved.iter().any(|address| is_own_address(*address, port)) {
             others.push(text.clone());
         }
     }
@@ -268,20 +252,12 @@ async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinS
     }
     if !status.learners.contains(&this_member.node) {
         client
-            .change_membership(
-                MembershipChange::AddLearner(this_member.clone()),
-                JOIN_STEP_TIMEOUT,
-            )
+            .change_membership(MembershipChange::AddLearner(this_member.clone()), JOIN_STEP_TIMEOUT)
             .await?;
         return Ok(JoinStep::Progressed);
     }
-    let filter = Filter {
-        kind: KeyKind::Member,
-        names: Pattern::All,
-    };
-    let (members, _) = client
-        .list(&filter, Freshness::Linearizable, JOIN_STEP_TIMEOUT)
-        .await?;
+    let filter = Filter { kind: KeyKind::Member, names: Pattern::All };
+    let (members, _) = client.list(&filter, Freshness::Linearizable, JOIN_STEP_TIMEOUT).await?;
     let old_node_id = members.iter().find_map(|entry| {
         let Value::Member(member) = &entry.item.value else {
             return None;
@@ -290,9 +266,8 @@ async fn join_step(client: &CatalogClient, this_member: &Member) -> Result<JoinS
         is_old_self.then_some(member.node)
     });
     let new = this_member.node;
-    let change = old_node_id.map_or(MembershipChange::Promote(new), |old| {
-        MembershipChange::Replace { old, new }
-    });
+    let change = old_node_id
+        .map_or(MembershipChange::Promote(new), |old| MembershipChange::Replace { old, new });
     client.change_membership(change, JOIN_STEP_TIMEOUT).await?;
     Ok(JoinStep::Progressed)
 }

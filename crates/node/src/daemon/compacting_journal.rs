@@ -44,11 +44,7 @@ pub(super) fn open_state<S: RecordedState>(
     dir: &Path,
     history: JournalHistory,
 ) -> Result<OpenedState<S::Record>, DaemonError> {
-    let OpenedJournal {
-        journal,
-        next,
-        events,
-    } = open_journal::<S::Record>(dir)?;
+    let OpenedJournal { journal, next, events } = open_journal::<S::Record>(dir)?;
     let last_compacted = Lsn(next.0 - 1 - events.len() as u64);
     let lock = journal.lock_watch();
     let journal: Box<dyn JournalBackend> = match history {
@@ -58,12 +54,7 @@ pub(super) fn open_state<S: RecordedState>(
         }
         JournalHistory::Whole => Box::new(journal),
     };
-    Ok(OpenedState {
-        journal: (journal, next),
-        last_compacted,
-        events,
-        lock,
-    })
+    Ok(OpenedState { journal: (journal, next), last_compacted, events, lock })
 }
 
 /// A journal whose records rebuild a state `S`. A background thread compacts it whenever it has
@@ -163,10 +154,7 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
 
     /// Finishes or starts a compaction when due. Returns whether a compaction is running.
     fn maintain(&mut self) -> bool {
-        if let Some(thread) = self
-            .compaction_thread
-            .take_if(|thread| thread.is_finished())
-        {
+        if let Some(thread) = self.compaction_thread.take_if(|thread| thread.is_finished()) {
             self.finish_compaction(thread);
         }
         if self.compaction_thread.is_none() && self.journal.live_bytes() >= self.compact_at_bytes {

@@ -72,19 +72,15 @@ impl CatalogSession {
         address_book: AddressBook,
     ) {
         let foremen = self.watch_kind(client, KeyKind::Foreman);
-        self.watch_tasks.spawn(
-            "expected sites",
-            track_expected_sites(foremen, own_addresses, address_book),
-        );
+        self.watch_tasks
+            .spawn("expected sites", track_expected_sites(foremen, own_addresses, address_book));
     }
 
     /// Stops all tasks, and removes the registration if the catalog answers in time.
     pub(super) async fn leave(mut self) {
         self.watch_tasks.stop().await;
         drop(self.registered_value.take());
-        timeout(CLOSE_TIMEOUT, self.register_tasks.join())
-            .await
-            .ok();
+        timeout(CLOSE_TIMEOUT, self.register_tasks.join()).await.ok();
     }
 
     /// Finds masters for a foreman, in addition to the `configured` parents.
@@ -96,10 +92,8 @@ impl CatalogSession {
     ) -> Parents {
         let (selected_parents, parents) = watch::channel(configured.clone());
         let (catalog_items, mut updates) = watch::channel(KnownItems::None);
-        self.watch_tasks.spawn(
-            "seeker",
-            watch_items(client.clone(), KeyKind::Project, catalog_items),
-        );
+        self.watch_tasks
+            .spawn("seeker", watch_items(client.clone(), KeyKind::Project, catalog_items));
         self.watch_tasks.spawn("finder", async move {
             while updates.changed().await.is_ok() {
                 let matching: Vec<Item> = {
@@ -148,8 +142,7 @@ impl CatalogSession {
             disconnected_since: None,
             avoided: None,
         };
-        self.watch_tasks
-            .spawn("finder", parent_search.run(selected_parents));
+        self.watch_tasks.spawn("finder", parent_search.run(selected_parents));
         Parents {
             wanted: parents,
             closes_unwanted: true,
@@ -166,8 +159,7 @@ impl CatalogSession {
         kind: KeyKind,
     ) -> watch::Receiver<KnownItems> {
         let (catalog_items, updates) = watch::channel(KnownItems::None);
-        self.watch_tasks
-            .spawn("seeker", watch_items(client.clone(), kind, catalog_items));
+        self.watch_tasks.spawn("seeker", watch_items(client.clone(), kind, catalog_items));
         updates
     }
 }
@@ -222,13 +214,7 @@ impl ParentSearch {
                 }
             }
             let is_searching = self.linked.borrow().is_empty();
-            let ParentSearch {
-                foremen,
-                masters,
-                linked,
-                idle,
-                ..
-            } = &mut self;
+            let ParentSearch { foremen, masters, linked, idle, .. } = &mut self;
             tokio::select! {
                 Ok(()) = foremen.changed() => {}
                 Ok(()) = masters.changed() => {}
@@ -248,10 +234,7 @@ impl ParentSearch {
 
     /// Updates the chosen parent's addresses from the catalog.
     async fn refresh_addresses(&self, selected_parents: &watch::Sender<Vec<Parent>>) {
-        let chosen = selected_parents
-            .borrow()
-            .first()
-            .and_then(|chosen| chosen.peer.clone());
+        let chosen = selected_parents.borrow().first().and_then(|chosen| chosen.peer.clone());
         let item = chosen.and_then(|peer| self.find_entry(&peer));
         if let Some(item) = item
             && let Some(parent) = resolve_parent(&item).await
@@ -279,8 +262,7 @@ impl ParentSearch {
             });
             self.disconnected_since = None;
         }
-        self.avoided
-            .take_if(|avoided| now.since(avoided.since) > AVOIDED_FOR);
+        self.avoided.take_if(|avoided| now.since(avoided.since) > AVOIDED_FOR);
     }
 
     fn is_avoided(&self, peer: &Peer) -> bool {
@@ -327,10 +309,7 @@ impl ParentSearch {
     /// Chooses a random foreman at this site, preferring foremen with few workers.
     fn choose_foreman(&self) -> Option<Item> {
         let catalog_items = self.foremen.borrow();
-        let is_local = |name: &str| {
-            name.split_once('/')
-                .is_some_and(|(site, _)| site == self.site)
-        };
+        let is_local = |name: &str| name.split_once('/').is_some_and(|(site, _)| site == self.site);
         let local_foremen = catalog_items
             .iter()
             .flatten()
@@ -375,9 +354,7 @@ impl ParentSearch {
 
 /// Chooses one item at random, in proportion to its weight, so that workers spread over equal choices.
 fn choose_weighted<'a>(choices: impl Iterator<Item = (u64, &'a Item)>) -> Option<Item> {
-    let choices: Vec<(u64, &Item)> = choices
-        .map(|(weight, item)| (weight.max(1), item))
-        .collect();
+    let choices: Vec<(u64, &Item)> = choices.map(|(weight, item)| (weight.max(1), item)).collect();
     let sum: u64 = choices.iter().map(|(weight, _)| weight).sum();
     let mut remaining = state::random_number() % sum.max(1);
     for (weight, item) in &choices {
@@ -464,16 +441,10 @@ async fn track_expected_sites(
         let current_sites: BTreeSet<String> = {
             let foremen = foremen.borrow();
             let items = foremen.iter().flatten().map(|(_, item)| item);
-            items
-                .filter(|entry| is_expected(entry))
-                .map(|entry| entry.owner.site.clone())
-                .collect()
+            items.filter(|entry| is_expected(entry)).map(|entry| entry.owner.site.clone()).collect()
         };
         address_book.expected_sites.send_replace(ExpectedSites {
-            sites: current_sites
-                .intersection(&previous_sites)
-                .cloned()
-                .collect(),
+            sites: current_sites.intersection(&previous_sites).cloned().collect(),
             addresses: own_addresses.current(),
             nat_address,
         });

@@ -158,12 +158,7 @@ impl EventLog {
             self.bytes += line.len() as u64;
             self.begin_record(Lsn(parsed.lsn));
             first_line_ms = first_line_ms.or(parsed.at_ms());
-            match (
-                parsed.event.as_str(),
-                parsed.task,
-                parsed.first,
-                parsed.count,
-            ) {
+            match (parsed.event.as_str(), parsed.task, parsed.first, parsed.count) {
                 (TASK_ENDED, Some(task), ..) => {
                     self.index.add_ended(task, &(start..self.bytes));
                     self.logged_tasks.insert(task);
@@ -183,9 +178,8 @@ impl EventLog {
                     self.index.add_submit(first, count, parsed.submitted_ms);
                 }
                 (POOL_CHANGED, ..) => {
-                    if let Ok(Event::PoolChanged {
-                        site, pool, size, ..
-                    }) = serde_json::from_slice(&line)
+                    if let Ok(Event::PoolChanged { site, pool, size, .. }) =
+                        serde_json::from_slice(&line)
                     {
                         self.pool_sizes.insert((site, pool), size);
                     }
@@ -222,11 +216,7 @@ impl EventLog {
     fn append_entry(&mut self, entry: &LogEntry, now_ms: Option<u64>) {
         let lsn = entry.lsn.0;
         let event = match &entry.event {
-            LogEvent::Submitted {
-                first,
-                count,
-                submitter,
-            } => {
+            LogEvent::Submitted { first, count, submitter } => {
                 self.index.add_submit(*first, *count, now_ms);
                 Event::TasksSubmitted {
                     first: Some(*first),
@@ -252,16 +242,9 @@ impl EventLog {
             LogEvent::Retried(tasks) => {
                 self.index.add_retried(tasks, now_ms);
                 self.summary.failures.add_retries(tasks);
-                Event::TasksRetried {
-                    tasks: tasks.clone(),
-                    retried_ms: now_ms,
-                }
+                Event::TasksRetried { tasks: tasks.clone(), retried_ms: now_ms }
             }
-            LogEvent::Slots {
-                peer,
-                slots,
-                workers,
-            } => Event::SlotsChanged {
+            LogEvent::Slots { peer, slots, workers } => Event::SlotsChanged {
                 site: peer.site.clone(),
                 name: peer.name.clone(),
                 role: peer.role.as_str().to_owned(),
@@ -269,20 +252,13 @@ impl EventLog {
                 workers: workers.clone(),
                 at_ms: now_ms,
             },
-            LogEvent::CoreTimeUsed(person, core_time) => Event::CoreTimeUsed {
-                person: person.clone(),
-                core_time: *core_time,
-                at_ms: now_ms,
-            },
-            &LogEvent::Overlapped(task) => Event::AttemptsOverlapped {
-                task,
-                at_ms: now_ms,
-            },
-            LogEvent::Repeated { task, cause } => Event::AttemptRepeated {
-                task: *task,
-                cause: (*cause).to_owned(),
-                at_ms: now_ms,
-            },
+            LogEvent::CoreTimeUsed(person, core_time) => {
+                Event::CoreTimeUsed { person: person.clone(), core_time: *core_time, at_ms: now_ms }
+            }
+            &LogEvent::Overlapped(task) => Event::AttemptsOverlapped { task, at_ms: now_ms },
+            LogEvent::Repeated { task, cause } => {
+                Event::AttemptRepeated { task: *task, cause: (*cause).to_owned(), at_ms: now_ms }
+            }
         };
         self.append(lsn, &event);
     }
@@ -306,10 +282,7 @@ impl EventLog {
 
     /// Logs a load sample, restamped with the wall clock that the other lines use.
     fn append_sample(&mut self, lsn: u64, sample: &LoadSample) {
-        let sample = LoadSample {
-            at_ms: wall_ms(),
-            ..sample.clone()
-        };
+        let sample = LoadSample { at_ms: wall_ms(), ..sample.clone() };
         self.summary.history.add(sample.clone());
         self.append(lsn, &Event::LoadSampled(sample));
     }
@@ -317,25 +290,14 @@ impl EventLog {
     /// Adds a line for each pool whose size has changed.
     fn append_pools(&mut self, lsn: u64, pools: &[PoolSummary], at_ms: Option<u64>) {
         let old_sizes = std::mem::take(&mut self.pool_sizes);
-        let sizes = pools
-            .iter()
-            .map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
+        let sizes = pools.iter().map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
         let sizes: BTreeMap<_, _> = sizes.collect();
-        for key @ (site, pool) in old_sizes
-            .keys()
-            .chain(sizes.keys())
-            .collect::<BTreeSet<_>>()
-        {
+        for key @ (site, pool) in old_sizes.keys().chain(sizes.keys()).collect::<BTreeSet<_>>() {
             let size = sizes.get(key).copied().unwrap_or_default();
             if old_sizes.get(key).copied().unwrap_or_default() != size {
                 self.append(
                     lsn,
-                    &Event::PoolChanged {
-                        site: site.clone(),
-                        pool: pool.clone(),
-                        size,
-                        at_ms,
-                    },
+                    &Event::PoolChanged { site: site.clone(), pool: pool.clone(), size, at_ms },
                 );
             }
         }
@@ -344,11 +306,7 @@ impl EventLog {
 
     /// Buffers a line for the next write, and returns its future byte range in the file.
     fn append(&mut self, lsn: u64, event: &Event) -> Range<u64> {
-        self.append_line(&Line {
-            event,
-            work: None,
-            lsn,
-        })
+        self.append_line(&Line { event, work: None, lsn })
     }
 
     fn append_line(&mut self, line: &Line<'_>) -> Range<u64> {
@@ -399,14 +357,7 @@ impl EventLog {
                 // First write the thinned-out load samples from the dropped lines.
                 for sample in std::mem::take(&mut old_samples).samples() {
                     let event = &Event::LoadSampled(sample.clone());
-                    writer.write_all(
-                        to_line(&Line {
-                            event,
-                            work: None,
-                            lsn: 0,
-                        })
-                        .as_bytes(),
-                    )?;
+                    writer.write_all(to_line(&Line { event, work: None, lsn: 0 }).as_bytes())?;
                 }
                 writer.write_all(&line)?;
             } else if parsed.is_some_and(|parsed| parsed.event == LOAD_SAMPLED)
@@ -420,10 +371,7 @@ impl EventLog {
         }
         writer.into_inner()?.sync_all()?;
         fs::rename(&new_path, &self.path)?;
-        self.file = OpenOptions::new()
-            .read(true)
-            .append(true)
-            .open(&self.path)?;
+        self.file = OpenOptions::new().read(true).append(true).open(&self.path)?;
         self.rebuild_index().map(drop)
     }
 
@@ -443,9 +391,7 @@ impl EventLog {
             serde_json::from_slice(&text).map_err(io::Error::other)
         };
         let positions = self.index.ended(first..=last).take(LISTED_MAX);
-        positions
-            .map(|(task, line)| Ok((task, self.index.fill_in_record(read(line)?))))
-            .collect()
+        positions.map(|(task, line)| Ok((task, self.index.fill_in_record(read(line)?)))).collect()
     }
 }
 
@@ -529,17 +475,11 @@ mod tests {
                 work: TaskWork::default(),
             }
         });
-        LogEntry {
-            lsn: Lsn(lsn),
-            event: LogEvent::Ended(tasks.collect()),
-            is_replayed: false,
-        }
+        LogEntry { lsn: Lsn(lsn), event: LogEvent::Ended(tasks.collect()), is_replayed: false }
     }
 
     fn logged_task_ids(log: &EventLog) -> Vec<u64> {
-        let records = log
-            .find(TaskId(1), TaskId(u64::MAX))
-            .expect("the task records are readable");
+        let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("the task records are readable");
         assert!(records.iter().all(|(task, record)| record.task == *task));
         let lines = requests::to_lines(records.values().cloned());
         assert!(lines.iter().all(|line| !line.contains(char::is_control)));
@@ -572,10 +512,8 @@ mod tests {
     fn complete_lines_survive_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
-        log.add(&ended_entry(3, 1..4), wall_ms())
-            .expect("the write succeeds");
-        log.add(&ended_entry(5, 4..6), wall_ms())
-            .expect("the write succeeds");
+        log.add(&ended_entry(3, 1..4), wall_ms()).expect("the write succeeds");
+        log.add(&ended_entry(5, 4..6), wall_ms()).expect("the write succeeds");
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
         let mut text = fs::read(&path).expect("the log file is readable");
@@ -584,14 +522,8 @@ mod tests {
         text.extend([0; 20]);
         fs::write(&path, text).expect("the write succeeds");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
-        assert_eq!(
-            (logged_task_ids(&log), log.logged()),
-            (vec![1, 2, 3, 4], Lsn(4))
-        );
-        let replayed = LogEntry {
-            is_replayed: true,
-            ..ended_entry(5, 4..6)
-        };
+        assert_eq!((logged_task_ids(&log), log.logged()), (vec![1, 2, 3, 4], Lsn(4)));
+        let replayed = LogEntry { is_replayed: true, ..ended_entry(5, 4..6) };
         log.add(&replayed, wall_ms()).expect("the write succeeds");
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let text = fs::read_to_string(path).expect("the log file is readable");
@@ -601,39 +533,22 @@ mod tests {
     #[test]
     fn record_has_submit_time_and_retry_id() {
         let dir = tempfile::tempdir().expect("a directory");
-        let entry = |lsn, event| LogEntry {
-            lsn: Lsn(lsn),
-            event,
-            is_replayed: false,
-        };
+        let entry = |lsn, event| LogEntry { lsn: Lsn(lsn), event, is_replayed: false };
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         // Tasks 1 to 7 come from two submits. Task 8 gets its submit time from the retry below.
         for (lsn, first, count) in [(1, 1, 2), (2, 3, 5)] {
             let first = TaskId(first);
-            let submitted = entry(
-                lsn,
-                LogEvent::Submitted {
-                    submitter: None,
-                    first,
-                    count,
-                },
-            );
+            let submitted = entry(lsn, LogEvent::Submitted { submitter: None, first, count });
             log.add(&submitted, wall_ms()).expect("the write succeeds");
         }
-        log.add(&ended_entry(3, 2..9), wall_ms())
-            .expect("the write succeeds");
+        log.add(&ended_entry(3, 2..9), wall_ms()).expect("the write succeeds");
         let retried = LogEvent::Retried(vec![(TaskId(3), TaskId(8))]);
-        log.add(&entry(4, retried), wall_ms())
-            .expect("the write succeeds");
-        let records = log
-            .find(TaskId(1), TaskId(99))
-            .expect("the task records are readable");
+        log.add(&entry(4, retried), wall_ms()).expect("the write succeeds");
+        let records = log.find(TaskId(1), TaskId(99)).expect("the task records are readable");
         let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
         assert_eq!(
             records,
-            reopened
-                .find(TaskId(1), TaskId(99))
-                .expect("the task records are readable")
+            reopened.find(TaskId(1), TaskId(99)).expect("the task records are readable")
         );
         let is_timed = |record: &TaskRecord| record.submitted_ms.is_some();
         assert!(records.values().all(is_timed), "{records:?}");
@@ -649,19 +564,12 @@ mod tests {
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
-        log.add(&ended_entry(1, 1..2), wall_ms())
-            .expect("the write succeeds");
-        let early_position = log
-            .read_lines(position)
-            .expect("the log's lines are readable")
-            .end;
+        log.add(&ended_entry(1, 1..2), wall_ms()).expect("the write succeeds");
+        let early_position = log.read_lines(position).expect("the log's lines are readable").end;
 
         for task in 2..=400 {
-            log.add(&ended_entry(task, task..task + 1), wall_ms())
-                .expect("the write succeeds");
-            let lines = log
-                .read_lines(position)
-                .expect("the log's lines are readable");
+            log.add(&ended_entry(task, task..task + 1), wall_ms()).expect("the write succeeds");
+            let lines = log.read_lines(position).expect("the log's lines are readable");
             assert!(!lines.is_restart);
             read += &lines.text;
             position = lines.end;
@@ -671,11 +579,7 @@ mod tests {
         assert_eq!(read.lines().count(), 401);
         // The older lines were dropped, so a reader at `early_position` has to start over.
         assert!(logged_task_ids(&log)[0] > 200);
-        assert!(
-            log.read_lines(early_position)
-                .expect("the log's lines are readable")
-                .is_restart
-        );
+        assert!(log.read_lines(early_position).expect("the log's lines are readable").is_restart);
         let reopened = EventLog::open(dir.path(), 20_000).expect("the log opens");
         let samples = reopened.summary.history.samples();
         assert_eq!(samples.len(), 1);
@@ -704,8 +608,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), 4_000).expect("the log opens");
         for task in 1..=100 {
-            log.add(&ended_entry(task, task..task + 1), wall_ms())
-                .expect("the write succeeds");
+            log.add(&ended_entry(task, task..task + 1), wall_ms()).expect("the write succeeds");
             assert!(log.bytes <= 4_000);
         }
         let tasks = logged_task_ids(&log);

@@ -82,10 +82,7 @@ fn follow_rules(
 ) -> watch::Receiver<ProjectRules> {
     let rules = rules.follow(tasks);
     let (projects, project_rules) = watch::channel(rules.borrow().projects.clone());
-    tasks.spawn(
-        "site rules",
-        forward_rules(rules, weights, inputs, projects),
-    );
+    tasks.spawn("site rules", forward_rules(rules, weights, inputs, projects));
     project_rules
 }
 
@@ -99,10 +96,8 @@ async fn forward_rules(
     let mut last_sent = SiteRules::default();
     let mut has_catalog = true;
     loop {
-        let ForemanRules {
-            site: mut site_rules,
-            projects: project_rules,
-        } = rules.borrow_and_update().clone();
+        let ForemanRules { site: mut site_rules, projects: project_rules } =
+            rules.borrow_and_update().clone();
         site_rules.projects = project_rules.for_tasks();
         projects.send_replace(project_rules);
         let site_weights = std::mem::take(&mut site_rules.weights);
@@ -188,11 +183,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
         let (discovery, channels) = ForemanDiscovery::start(options, &credentials, address);
-        let CatalogChannels {
-            parents,
-            observer,
-            weights,
-        } = channels;
+        let CatalogChannels { parents, observer, weights } = channels;
         let project_rules =
             follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
         let effects = start_effects(options, &store, &credentials.peer().to_string(), inputs)?;
@@ -207,10 +198,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
                 .with_local_source(effects.data.source())
                 .with_url_sources(options.urls == UrlPolicy::Download),
             link_rate: common.link_rate,
-            parents: Parents {
-                project_rules,
-                ..parents
-            },
+            parents: Parents { project_rules, ..parents },
             acceptor,
             copies: None,
             observer,
@@ -237,12 +225,9 @@ fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
         return foreman;
     }
     let files = task_log_files(&options.common.state_dir).unwrap_or_default();
-    let entries = files.iter().flat_map(|file| {
-        read_task_log(file)
-            .into_iter()
-            .flatten()
-            .map_while(Result::ok)
-    });
+    let entries = files
+        .iter()
+        .flat_map(|file| read_task_log(file).into_iter().flatten().map_while(Result::ok));
     foreman.with_ledger(muster_transport::endpoint::link_timeout(), entries)
 }
 
@@ -254,18 +239,10 @@ fn start_effects(
     inputs: mpsc::Sender<ForemanInput>,
 ) -> Result<ForemanEffects, DaemonError> {
     let state_dir = &options.common.state_dir;
-    let log = options
-        .keeps_task_log
-        .then(|| TaskLog::start(state_dir, options.site.clone()));
+    let log = options.keeps_task_log.then(|| TaskLog::start(state_dir, options.site.clone()));
     Ok(ForemanEffects {
-        pools: options
-            .pools
-            .clone()
-            .map(|parent| OwnPools::start(parent, inputs.clone())),
-        data: OfferedData::new(
-            SiteStorage::new(&options.data, store, state_dir, identity),
-            inputs,
-        ),
+        pools: options.pools.clone().map(|parent| OwnPools::start(parent, inputs.clone())),
+        data: OfferedData::new(SiteStorage::new(&options.data, store, state_dir, identity), inputs),
         log: log.transpose().map_err(DaemonError::System)?,
     })
 }
@@ -275,13 +252,7 @@ fn start_effects(
 fn open_store(
     options: &ForemanOptions,
     events: &[muster_foreman::SpoolEvent],
-) -> Result<
-    (
-        Arc<muster_store::ContentStore>,
-        Vec<muster_proto::task::FileRef>,
-    ),
-    DaemonError,
-> {
+) -> Result<(Arc<muster_store::ContentStore>, Vec<muster_proto::task::FileRef>), DaemonError> {
     let (common, journaled_files) = (&options.common, store_dir::spooled_files(events));
     if let Some(scratch) = &common.scratch_dir {
         store_dir::relocate_store(&common.state_dir, scratch, &journaled_files)?;
@@ -289,10 +260,7 @@ fn open_store(
     let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     // Files that the journal does not refer to may not be intact, so have each verified once.
     store.distrust(
-        files
-            .iter()
-            .map(|file| file.digest)
-            .filter(|digest| !journaled_files.contains(digest)),
+        files.iter().map(|file| file.digest).filter(|digest| !journaled_files.contains(digest)),
     );
     store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     Ok((store, files))

@@ -61,29 +61,21 @@ impl ForemanDiscovery {
         local: Option<SocketAddr>,
     ) -> (ForemanDiscovery, CatalogChannels) {
         let roles = [Role::Master, Role::Foreman];
-        let configured_parents = options
-            .parents
-            .iter()
-            .map(|address| Parent::named(address, &roles));
+        let configured_parents =
+            options.parents.iter().map(|address| Parent::named(address, &roles));
         let (parents, wanted) = watch::channel(Vec::from_iter(configured_parents));
         let (weights, known_weights) = watch::channel(KnownItems::None);
         let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
         let mut channels = CatalogChannels {
-            parents: Parents {
-                wanted,
-                ..Parents::fixed(Vec::new())
-            },
+            parents: Parents { wanted, ..Parents::fixed(Vec::new()) },
             observer: None,
             weights: known_weights,
         };
         if let Some((discovery, projects)) = &options.discovery {
             let (entries, entry) = watch::channel(describe(&SiteCapacity::default()));
             let describe = |foreman: &Foreman| describe(&foreman.capacity());
-            channels.observer = Some(Observer::publishing(
-                REGISTRATION_UPDATE_INTERVAL,
-                entries,
-                describe,
-            ));
+            channels.observer =
+                Some(Observer::publishing(REGISTRATION_UPDATE_INTERVAL, entries, describe));
             channels.parents.addresses = AddressBook::of_catalog(discovery.catalog.clone());
             let task = CatalogTask {
                 name: format!("{}/{}", options.site, credentials.peer().name),
@@ -127,26 +119,16 @@ impl CatalogTask {
         else {
             return;
         };
-        let discovery = Discovery {
-            catalog,
-            advertise: self.advertise,
-        };
+        let discovery = Discovery { catalog, advertise: self.advertise };
         let (client, own_addresses) =
             discovery::open(&discovery, &self.credentials, self.local).await;
-        let key = Key {
-            kind: KeyKind::Foreman,
-            name: self.name,
-        };
+        let key = Key { kind: KeyKind::Foreman, name: self.name };
         let entry = self.entry.borrow().clone();
         let registration = session.register(&client, key, None, entry, own_addresses);
         session.follow_members(&client, self.address_book);
         let configured_parents = self.parents.borrow().clone();
         let mut masters = match self.projects {
-            Some(projects) => {
-                session
-                    .find_masters(&client, projects, configured_parents)
-                    .wanted
-            }
+            Some(projects) => session.find_masters(&client, projects, configured_parents).wanted,
             None => Parents::fixed(configured_parents).wanted,
         };
         let mut weights = session.watch_kind(&client, KeyKind::Weight);

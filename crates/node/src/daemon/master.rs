@@ -128,10 +128,7 @@ impl AddressFile {
         // 5. the addresses to put in invitations
         let text = |address| {
             let external = advertised_addresses(address, &[]).join(",");
-            format!(
-                "{address}\n{host}\n{}\n{external}\n{advertised}\n",
-                dir.display()
-            )
+            format!("{address}\n{host}\n{}\n{external}\n{advertised}\n", dir.display())
         };
         let entry = options.address_file.clone().zip(address.map(text));
         if let Some((path, text)) = &entry {
@@ -159,15 +156,9 @@ impl Drop for AddressFile {
 pub(super) fn remove_stale_address(options: &MasterOptions) {
     // The second and third lines of the file name the host and the state directory.
     if let Some(path) = &options.address_file
-        && let (Ok(text), Ok(dir)) = (
-            fs::read_to_string(path),
-            std::path::absolute(&options.common.state_dir),
-        )
-        && text
-            .lines()
-            .skip(1)
-            .take(2)
-            .eq([state::host_name(), dir.display().to_string()])
+        && let (Ok(text), Ok(dir)) =
+            (fs::read_to_string(path), std::path::absolute(&options.common.state_dir))
+        && text.lines().skip(1).take(2).eq([state::host_name(), dir.display().to_string()])
     {
         // Ignore errors, because a stale file only makes commands take longer to find the primary.
         fs::remove_file(path).ok();
@@ -189,19 +180,11 @@ pub(super) async fn run_primary(
         super::store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     let event_log = open_event_log(options)?;
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
-    let address = acceptor
-        .as_ref()
-        .map(|acceptor| acceptor.listener.local_address());
+    let address = acceptor.as_ref().map(|acceptor| acceptor.listener.local_address());
     let catalog = MasterCatalog::open(options, &credentials, address, start).await?;
-    let config = master_config(
-        options,
-        start,
-        catalog.as_ref(),
-        clock,
-        event_log.as_ref(),
-        &recovered,
-    )
-    .await?;
+    let config =
+        master_config(options, start, catalog.as_ref(), clock, event_log.as_ref(), &recovered)
+            .await?;
     let events = std::mem::take(&mut recovered.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
     // Stored files that the journal does not refer to are not assumed to be intact.
@@ -274,12 +257,7 @@ async fn serve(
     opened: OpenedMaster,
 ) -> Result<(), DaemonError> {
     let (options, common) = (context.options, &context.options.common);
-    let OpenedMaster {
-        credentials,
-        store,
-        acceptor,
-        ..
-    } = opened;
+    let OpenedMaster { credentials, store, acceptor, .. } = opened;
     let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
     let address = listener.map(|listener| listener.local_address());
     report_skipped_tasks(&master);
@@ -300,10 +278,7 @@ async fn serve(
             .map_err(DaemonError::System)?
             .with_host_share(host_share, false),
         link_rate: common.link_rate,
-        parents: Parents {
-            addresses: opened.addresses,
-            ..Parents::fixed(Vec::new())
-        },
+        parents: Parents { addresses: opened.addresses, ..Parents::fixed(Vec::new()) },
         acceptor,
         copies: Some(opened.copies),
         observer: opened.observer,
@@ -337,10 +312,7 @@ fn primary_config(
         process: config.seed,
         standby: None,
     };
-    PrimaryConfig {
-        own: record,
-        takes_over: config.take_over.is_some(),
-    }
+    PrimaryConfig { own: record, takes_over: config.take_over.is_some() }
 }
 
 /// Stops the background tasks after the driver has returned. A replaced master does not unregister
@@ -366,11 +338,8 @@ async fn finish(
 
 /// Loads or issues the master's certificate.
 pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, DaemonError> {
-    let identity = state::WantedIdentity {
-        role: Role::Master,
-        site: "home",
-        name: Some(&options.project),
-    };
+    let identity =
+        state::WantedIdentity { role: Role::Master, site: "home", name: Some(&options.project) };
     state::load_or_issue_identity(&options.common, &identity, &[])
 }
 
@@ -390,10 +359,7 @@ fn open_role(
     }
     role.set(CopyRole::Alone)
         .and_then(|()| role.set_took_over(options.start == MasterStart::TakeOver))
-        .map_err(|source| DaemonError::State {
-            path: dir.to_owned(),
-            source,
-        })?;
+        .map_err(|source| DaemonError::State { path: dir.to_owned(), source })?;
     Ok(role)
 }
 
@@ -437,9 +403,7 @@ async fn master_config(
             sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
             config.take_over = Some(match catalog {
                 Some(catalog) => {
-                    catalog
-                        .greatest_epoch(DurableState::of(&recovered.events).master)
-                        .await
+                    catalog.greatest_epoch(DurableState::of(&recovered.events).master).await
                 }
                 None => muster_proto::Epoch(0),
             });
@@ -475,13 +439,8 @@ fn configure(
 
 fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonError> {
     let dir = &options.common.state_dir;
-    let log = options
-        .keeps_event_log
-        .then(|| EventLog::open(dir, event_log::BYTES_MAX));
-    log.transpose().map_err(|source| DaemonError::State {
-        path: dir.clone(),
-        source,
-    })
+    let log = options.keeps_event_log.then(|| EventLog::open(dir, event_log::BYTES_MAX));
+    log.transpose().map_err(|source| DaemonError::State { path: dir.clone(), source })
 }
 
 /// Warns if the master skips task ids. It does so if its state may be an outdated copy, because the

@@ -75,18 +75,9 @@ impl MasterCatalog {
     /// Returns the highest epoch that the catalog has recorded for `master`. The epoch is 1 at a
     /// master's first start, and grows with each restart or take-over.
     pub async fn greatest_epoch(&self, master: MasterId) -> Epoch {
-        let registered = self
-            .name_lookup
-            .project
-            .as_ref()
-            .map(|project| project.epoch);
-        let recorded = find_primary(&self.client, master, ANSWER_TIMEOUT)
-            .await
-            .ok()
-            .flatten();
-        registered
-            .max(recorded.map(|entry| entry.record.epoch))
-            .unwrap_or_default()
+        let registered = self.name_lookup.project.as_ref().map(|project| project.epoch);
+        let recorded = find_primary(&self.client, master, ANSWER_TIMEOUT).await.ok().flatten();
+        registered.max(recorded.map(|entry| entry.record.epoch)).unwrap_or_default()
     }
 
     /// Fails if the catalog shows that another master has replaced this master, or that a standby
@@ -136,10 +127,7 @@ impl MasterCatalog {
             session.track_expected_sites(&client, own_addresses.clone(), address_book);
         }
         let claim = Claim {
-            project: ProjectClaim {
-                master: master.id(),
-                owner,
-            },
+            project: ProjectClaim { master: master.id(), owner },
             replaces: !name_lookup.is_other_master_running && !is_promoted,
             waits_for_name: name_lookup.is_other_master_running,
             on_name_lost: tasks.name_lost(),
@@ -150,9 +138,7 @@ impl MasterCatalog {
             project_entry(master, &addresses)
         };
         if kind == MasterKind::Daemon {
-            name_lookup
-                .claim(&client, name, &claim, build_entry(master))
-                .await?;
+            name_lookup.claim(&client, name, &claim, build_entry(master)).await?;
         }
         let entry_updates = session.register(
             &client,
@@ -161,11 +147,7 @@ impl MasterCatalog {
             build_entry(master),
             own_addresses,
         );
-        Ok(Observer::publishing(
-            REGISTRATION_UPDATE_INTERVAL,
-            entry_updates,
-            build_entry,
-        ))
+        Ok(Observer::publishing(REGISTRATION_UPDATE_INTERVAL, entry_updates, build_entry))
     }
 }
 

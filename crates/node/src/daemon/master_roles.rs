@@ -20,12 +20,7 @@ use crate::driver::listen_for_prompt_shutdown;
 /// See [`DaemonError`].
 pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
     let shutdown = || listen_for_prompt_shutdown().map_err(DaemonError::System);
-    run(
-        options,
-        MasterKind::Daemon,
-        Box::new(shutdown),
-        Box::new(|_| {}),
-    )
+    run(options, MasterKind::Daemon, Box::new(shutdown), Box::new(|_| {}))
 }
 
 /// Runs a master inside another program, on the calling thread, until `shutdown` completes.
@@ -39,12 +34,7 @@ pub fn run_embedded_master(
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), DaemonError> {
     let shutdown = || Ok(Box::pin(shutdown) as ShutdownFuture);
-    run(
-        options,
-        MasterKind::Embedded,
-        Box::new(shutdown),
-        Box::new(ready),
-    )
+    run(options, MasterKind::Embedded, Box::new(shutdown), Box::new(ready))
 }
 
 /// Completes when the master must stop.
@@ -119,13 +109,8 @@ fn run(
     let mut runtime = kind.runtime()?;
     let mut shutdown = runtime.block_on(async { shutdown() })?;
     let (stop, is_stopping) = watch::channel(false);
-    let mut context = RoleContext {
-        options,
-        kind,
-        is_stopping,
-        ready: Some(ready),
-        port_file: PortFile(None),
-    };
+    let mut context =
+        RoleContext { options, kind, is_stopping, ready: Some(ready), port_file: PortFile(None) };
     let mut role = initial_role(options)?;
     loop {
         let forward_shutdown = async {

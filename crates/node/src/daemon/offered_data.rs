@@ -91,11 +91,7 @@ impl OfferedData {
             is_closed: AtomicBool::new(false),
             path_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
         });
-        OfferedData {
-            shared,
-            inputs,
-            tasks: Tasks::new(),
-        }
+        OfferedData { shared, inputs, tasks: Tasks::new() }
     }
 
     /// Returns a source through which the store imports task inputs from the site's storage.
@@ -115,11 +111,8 @@ impl OfferedData {
     }
 
     fn write(&mut self, request: WriteRequest) {
-        let (shared, inputs, request_id) = (
-            Arc::clone(&self.shared),
-            self.inputs.clone(),
-            request.frame.ask,
-        );
+        let (shared, inputs, request_id) =
+            (Arc::clone(&self.shared), self.inputs.clone(), request.frame.ask);
         let abort = Arc::clone(lock(&shared.abort_flags).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
             // Without `write` and `check`, the request only asks whether writing is permitted, so
@@ -128,9 +121,7 @@ impl OfferedData {
                 shared.storage.write(&request, &abort)
             } else {
                 let hash = blake3::hash(request.frame.place.path.as_str().as_bytes());
-                let _path_guard = shared.path_locks[usize::from(hash.as_bytes()[0])]
-                    .lock()
-                    .await;
+                let _path_guard = shared.path_locks[usize::from(hash.as_bytes()[0])].lock().await;
                 let (path, writer_data) = (request.frame.place.path.clone(), Arc::clone(&shared));
                 let write = move || {
                     (!abort.load(Ordering::Relaxed))
@@ -144,13 +135,7 @@ impl OfferedData {
                     .unwrap_or(Err(WriteFailure::Storage))
             };
             lock(&shared.abort_flags).remove(&request_id);
-            inputs
-                .send(ForemanInput::Written(DataWritten {
-                    ask: request_id,
-                    result,
-                }))
-                .await
-                .ok();
+            inputs.send(ForemanInput::Written(DataWritten { ask: request_id, result })).await.ok();
         });
     }
 }
@@ -171,33 +156,20 @@ impl SharedData {
         expected: Option<FileRef>,
     ) -> Result<FileRef, DataUnavailable> {
         let (shared, import_path) = (Arc::clone(&self), path.clone());
-        let import = move || {
-            shared
-                .storage
-                .import(&import_path, expected, &shared.is_closed)
-        };
-        self.storage
-            .run(&path, import)
-            .await
-            .unwrap_or(Err(DataUnavailable::NoFile))
+        let import = move || shared.storage.import(&import_path, expected, &shared.is_closed);
+        self.storage.run(&path, import).await.unwrap_or(Err(DataUnavailable::NoFile))
     }
 
     fn add_paths(&self, files: Vec<(Digest, RelPath)>) {
         let [current, previous] = &mut *lock(&self.paths);
-        current.extend(
-            files
-                .into_iter()
-                .filter(|(_, path)| self.storage.offers(path)),
-        );
+        current.extend(files.into_iter().filter(|(_, path)| self.storage.offers(path)));
         if current.len() > PATHS_MAX {
             *previous = std::mem::take(current);
         }
     }
 
     fn path_of(&self, digest: Digest) -> Option<RelPath> {
-        lock(&self.paths)
-            .iter()
-            .find_map(|paths| paths.get(&digest).cloned())
+        lock(&self.paths).iter().find_map(|paths| paths.get(&digest).cloned())
     }
 }
 

@@ -38,31 +38,17 @@ pub(super) async fn look_up(
     takes_over: bool,
 ) -> Result<NameLookup, DaemonError> {
     let response = client
-        .get(
-            project_key(&credentials.peer().name),
-            Freshness::Linearizable,
-            ANSWER_TIMEOUT,
-        )
+        .get(project_key(&credentials.peer().name), Freshness::Linearizable, ANSWER_TIMEOUT)
         .await;
     let has_answered = response.is_ok();
-    let Some(Value::Project(project)) = response
-        .ok()
-        .and_then(|(item, _)| item)
-        .map(|item| item.value)
+    let Some(Value::Project(project)) =
+        response.ok().and_then(|(item, _)| item).map(|item| item.value)
     else {
-        return Ok(NameLookup {
-            has_answered,
-            ..NameLookup::default()
-        });
+        return Ok(NameLookup { has_answered, ..NameLookup::default() });
     };
     let mut is_other_master_running = false;
     // Try to connect to the registered master, unless the entry has one of our own addresses.
-    if !takes_over
-        && !project
-            .addresses
-            .iter()
-            .any(|address| own_addresses.contains(address))
-    {
+    if !takes_over && !project.addresses.iter().any(|address| own_addresses.contains(address)) {
         for address in resolve(&project.addresses).await {
             let connecting = dial(address, credentials, LinkKind::Control, &[Role::Master]);
             let Ok(Ok(link)) = timeout(ANSWER_TIMEOUT, connecting).await else {
@@ -75,11 +61,7 @@ pub(super) async fn look_up(
             is_other_master_running |= link.peer().name == credentials.peer().name;
         }
     }
-    Ok(NameLookup {
-        project: Some(project),
-        is_other_master_running,
-        has_answered,
-    })
+    Ok(NameLookup { project: Some(project), is_other_master_running, has_answered })
 }
 
 impl NameLookup {
@@ -99,9 +81,7 @@ impl NameLookup {
             return Ok(());
         };
         let is_refused = self.is_other_master_running
-            || client
-                .command(claim.command(project_key(name), value), ANSWER_TIMEOUT)
-                .await
+            || client.command(claim.command(project_key(name), value), ANSWER_TIMEOUT).await
                 == Err(CatalogError::Refused(Refusal::OwnedByOther));
         if is_refused {
             Err(DaemonError::NameInUse {
@@ -115,10 +95,7 @@ impl NameLookup {
 }
 
 pub(super) fn project_key(project: &str) -> Key {
-    Key {
-        kind: KeyKind::Project,
-        name: project.to_owned(),
-    }
+    Key { kind: KeyKind::Project, name: project.to_owned() }
 }
 
 /// How long a starting master waits for the catalog, and then for the registered master, to answer.

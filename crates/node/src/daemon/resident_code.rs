@@ -31,10 +31,7 @@ pub(super) fn load() {
 /// when a debugger sets a breakpoint.
 fn copy_pages() -> io::Result<()> {
     let executable = fs::read_link("/proc/self/exe")?;
-    let memory = File::options()
-        .read(true)
-        .write(true)
-        .open("/proc/self/mem")?;
+    let memory = File::options().read(true).write(true).open("/proc/self/mem")?;
     let has_threads = fs::read_dir("/proc/self/task")?.count() > 1;
     let mut buffer = vec![0; BUFFER_BYTES];
     let maps = fs::read("/proc/self/maps")?;

@@ -14,19 +14,15 @@ const READY_FILE: &str = "ready";
 /// Returns this process's service directory, if it runs as a service.
 pub fn own() -> Option<PathBuf> {
     let lock = fs::read_link("/proc/self/fd/0").ok()?;
-    let dir = lock
-        .parent()
-        .filter(|dir| dir.join(DEFINITION_FILE).exists());
+    let dir = lock.parent().filter(|dir| dir.join(DEFINITION_FILE).exists());
     dir.map(Path::to_owned)
 }
 
 /// Announces that this process is ready at `address`, if it runs as a service.
 pub fn announce(address: &str) {
     if let Some(dir) = own()
-        && let Err(error) = fs::write(
-            dir.join(READY_FILE),
-            format!("{}\n{address}\n", std::process::id()),
-        )
+        && let Err(error) =
+            fs::write(dir.join(READY_FILE), format!("{}\n{address}\n", std::process::id()))
     {
         tracing::warn!(%error, "cannot record that the service is ready");
     }

@@ -33,10 +33,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 /// Creates the state directory, accessible to its owner only.
 pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
     let result = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    result.map_err(|source| DaemonError::State {
-        path: dir.into(),
-        source,
-    })?;
+    result.map_err(|source| DaemonError::State { path: dir.into(), source })?;
 
     Ok(())
 }
@@ -64,9 +61,7 @@ pub(super) fn load_or_issue_identity(
     let keys = Keys::open(&common.keys_dir)?;
     let with_renewal = |credentials: Credentials| {
         let credentials = keys.configure_renewal(&common.keys_dir, credentials);
-        parents
-            .iter()
-            .for_each(|address| credentials.add_parent(*address));
+        parents.iter().for_each(|address| credentials.add_parent(*address));
         credentials
     };
     if let Some(existing) = Credentials::load(&common.state_dir)?
@@ -82,14 +77,8 @@ pub(super) fn load_or_issue_identity(
         }
         return Ok(existing);
     }
-    let name = wanted
-        .name
-        .map_or_else(|| unique_name(&host_name()), ToOwned::to_owned);
-    let peer = Peer {
-        role: wanted.role,
-        site: wanted.site.to_owned(),
-        name,
-    };
+    let name = wanted.name.map_or_else(|| unique_name(&host_name()), ToOwned::to_owned);
+    let peer = Peer { role: wanted.role, site: wanted.site.to_owned(), name };
     let credentials = keys.issue(&peer, parents)?;
     credentials.save(&common.state_dir)?;
     Ok(with_renewal(credentials))
@@ -104,10 +93,7 @@ pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonErro
     {
         return Ok(text.trim().to_owned());
     }
-    let owner = Keys::open(&common.keys_dir)?
-        .person()
-        .unwrap_or(OWNER)
-        .to_owned();
+    let owner = Keys::open(&common.keys_dir)?.person().unwrap_or(OWNER).to_owned();
     // Ignore errors such as a full disk, because the next start tries again.
     write_atomically(&path, &format!("{owner}\n")).ok();
     Ok(owner)
@@ -150,38 +136,24 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
     let mut first_invalid: Option<(Lsn, InvalidRecord)> = None;
     let (journal, recovery) = Journal::open(
         &path,
-        Limits {
-            segment_bytes: SEGMENT_BYTES,
-        },
+        Limits { segment_bytes: SEGMENT_BYTES },
         |lsn, bytes| match E::decode(bytes) {
             Ok(event) => events.push(event),
             Err(error) => first_invalid = first_invalid.take().or(Some((lsn, error))),
         },
     )?;
     if let Some((record, source)) = first_invalid {
-        return Err(DaemonError::Record {
-            path,
-            record: record.0,
-            source,
-        });
+        return Err(DaemonError::Record { path, record: record.0, source });
     }
     if let Some(torn) = recovery.torn {
         tracing::warn!(file = %torn.file.display(), at = torn.at, bytes = torn.bytes, "removed an incomplete write at the end of the journal");
     }
-    Ok(OpenedJournal {
-        journal,
-        next: Lsn(recovery.last.0 + 1),
-        events,
-    })
+    Ok(OpenedJournal { journal, next: Lsn(recovery.last.0 + 1), events })
 }
 
 /// Returns the port that the daemon used in its previous run.
 pub(super) fn last_port(dir: &Path) -> Option<u16> {
-    fs::read_to_string(dir.join("port"))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    fs::read_to_string(dir.join("port")).ok()?.trim().parse().ok()
 }
 
 /// Remembers the port for the next start, so that others find the daemon at the same address.
@@ -195,20 +167,13 @@ pub(super) fn remember_port(dir: &Path, port: u16) -> Result<(), DaemonError> {
 
 /// Writes a small file atomically: readers find the old text or the new one.
 pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonError> {
-    let result = write_file(path, Durability::Unsynced, |file| {
-        file.write_all(text.as_bytes())
-    });
-    result.map_err(|source| DaemonError::State {
-        path: path.to_owned(),
-        source,
-    })
+    let result = write_file(path, Durability::Unsynced, |file| file.write_all(text.as_bytes()));
+    result.map_err(|source| DaemonError::State { path: path.to_owned(), source })
 }
 
 /// Writes a small file atomically, and syncs it so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    write_file(&dir.join(name), Durability::Synced, |file| {
-        file.write_all(text.as_bytes())
-    })
+    write_file(&dir.join(name), Durability::Synced, |file| file.write_all(text.as_bytes()))
 }
 
 /// Returns this host's name, shortened to a valid Muster name.
@@ -216,11 +181,7 @@ pub fn host_name() -> String {
     let uname = rustix::system::uname();
     let name = uname.nodename().to_string_lossy().into_owned();
     let short: String = name.chars().take(48).collect();
-    if muster_proto::peer::is_name(&short) {
-        short
-    } else {
-        "host".to_owned()
-    }
+    if muster_proto::peer::is_name(&short) { short } else { "host".to_owned() }
 }
 
 /// Returns a random number, using the standard library's randomly seeded hasher.
@@ -234,9 +195,6 @@ pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
     let path = dir.join(JOURNAL_DIR);
     let metadata = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
     // Use the inode alone if the file system does not record creation times.
-    let created = metadata
-        .created()
-        .ok()
-        .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     Ok(mix(metadata.ino()) ^ created.unwrap_or_default().as_nanos() as u64)
 }

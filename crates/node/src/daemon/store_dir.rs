@@ -55,14 +55,8 @@ pub(super) fn open_store(
     let mut files = Vec::new();
     for stored in store.list() {
         let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
-        let stored = stored.map_err(|source| DaemonError::State {
-            path: path.clone(),
-            source,
-        })?;
-        files.push(FileRef {
-            digest: stored.digest,
-            bytes: stored.size,
-        });
+        let stored = stored.map_err(|source| DaemonError::State { path: path.clone(), source })?;
+        files.push(FileRef { digest: stored.digest, bytes: stored.size });
     }
     Ok((Arc::new(store), files))
 }
@@ -115,10 +109,7 @@ pub(super) fn relocate_store(
                     .into_owned(allow_segments(dir))?,
             );
             old.replay_redo_log()?;
-            for digest in needed
-                .iter()
-                .filter(|digest| old.contains(**digest).is_some())
-            {
+            for digest in needed.iter().filter(|digest| old.contains(**digest).is_some()) {
                 match old.read_small(*digest)? {
                     Some(contents) => drop(new.store_all(&[(*digest, contents)])?),
                     None => drop(new.import(&old.path(*digest))?),
@@ -188,19 +179,14 @@ pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
 pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     // Keep the journal open, so that the directory stays locked.
     let opened = state::open_journal::<SpoolEvent>(dir)?;
-    let (needed, (store, files)) = (
-        spooled_files(&opened.events),
-        open_store(dir, Durability::Synced, SmallFiles::Separate)?,
-    );
+    let (needed, (store, files)) =
+        (spooled_files(&opened.events), open_store(dir, Durability::Synced, SmallFiles::Separate)?);
     for file in files.iter().filter(|file| !needed.contains(&file.digest)) {
         if !store.remove_small(file.digest) {
             store.remove(file.digest)?;
         }
     }
-    while store
-        .compact(CompactionNeed::Urgent)
-        .map_err(ContentError::from)?
-    {}
+    while store.compact(CompactionNeed::Urgent).map_err(ContentError::from)? {}
     Ok(())
 }
 

@@ -33,15 +33,7 @@ impl TaskLog {
     /// Adds a task that has just ended.
     pub(super) fn add(&self, task: SiteTask) {
         let (ended_ms, site) = (wall_ms(), self.site.clone());
-        if self
-            .tasks
-            .try_send(SiteTask {
-                ended_ms,
-                site,
-                ..task
-            })
-            .is_err()
-        {
+        if self.tasks.try_send(SiteTask { ended_ms, site, ..task }).is_err() {
             tracing::warn!("the task log is too far behind; some tasks will be missing from it");
         }
     }
@@ -61,9 +53,7 @@ pub fn task_log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        if name
-            .to_str()
-            .is_some_and(|name| name.starts_with("tasks.") && name.ends_with(".jsonl"))
+        if name.to_str().is_some_and(|name| name.starts_with("tasks.") && name.ends_with(".jsonl"))
         {
             files.push(dir.join(name));
         }
@@ -82,13 +72,8 @@ pub fn read_task_log(
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         opened => Some(opened?),
     };
-    let lines = file
-        .into_iter()
-        .flat_map(|file| BufReader::new(file).split(b'\n'));
-    Ok(lines.filter_map(|line| {
-        line.map(|line| serde_json::from_slice(&line).ok())
-            .transpose()
-    }))
+    let lines = file.into_iter().flat_map(|file| BufReader::new(file).split(b'\n'));
+    Ok(lines.filter_map(|line| line.map(|line| serde_json::from_slice(&line).ok()).transpose()))
 }
 
 /// Renames the full file at `path`. Then deletes rotated files that are too old or exceed the file

@@ -97,17 +97,11 @@ pub struct WorkerOptions {
 impl WorkerOptions {
     fn overlay_rule(&self) -> OverlayRule {
         let disk = rustix::fs::statvfs(&self.common.state_dir);
-        let free = disk.map_or(u64::MAX, |stats| {
-            stats.f_bavail.saturating_mul(stats.f_frsize)
-        });
+        let free = disk.map_or(u64::MAX, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
         OverlayRule {
             // With `--user-namespace` every task already has a user namespace, so never create one
             // just for the overlay.
-            when: if self.user_namespace {
-                Overlay::Never
-            } else {
-                self.overlay
-            },
+            when: if self.user_namespace { Overlay::Never } else { self.overlay },
             copies_bytes_max: self.cache_bytes_max.min(free / 2),
             cores_milli: self.shape.cores_milli,
         }
@@ -148,12 +142,7 @@ impl ParentSource {
             ParentSource::Address(given, catalog) => {
                 let parent = match &given[..] {
                     [only] => Parent::named(only, &roles),
-                    _ => Parent {
-                        addresses,
-                        roles: roles.into(),
-                        peer: None,
-                        name: None,
-                    },
+                    _ => Parent { addresses, roles: roles.into(), peer: None, name: None },
                 };
                 (
                     Parents {
@@ -163,14 +152,9 @@ impl ParentSource {
                     None,
                 )
             }
-            ParentSource::Followed(wanted) => (
-                Parents {
-                    wanted,
-                    closes_unwanted: true,
-                    ..Parents::fixed(Vec::new())
-                },
-                None,
-            ),
+            ParentSource::Followed(wanted) => {
+                (Parents { wanted, closes_unwanted: true, ..Parents::fixed(Vec::new()) }, None)
+            }
             ParentSource::Catalog(discovery, projects) => {
                 let (client, _) = discovery::open(&discovery, credentials, None).await;
                 let site = credentials.peer().site.clone();
@@ -220,10 +204,7 @@ impl FileSource {
 pub fn lock_state_dir(dir: &Path) -> Result<DirLock, DaemonError> {
     state::create_dir(dir)?;
     state::warn_if_noexec(dir);
-    DirLock::acquire(dir).map_err(|source| DaemonError::Locked {
-        path: dir.to_owned(),
-        source,
-    })
+    DirLock::acquire(dir).map_err(|source| DaemonError::Locked { path: dir.to_owned(), source })
 }
 
 fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError> {
@@ -292,17 +273,11 @@ pub fn run_worker(options: WorkerOptions) -> Result<(), DaemonError> {
 fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credentials, DaemonError> {
     let parents = options.parent.given_addresses();
     if let Some(identity) = &options.identity {
-        parents
-            .iter()
-            .for_each(|address| identity.add_parent(*address));
+        parents.iter().for_each(|address| identity.add_parent(*address));
         recover(identity)?;
         return Ok(identity.clone());
     }
-    let wanted = state::WantedIdentity {
-        role: Role::Worker,
-        site: &options.site,
-        name,
-    };
+    let wanted = state::WantedIdentity { role: Role::Worker, site: &options.site, name };
     state::load_or_issue_identity(&options.common, &wanted, &parents)
 }
 
@@ -326,23 +301,14 @@ fn observe_parent(
         return inner;
     };
     let observe = move |worker: &Worker| {
-        state
-            .was_lost
-            .store(worker.has_lost_parent(), Ordering::Relaxed);
-        state
-            .is_connected
-            .store(worker.has_parent(), Ordering::Relaxed);
-        state
-            .has_results
-            .store(worker.has_results(), Ordering::Relaxed);
+        state.was_lost.store(worker.has_lost_parent(), Ordering::Relaxed);
+        state.is_connected.store(worker.has_parent(), Ordering::Relaxed);
+        state.has_results.store(worker.has_results(), Ordering::Relaxed);
         if let Some(inner) = &mut inner {
             (inner.observe)(worker);
         }
     };
-    Some(Observer {
-        interval: REGISTRATION_UPDATE_INTERVAL,
-        observe: Box::new(observe),
-    })
+    Some(Observer { interval: REGISTRATION_UPDATE_INTERVAL, observe: Box::new(observe) })
 }
 
 /// Runs a worker with this identity.
@@ -362,10 +328,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         let acceptor = open_acceptor(
             common,
             &credentials,
-            &[
-                (Role::User, Relation::User),
-                (Role::Observer, Relation::User),
-            ],
+            &[(Role::User, Relation::User), (Role::Observer, Relation::User)],
             None,
         )?;
         let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
@@ -428,12 +391,7 @@ fn new_worker(
         .with_search_paths(hash_search_paths())
         .with_activity(crate::host::job_number().as_deref())
         .with_unoffered_cores(options.unoffered_cores)
-        .with_protection(
-            options
-                .protection
-                .as_ref()
-                .map(|settings| settings.access.protection),
-        )
+        .with_protection(options.protection.as_ref().map(|settings| settings.access.protection))
 }
 
 fn drain_timeout(worker: &Worker) -> std::time::Duration {

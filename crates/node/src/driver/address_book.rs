@@ -38,10 +38,7 @@ pub struct ExpectedSites {
 impl AddressBook {
     /// Creates an address book with the given catalog replicas.
     pub fn of_catalog(replicas: Vec<String>) -> AddressBook {
-        AddressBook {
-            catalog: watch::Sender::new(replicas),
-            ..AddressBook::default()
-        }
+        AddressBook { catalog: watch::Sender::new(replicas), ..AddressBook::default() }
     }
 
     /// Adds `replicas` to the front of the list of known replicas.

@@ -46,11 +46,7 @@ impl ChildLinks {
             }
             let generation = previous_generation.unwrap_or_default() + 1;
             links.insert(peer.clone(), (generation, link.clone()));
-            Some(ChildLinkGuard {
-                children: self.clone(),
-                peer,
-                generation,
-            })
+            Some(ChildLinkGuard { children: self.clone(), peer, generation })
         })
     }
 

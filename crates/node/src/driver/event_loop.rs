@@ -179,11 +179,7 @@ where
             store: setup.store,
             connections: context.connections,
             credentials: context.credentials,
-            inputs: Inputs {
-                events,
-                event_sender: sender,
-                local: setup.local_inputs,
-            },
+            inputs: Inputs { events, event_sender: sender, local: setup.local_inputs },
             shutdown: Shutdown {
                 signal: setup.shutdown,
                 is_drained: setup.is_drained,
@@ -223,11 +219,7 @@ where
             self.tick();
             self.flush()?;
             self.observe();
-            if self
-                .machine
-                .deadline()
-                .is_some_and(|deadline| deadline.at <= self.clock.now())
-            {
+            if self.machine.deadline().is_some_and(|deadline| deadline.at <= self.clock.now()) {
                 // The next turn would not sleep, so yield. Otherwise work that spans many turns,
                 // such as a large update, would starve the sockets.
                 tokio::task::yield_now().await;
@@ -237,10 +229,7 @@ where
     }
 
     fn reason_to_stop(&self) -> Option<DriverError> {
-        let successor = self
-            .mirror_feed
-            .as_ref()
-            .and_then(|feed| feed.lock().successor.clone());
+        let successor = self.mirror_feed.as_ref().and_then(|feed| feed.lock().successor.clone());
         successor
             .map(DriverError::Replaced)
             .or(self.is_name_taken.then_some(DriverError::NameTaken))
@@ -251,11 +240,7 @@ where
         let wake_at = self.machine.deadline().map(|deadline| deadline.at);
         let observe_at =
             (self.needs_observation && self.observer.is_some()).then_some(self.next_observation);
-        let wake_at = wake_at
-            .into_iter()
-            .chain(self.shutdown.deadline)
-            .chain(observe_at)
-            .min();
+        let wake_at = wake_at.into_iter().chain(self.shutdown.deadline).chain(observe_at).min();
         let is_running = self.shutdown.deadline.is_none();
         let sleep_max = if is_running {
             self.stall_watch.poll_interval().unwrap_or(SLEEP_MAX)
@@ -302,10 +287,7 @@ where
             // delay deletions for a long time. Cancel those deletions. `announced` holds (digest,
             // sender) pairs, so the range matches any sender.
             self.pending_effects.cancel_deletions(|digest| {
-                announced
-                    .range((*digest, 0)..=(*digest, u64::MAX))
-                    .next()
-                    .is_some()
+                announced.range((*digest, 0)..=(*digest, u64::MAX)).next().is_some()
             });
         }
         for (digest, sender) in announced {
@@ -338,9 +320,7 @@ where
                     for WaitingPeer { peer, answer } in waiting {
                         let link = self.links.id_of(&peer);
                         // Ignore the error, because the peer may have stopped waiting.
-                        answer
-                            .send(self.fetch_queue.is_in_progress(digest, link))
-                            .ok();
+                        answer.send(self.fetch_queue.is_in_progress(digest, link)).ok();
                     }
                 }
             }
@@ -374,8 +354,7 @@ where
     fn check_disks(&mut self) {
         let (store, journal) = (&self.store.threads().disk, self.journal.as_ref());
         if let Some(stalls) =
-            self.stall_watch
-                .check(self.clock.now(), store, journal, self.effects.is_behind())
+            self.stall_watch.check(self.clock.now(), store, journal, self.effects.is_behind())
         {
             self.handle(Input::Store(StoreEvent::Stalls(stalls)));
         }
@@ -384,11 +363,7 @@ where
     /// Sends the machine a tick if its deadline has passed.
     fn tick(&mut self) {
         let now = self.clock.now();
-        if self
-            .machine
-            .deadline()
-            .is_some_and(|deadline| deadline.at <= now)
-        {
+        if self.machine.deadline().is_some_and(|deadline| deadline.at <= now) {
             self.handle(Input::Tick);
         }
     }
@@ -432,10 +407,7 @@ where
     }
 
     fn handle_frame(&mut self, link: LinkId, frame: Frame) {
-        if let Some(refusal) = self
-            .submit_guard
-            .refuse(&frame, self.journal_error.is_some())
-        {
+        if let Some(refusal) = self.submit_guard.refuse(&frame, self.journal_error.is_some()) {
             if self.links.send(link, &refusal).is_err() {
                 self.close_slow_link(link);
             }
@@ -488,8 +460,7 @@ where
         }
         for digest in self.fetch_queue.remove_link(link) {
             let end = FetchResult::Failed;
-            self.queued_inputs
-                .push_back(Input::Fetched { link, digest, end });
+            self.queued_inputs.push_back(Input::Fetched { link, digest, end });
         }
         self.queued_inputs.push_back(Input::LinkDown { link });
     }
@@ -522,20 +493,15 @@ where
         match output {
             Output::Record(record) => {
                 let journal = self.journal.as_mut();
-                journal
-                    .expect("a machine that makes records has a journal")
-                    .record(&record);
+                journal.expect("a machine that makes records has a journal").record(&record);
                 if let Some(feed) = &self.mirror_feed {
                     feed.add_record(self.clock.now(), &record);
                 }
             }
             Output::Send { link, frame, gate } => self.send(link, frame, gate),
-            Output::Fetch {
-                link,
-                digest,
-                bytes,
-                urgency,
-            } => self.start_fetch(link, FileRef { digest, bytes }, urgency),
+            Output::Fetch { link, digest, bytes, urgency } => {
+                self.start_fetch(link, FileRef { digest, bytes }, urgency)
+            }
             Output::Hurry { digest, urgency } => self.fetch_queue.raise_urgency(digest, urgency),
             Output::Forget { digest, gate } => {
                 self.apply_when_durable(gate, Effect::Delete(digest))
@@ -545,8 +511,7 @@ where
                 self.remove_link(link);
             }
             Output::Store(request) => {
-                self.transfers
-                    .spawn("store", store_tasks::perform(self.store.clone(), request));
+                self.transfers.spawn("store", store_tasks::perform(self.store.clone(), request));
             }
             Output::Local(effect) => self.effects.perform(effect),
         }
@@ -563,14 +528,10 @@ where
         if let Some(reply) = status::status_reply_mut(&mut frame) {
             // Put the disk space warning first, because a parent forwards only a site's first few
             // notes.
-            let space = self
-                .space_note
-                .warning(self.clock.now(), self.store.contents());
+            let space = self.space_note.warning(self.clock.now(), self.store.contents());
             reply.notes.splice(..0, space.map(Into::into));
-            let excluding_sites = self
-                .mirror_feed
-                .as_ref()
-                .map(|feed| feed.excluding_sites(self.clock.now()));
+            let excluding_sites =
+                self.mirror_feed.as_ref().map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding_sites.unwrap_or_default());
             status::add_certificates(reply, &self.credentials);
             status::add_host_notes(reply, self.credentials.peer());
@@ -608,16 +569,14 @@ where
         if self.links.contains(link) {
             // Cancel any pending deletion, which would otherwise remove the file after it has been
             // fetched.
-            self.pending_effects
-                .cancel_deletions(|digest| *digest == file.digest);
+            self.pending_effects.cancel_deletions(|digest| *digest == file.digest);
             self.fetch_queue.push(link, file, urgency);
         } else {
             // The link was closed in the same step that requested this fetch. Report a failure,
             // because every fetch must get a result.
             tracing::debug!(%link, digest = %file.digest, "a fetch from a closed link");
             let (digest, end) = (file.digest, FetchResult::Failed);
-            self.queued_inputs
-                .push_back(Input::Fetched { link, digest, end });
+            self.queued_inputs.push_back(Input::Fetched { link, digest, end });
         }
     }
 
@@ -646,8 +605,7 @@ where
         match gate {
             Gate::Now => true,
             Gate::Durable(lsn) => self.journal.as_ref().is_none_or(|journal| {
-                self.pending_effects
-                    .may_bypass_queue(lsn, self.replicated_lsn(journal.durable()))
+                self.pending_effects.may_bypass_queue(lsn, self.replicated_lsn(journal.durable()))
             }),
         }
     }
@@ -655,17 +613,13 @@ where
     /// Returns the last record that is durable both on the local disk and on the standby, if a
     /// standby is in sync.
     fn replicated_lsn(&self, durable: Lsn) -> Lsn {
-        self.mirror_feed
-            .as_ref()
-            .map_or(durable, |feed| durable.min(feed.ack_limit()))
+        self.mirror_feed.as_ref().map_or(durable, |feed| durable.min(feed.ack_limit()))
     }
 
     /// Returns whether stored files may be deleted, which is not the case while a backup is
     /// running.
     fn may_delete(&self) -> bool {
-        self.mirror_feed
-            .as_ref()
-            .is_none_or(|feed| feed.lock().backups == 0)
+        self.mirror_feed.as_ref().is_none_or(|feed| feed.lock().backups == 0)
     }
 
     /// Disconnects users while this master cannot tell whether its standby has taken over. The
@@ -746,11 +700,8 @@ where
         let Some(peer) = self.links.peer(batch.link).cloned() else {
             return;
         };
-        let (connections, store, events) = (
-            Arc::clone(&self.connections),
-            self.store.clone(),
-            self.inputs.event_sender.clone(),
-        );
+        let (connections, store, events) =
+            (Arc::clone(&self.connections), self.store.clone(), self.inputs.event_sender.clone());
         let pause = self.clock.until(self.disk_full_until);
         self.transfers.spawn("transfer", async move {
             sleep(pause).await;
@@ -758,10 +709,7 @@ where
             let mut report = |digests| events.try_send(LinkEvent::Stored { link, digests }).is_ok();
             let results = fetch(&connections, &store, &peer, &mut batch, &mut report).await;
             // Ignore the error, which means that the event loop has stopped.
-            events
-                .send(LinkEvent::Fetched { batch, results })
-                .await
-                .ok();
+            events.send(LinkEvent::Fetched { batch, results }).await.ok();
         });
     }
 

@@ -62,9 +62,7 @@ impl JournalBackend for Journal {
     }
 
     fn commit(&mut self) -> Result<(), String> {
-        Journal::commit(self)
-            .map(drop)
-            .map_err(|error| error.to_string())
+        Journal::commit(self).map(drop).map_err(|error| error.to_string())
     }
 
     fn rewrite(&mut self, records: Vec<Vec<u8>>) -> Result<Lsn, String> {
@@ -86,9 +84,7 @@ impl Batch {
     /// The records, oldest first.
     fn records(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(&0).chain(&self.record_ends);
-        starts
-            .zip(&self.record_ends)
-            .map(|(start, end)| &self.bytes[*start..*end])
+        starts.zip(&self.record_ends).map(|(start, end)| &self.bytes[*start..*end])
     }
 
     fn push(&mut self, record: &impl Record) {
@@ -151,11 +147,8 @@ impl JournalWriter {
     ) -> io::Result<JournalWriter> {
         let last = Lsn(next.0.saturating_sub(1));
         let (jobs, receiver) = sync_channel(BATCHES_MAX);
-        let (sender, state) = watch::channel(JournalState {
-            durable: last,
-            error: None,
-            durable_bytes: 0,
-        });
+        let (sender, state) =
+            watch::channel(JournalState { durable: last, error: None, durable_bytes: 0 });
         let is_closing = Arc::new(AtomicBool::new(false));
         let thread_closing = Arc::clone(&is_closing);
         let disk = Disk::of(backend.dir());
@@ -361,15 +354,9 @@ fn commit(
     store: Option<&ContentStore>,
     batches: &mut Vec<Batch>,
 ) -> Result<(), String> {
-    let files: BTreeSet<Digest> = batches
-        .iter()
-        .flat_map(|batch| &batch.files)
-        .copied()
-        .collect();
+    let files: BTreeSet<Digest> = batches.iter().flat_map(|batch| &batch.files).copied().collect();
     store
-        .map_or(Ok(()), |store| {
-            disks.store.watch(|| store.make_durable(&files))
-        })
+        .map_or(Ok(()), |store| disks.store.watch(|| store.make_durable(&files)))
         .map_err(|error| error.to_string())?;
     for batch in batches.drain(..) {
         batch.records().for_each(|record| backend.append(record));
@@ -378,11 +365,7 @@ fn commit(
         // If the disk is full, release the space that the store keeps in reserve, and retry.
         let has_freed_space =
             store.is_some_and(|store| store.record_if_disk_full() && store.release_reserve());
-        if has_freed_space {
-            backend.commit()
-        } else {
-            Err(message)
-        }
+        if has_freed_space { backend.commit() } else { Err(message) }
     })
 }
 

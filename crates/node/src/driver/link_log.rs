@@ -14,11 +14,7 @@ pub const SILENT: &str = "silent";
 /// Returns the `link_state` value for a failed dial. `error` is `None` if the link opened but was
 /// then refused.
 pub fn failure_state(error: Option<&DialError>) -> &'static str {
-    if matches!(error, Some(DialError::NoAnswer { .. })) {
-        SILENT
-    } else {
-        "failed"
-    }
+    if matches!(error, Some(DialError::NoAnswer { .. })) { SILENT } else { "failed" }
 }
 
 /// Extracts the `link_state` and `why` fields from a log line. `why` is empty unless the link

@@ -53,16 +53,11 @@ impl LinkTable {
     pub(super) fn insert(&mut self, new_link: NewLink) {
         match new_link.relation {
             Relation::Parent | Relation::Child => {
-                self.by_peer
-                    .insert(new_link.link.peer().clone(), new_link.id);
+                self.by_peer.insert(new_link.link.peer().clone(), new_link.id);
             }
             Relation::User => {}
         }
-        let entry = LinkEntry {
-            link: new_link.link,
-            outbox: new_link.outbox,
-            is_unflushed: false,
-        };
+        let entry = LinkEntry { link: new_link.link, outbox: new_link.outbox, is_unflushed: false };
         self.links.insert(new_link.id, entry);
     }
 
@@ -159,10 +154,7 @@ impl LinkTable {
 
     /// Returns the ids of all user links.
     pub(super) fn user_ids(&self) -> Vec<LinkId> {
-        let users = self
-            .links
-            .iter()
-            .filter(|(_, entry)| entry.link.peer().role.is_person());
+        let users = self.links.iter().filter(|(_, entry)| entry.link.peer().role.is_person());
         users.map(|(id, _)| *id).collect()
     }
 

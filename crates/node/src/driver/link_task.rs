@@ -94,10 +94,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
         let Some(link) = link else { break };
         let link = apply_owner_rights(link, &context, acceptor.owner.as_deref());
         let role = link.peer().role;
-        let relation = acceptor
-            .relations
-            .iter()
-            .find(|(allowed, _)| *allowed == role);
+        let relation = acceptor.relations.iter().find(|(allowed, _)| *allowed == role);
         match (link.kind(), relation) {
             (LinkKind::Copies, _) => context.forward_replication_link(link),
             (_, None) => link.close(CloseCode::WrongRole),
@@ -105,9 +102,8 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
                 let (context, relation) = (context.clone(), *relation);
                 control_tasks.spawn("link", async move {
                     let peer = link.peer().clone();
-                    if let Err(error) = context
-                        .run_control_link(link, LinkSide::Listener, relation, None)
-                        .await
+                    if let Err(error) =
+                        context.run_control_link(link, LinkSide::Listener, relation, None).await
                     {
                         tracing::warn!(
                             %peer,
@@ -136,9 +132,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
     } else {
         LISTENER_CLOSE_TIMEOUT
     };
-    timeout(close_timeout, acceptor.listener.close(CloseCode::Leaving))
-        .await
-        .ok();
+    timeout(close_timeout, acceptor.listener.close(CloseCode::Leaving)).await.ok();
 }
 
 /// Runs a link's writer. During shutdown, closes the link if the peer stops receiving.
@@ -165,10 +159,7 @@ fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) ->
     // those rights would let it appoint standbys and other deputies. Replication requests check for
     // deputies separately.
     let is_deputy = link.kind() != LinkKind::Copies
-        && context
-            .copies
-            .as_ref()
-            .is_some_and(|copies| copies.feed.is_deputy(&link));
+        && context.copies.as_ref().is_some_and(|copies| copies.feed.is_deputy(&link));
     if is_deputy {
         let deputy = Peer {
             role: Role::User,
@@ -187,10 +178,7 @@ impl LinkContext {
     /// Starts the tasks that dial parents and accept connections.
     pub(super) fn start(&self, parents: super::Parents, acceptor: Option<Acceptor>) -> Tasks {
         let mut tasks = Tasks::new();
-        tasks.spawn(
-            "parents",
-            super::reconnect::maintain_parents(self.clone(), parents),
-        );
+        tasks.spawn("parents", super::reconnect::maintain_parents(self.clone(), parents));
         if let Some(acceptor) = acceptor {
             tasks.spawn("acceptor", accept_links(self.clone(), acceptor));
         }
@@ -198,11 +186,7 @@ impl LinkContext {
     }
 
     fn forward_replication_link(&self, link: Link) {
-        match self
-            .copies
-            .as_ref()
-            .map(|copies| copies.links.try_reserve())
-        {
+        match self.copies.as_ref().map(|copies| copies.links.try_reserve()) {
             Some(Ok(permit)) => permit.send(link),
             Some(Err(_)) => link.close(CloseCode::Full),
             None => link.close(CloseCode::WrongRole),
@@ -240,50 +224,28 @@ impl LinkContext {
         let _open_link = self.open_links.subscribe();
         let id = LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed));
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
-        let new_link = NewLink {
-            id,
-            link: link.clone(),
-            relation,
-            outbox: Arc::clone(&outbox),
-        };
-        if self
-            .events
-            .send(LinkEvent::Up(Box::new(new_link)))
-            .await
-            .is_err()
-        {
+        let new_link = NewLink { id, link: link.clone(), relation, outbox: Arc::clone(&outbox) };
+        if self.events.send(LinkEvent::Up(Box::new(new_link))).await.is_err() {
             return Ok(());
         }
         let mut tasks = Tasks::new();
         let shutting_down = self.shutting_down.clone();
         tasks.spawn(
             "link writer",
-            write_until_exit(
-                Arc::clone(&outbox),
-                send_stream,
-                link.clone(),
-                shutting_down,
-            ),
+            write_until_exit(Arc::clone(&outbox), send_stream, link.clone(), shutting_down),
         );
         tokio::select! {
             () = self.read_frames(id, frames, &link, relation) => {}
             () = self.addresses.send_updates(&link, &outbox), if side == LinkSide::Listener => {}
             () = self.maintain_bulk_connection(&link, parent) => {}
         }
-        if self
-            .events
-            .send(LinkEvent::Down { link: id })
-            .await
-            .is_err()
-        {
+        if self.events.send(LinkEvent::Down { link: id }).await.is_err() {
             return Ok(());
         }
         let reason = outbox.close_after_peer(&link).await;
         self.report_close(&peer, relation, &reason).await;
         if side == LinkSide::Dialer && *self.shutting_down.borrow() {
-            timeout(CLOSE_TIMEOUT, link.finish(CloseCode::Leaving))
-                .await
-                .ok();
+            timeout(CLOSE_TIMEOUT, link.finish(CloseCode::Leaving)).await.ok();
         }
         Ok(())
     }
@@ -300,10 +262,7 @@ impl LinkContext {
         // The peer says that another master runs with a copy of this master's state. A master stops
         // if a foreman says so. Other peers are not trusted to stop it, so only log an error.
         if (self.credentials.peer().role, peer.role) == (Role::Master, Role::Foreman) {
-            self.events
-                .send(LinkEvent::OtherCopy(peer.clone()))
-                .await
-                .ok();
+            self.events.send(LinkEvent::OtherCopy(peer.clone())).await.ok();
         } else {
             tracing::error!(
                 %peer,
@@ -346,12 +305,7 @@ impl LinkContext {
                             _ = link.closed() => return,
                         }
                     }
-                    if self
-                        .events
-                        .send(LinkEvent::Frame { link: id, frame })
-                        .await
-                        .is_err()
-                    {
+                    if self.events.send(LinkEvent::Frame { link: id, frame }).await.is_err() {
                         return;
                     }
                 }

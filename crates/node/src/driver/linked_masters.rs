@@ -39,26 +39,18 @@ struct KnownMaster {
 
 impl LinkedMasters {
     pub fn new(clock: Clock) -> LinkedMasters {
-        LinkedMasters {
-            clock,
-            known: Arc::default(),
-        }
+        LinkedMasters { clock, known: Arc::default() }
     }
 
     /// Records which master process is at the other end of `link`.
     pub fn record_process(&self, link: &Link, identity: MasterProcess) {
         let mut known = self.lock();
-        let previous = known
-            .get(link.peer())
-            .filter(|known| known.identity.process == identity.process);
+        let previous =
+            known.get(link.peer()).filter(|known| known.identity.process == identity.process);
         let since = previous.map_or_else(|| self.clock.now(), |known| known.first_connected_at);
         known.insert(
             link.peer().clone(),
-            KnownMaster {
-                identity,
-                first_connected_at: since,
-                link: Some(link.clone()),
-            },
+            KnownMaster { identity, first_connected_at: since, link: Some(link.clone()) },
         );
     }
 
@@ -74,12 +66,7 @@ impl LinkedMasters {
     pub async fn compare(&self, peer: &Peer, address: SocketAddr, credentials: &Credentials) {
         if peer.role == Role::Master && credentials.peer().role == Role::Foreman {
             // If the comparison times out, both masters keep running.
-            timeout(
-                COMPARE_TIMEOUT,
-                self.try_to_compare(peer, address, credentials),
-            )
-            .await
-            .ok();
+            timeout(COMPARE_TIMEOUT, self.try_to_compare(peer, address, credentials)).await.ok();
         }
     }
 
@@ -89,9 +76,7 @@ impl LinkedMasters {
         address: SocketAddr,
         credentials: &Credentials,
     ) -> Option<()> {
-        let mut rival = send_request(address, credentials, &CopyRequest::Identify)
-            .await
-            .ok()?;
+        let mut rival = send_request(address, credentials, &CopyRequest::Identify).await.ok()?;
         let (Reply::Process(rival_process), true) = (&rival.reply, rival.link.peer() == peer)
         else {
             return None;
@@ -107,10 +92,9 @@ impl LinkedMasters {
         };
         // The rival has replaced the connected master (`Greater`) if it has a higher epoch, or if
         // it took over after the foreman first connected. `Equal` means the same process.
-        match rival_process.rank(
-            known.identity,
-            self.clock.now().since(known.first_connected_at),
-        )? {
+        match rival_process
+            .rank(known.identity, self.clock.now().since(known.first_connected_at))?
+        {
             Ordering::Greater => current_link.close(CloseCode::OtherCopy),
             Ordering::Less => {
                 // This byte tells the rival that it has been replaced.

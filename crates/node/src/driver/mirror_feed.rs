@@ -125,9 +125,7 @@ impl MirrorFeed {
     /// Returns whether the peer is a submitter on one of the hosts in `deputies`.
     pub(crate) fn is_deputy(&self, link: &Link) -> bool {
         link.peer().role == Role::Submitter
-            && link
-                .host_key()
-                .is_some_and(|key| self.lock().deputies.contains(&key))
+            && link.host_key().is_some_and(|key| self.lock().deputies.contains(&key))
     }
 
     /// Creates the feed of a journal whose records up to `last` are durable.
@@ -147,11 +145,7 @@ impl MirrorFeed {
             redirects_users: false,
             successor: None,
         };
-        MirrorFeed {
-            state: Mutex::new(state),
-            appended: Condvar::new(),
-            changed: Notify::new(),
-        }
+        MirrorFeed { state: Mutex::new(state), appended: Condvar::new(), changed: Notify::new() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, FeedState> {
@@ -176,10 +170,7 @@ impl MirrorFeed {
         state: MutexGuard<'a, FeedState>,
         timeout: Duration,
     ) -> MutexGuard<'a, FeedState> {
-        self.appended
-            .wait_timeout(state, timeout)
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
+        self.appended.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// Waits until another task has changed the state; cancel safe.
@@ -190,11 +181,7 @@ impl MirrorFeed {
     /// Returns the last record that may be acknowledged once it is locally durable.
     pub(super) fn ack_limit(&self) -> Lsn {
         let state = self.lock();
-        if state.successor.is_some() {
-            Lsn(0)
-        } else {
-            state.limit
-        }
+        if state.successor.is_some() { Lsn(0) } else { state.limit }
     }
 
     pub(super) fn add_record(&self, now: Time, record: &impl Record) {
@@ -210,9 +197,7 @@ impl MirrorFeed {
 
     pub(super) fn add_deletions(&self, digests: &[Digest]) {
         if let Some(backlog) = &mut self.lock().backlog {
-            digests
-                .iter()
-                .for_each(|digest| backlog.push_deletion(*digest));
+            digests.iter().for_each(|digest| backlog.push_deletion(*digest));
         }
     }
 
@@ -256,18 +241,14 @@ impl MirrorFeed {
             .filter(|refused| now.since(refused.at) < REFUSAL_DISPLAY_TIME)
         {
             let (host, key) = (host.clone(), key.to_string());
-            reply
-                .notes
-                .push(NoteKind::StandbyRefused { host, key }.into());
+            reply.notes.push(NoteKind::StandbyRefused { host, key }.into());
         }
         if let Some(StandbyProgress { host, state, .. }) = &feed.standby
             && *state != StandbyState::Lost
             && let Some(addresses) = feed.unreachable_hosts.get(host).cloned()
         {
             let host = host.clone();
-            reply
-                .notes
-                .push(NoteKind::StandbyUnreachable { host, addresses }.into());
+            reply.notes.push(NoteKind::StandbyUnreachable { host, addresses }.into());
         }
     }
 

@@ -41,8 +41,7 @@ pub(super) enum Effect {
 impl PendingEffects<Effect> {
     /// Cancels the pending deletion of files that are needed again. Takes linear time.
     pub(super) fn cancel_deletions(&mut self, is_wanted: impl Fn(&Digest) -> bool) {
-        self.waiting
-            .retain(|(_, effect)| !matches!(effect, Effect::Delete(old) if is_wanted(old)));
+        self.waiting.retain(|(_, effect)| !matches!(effect, Effect::Delete(old) if is_wanted(old)));
     }
 }
 
@@ -55,8 +54,7 @@ impl<E> PendingEffects<E> {
             Some((last, _)) if *last > lsn => {
                 // Insert after other effects that wait for the same record, to preserve their
                 // order.
-                self.waiting
-                    .partition_point(|(queued_lsn, _)| *queued_lsn <= lsn)
+                self.waiting.partition_point(|(queued_lsn, _)| *queued_lsn <= lsn)
             }
             Some(_) | None => self.waiting.len(),
         };
@@ -71,15 +69,8 @@ impl<E> PendingEffects<E> {
 
     /// Removes the next effect that may happen when the journal is durable up to `durable`.
     pub(crate) fn pop_durable(&mut self, durable: Lsn) -> Option<E> {
-        let is_durable = self
-            .waiting
-            .front()
-            .is_some_and(|(first, _)| *first <= durable);
-        let first = if is_durable {
-            self.waiting.pop_front()
-        } else {
-            None
-        };
+        let is_durable = self.waiting.front().is_some_and(|(first, _)| *first <= durable);
+        let first = if is_durable { self.waiting.pop_front() } else { None };
         first.map(|(_, effect)| effect)
     }
 
@@ -94,10 +85,7 @@ mod tests {
 
     #[test]
     fn effects_are_ordered_by_record_then_arrival() {
-        let frame = |link: u32| Effect::Frame {
-            link: LinkId(link),
-            bytes: Vec::new(),
-        };
+        let frame = |link: u32| Effect::Frame { link: LinkId(link), bytes: Vec::new() };
         let mut pending = PendingEffects::<Effect>::default();
         for (lsn, link) in [(3, 1), (5, 2), (3, 3), (4, 4), (5, 5)] {
             pending.push(Lsn(lsn), frame(link));

@@ -31,13 +31,7 @@ use crate::copy_request::{AcceptedRequest, send_request};
 
 /// Maintains links to all listed parents until the process shuts down.
 pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents) {
-    let Parents {
-        mut wanted,
-        closes_unwanted,
-        linked,
-        project_rules,
-        addresses,
-    } = parents;
+    let Parents { mut wanted, closes_unwanted, linked, project_rules, addresses } = parents;
     let rules = LinkRules {
         closes_unwanted,
         connected_parents: linked,
@@ -57,10 +51,7 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
             }
         }
         for parent in list {
-            match maintained
-                .iter_mut()
-                .find(|(known, _)| known.is_same(&parent))
-            {
+            match maintained.iter_mut().find(|(known, _)| known.is_same(&parent)) {
                 Some((_, target)) if *target.borrow() == Some(parent.clone()) => {}
                 Some((known, target)) => {
                     known.clone_from(&parent);
@@ -112,13 +103,10 @@ async fn maintain_link(
             resolved_addresses.clone()
         };
         // If a master that was configured by address is unreachable, also ask the catalog.
-        if let Some(project) = project
-            .as_ref()
-            .filter(|_| !last_error.is_empty() && parent.peer.is_none())
+        if let Some(project) =
+            project.as_ref().filter(|_| !last_error.is_empty() && parent.peer.is_none())
         {
-            rules
-                .add_catalog_addresses(&mut candidates, project, &context.credentials)
-                .await;
+            rules.add_catalog_addresses(&mut candidates, project, &context.credentials).await;
         }
         let Some(&address) = candidates.get(address_index % candidates.len().max(1)) else {
             return;
@@ -133,9 +121,7 @@ async fn maintain_link(
         let error = match dialled {
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
-                rules
-                    .use_link(&mut context, link, &parent, address, &mut target)
-                    .await
+                rules.use_link(&mut context, link, &parent, address, &mut target).await
             }
             Err(error) => Some(error.to_string()),
         };
@@ -198,9 +184,8 @@ impl LinkRules {
         let replicas = self.catalog.borrow().clone();
         if !replicas.is_empty() {
             let client = crate::catalog::CatalogClient::new(replicas, Arc::clone(credentials));
-            let mut found = find_project(&client, project, CATALOG_TIMEOUT)
-                .await
-                .unwrap_or_default();
+            let mut found =
+                find_project(&client, project, CATALOG_TIMEOUT).await.unwrap_or_default();
             client.close().await;
             found.retain(|address| !addresses.contains(address));
             addresses.extend(found);
@@ -223,9 +208,7 @@ impl LinkRules {
         let is_unexpected = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
         if is_unexpected {
             link.close(CloseCode::Done);
-            return Some(format!(
-                "an unexpected peer, {peer}, answers at this address"
-            ));
+            return Some(format!("an unexpected peer, {peer}, answers at this address"));
         }
         if !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
@@ -244,10 +227,7 @@ impl LinkRules {
             // the addresses belong to two copies of a master, `compare` disconnects the copy that
             // has been replaced.
             link.close(CloseCode::Done);
-            context
-                .masters
-                .compare(&peer, address, &context.credentials)
-                .await;
+            context.masters.compare(&peer, address, &context.credentials).await;
             let mut links = self.connected_parents.subscribe();
             tokio::select! {
                 _ = links.wait_for(|linked| !linked.contains(&peer)) => {}
@@ -259,9 +239,7 @@ impl LinkRules {
         self.connected_parents.send_modify(|linked| {
             linked.insert(peer.clone());
         });
-        let error = self
-            .serve(context, link, parent, address, target.clone())
-            .await;
+        let error = self.serve(context, link, parent, address, target.clone()).await;
         context.masters.disconnect(&peer);
         self.connected_parents.send_modify(|linked| {
             linked.remove(&peer);
@@ -328,10 +306,7 @@ async fn close_when_moved(
         let Some(new_address) = new_address else {
             return std::future::pending().await;
         };
-        context
-            .masters
-            .compare(link.peer(), new_address, &context.credentials)
-            .await;
+        context.masters.compare(link.peer(), new_address, &context.credentials).await;
         link.close(CloseCode::Done);
     };
     tokio::select! {
@@ -371,11 +346,7 @@ async fn close_when_excluded(link: Link, mut rules: watch::Receiver<ProjectRules
         _ = link.closed() => false,
         excluded = excluded => excluded.is_ok(),
     };
-    if is_excluded {
-        link.clone().finish(CloseCode::Done).await
-    } else {
-        drop(link.closed().await)
-    }
+    if is_excluded { link.clone().finish(CloseCode::Done).await } else { drop(link.closed().await) }
 }
 
 /// Closes a link when its parent is no longer listed, if `closes_unwanted`. Returns when the link

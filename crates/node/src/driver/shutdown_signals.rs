@@ -26,10 +26,7 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     // The PBS batch system can only signal a whole job, including the worker's tasks. Muster
     // therefore stops a worker under PBS with SIGURG, which tasks ignore.
     let pbs_signal = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
-    let signals = SHUTDOWN_SIGNALS
-        .into_iter()
-        .chain(pbs_signal)
-        .map(Signal::as_raw);
+    let signals = SHUTDOWN_SIGNALS.into_iter().chain(pbs_signal).map(Signal::as_raw);
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
     let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));
     let mut signals: Vec<_> = signals.collect::<io::Result<_>>()?;
@@ -77,14 +74,8 @@ fn ignored_signals(status: &str) -> u64 {
 
 /// The signals that start a shutdown. SIGHUP arrives when a terminal closes. Batch systems send
 /// SIGUSR1, SIGUSR2 or SIGXCPU shortly before a job reaches its limit.
-pub(crate) const SHUTDOWN_SIGNALS: [Signal; 6] = [
-    Signal::TERM,
-    Signal::INT,
-    Signal::HUP,
-    Signal::USR1,
-    Signal::USR2,
-    Signal::XCPU,
-];
+pub(crate) const SHUTDOWN_SIGNALS: [Signal; 6] =
+    [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2, Signal::XCPU];
 
 #[cfg(test)]
 mod tests {

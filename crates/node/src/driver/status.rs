@@ -46,10 +46,9 @@ pub(super) fn fill_status(
             continue;
         };
         let peer = &status.peer;
-        notes.extend(link.silence(now).map(|time| NoteKind::LinkSilent {
-            peer: peer.clone(),
-            time,
-        }));
+        notes.extend(
+            link.silence(now).map(|time| NoteKind::LinkSilent { peer: peer.clone(), time }),
+        );
         // Report the quality of links to children only. The parent reports the link to this
         // process.
         if status.is_below {
@@ -60,9 +59,7 @@ pub(super) fn fill_status(
     let omitted_count = notes.len().saturating_sub(NOTES_MAX);
     notes.truncate(NOTES_MAX);
     notes.extend(NoteKind::omitted(omitted_count, OmittedItems::LinkNotes));
-    notes.extend(journal_error.map(|error| NoteKind::JournalFailed {
-        error: error.to_owned(),
-    }));
+    notes.extend(journal_error.map(|error| NoteKind::JournalFailed { error: error.to_owned() }));
     reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
@@ -87,35 +84,21 @@ pub(super) fn add_missing_sites(
     // Do not report these sites as lost, because they disconnected on purpose.
     reply.notes.retain(|note| !matches!(note.typed().map(|note| &note.kind), Some(NoteKind::SiteLost { site }) if excluding_sites.contains(site)));
     if let Some(activity) = &mut reply.activity {
-        activity
-            .sites
-            .retain(|site| !site.is_lost() || !excluding_sites.contains(&site.site));
+        activity.sites.retain(|site| !site.is_lost() || !excluding_sites.contains(&site.site));
     }
     excluding_sites.truncate(NAMED_SITES_MAX);
     let has_other_sites = !reply.links.is_empty();
-    reply.notes.insert(
-        0,
-        NoteKind::ExcludedBySites {
-            sites: excluding_sites,
-            has_other_sites,
-        }
-        .into(),
-    );
+    reply
+        .notes
+        .insert(0, NoteKind::ExcludedBySites { sites: excluding_sites, has_other_sites }.into());
 }
 
 /// Adds the time until this process's and its host's certificates expire, and any renewal problems.
 pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credentials) {
     let report = credentials.report();
-    let time_left = Span(
-        report
-            .expires_ms
-            .saturating_sub(wall_ms())
-            .saturating_mul(1_000),
-    );
+    let time_left = Span(report.expires_ms.saturating_sub(wall_ms()).saturating_mul(1_000));
     reply.certificates_left = Some(
-        reply
-            .certificates_left
-            .map_or(time_left, |children_left| children_left.min(time_left)),
+        reply.certificates_left.map_or(time_left, |children_left| children_left.min(time_left)),
     );
     // Insert at the front, because a parent forwards only a site's first few notes.
     let notes = report.notes.into_iter().map(Sentence::from);
@@ -162,11 +145,7 @@ fn rss_bytes() -> u64 {
         return 0;
     };
     let kib = text.lines().find_map(|line| {
-        line.strip_prefix("VmRSS:")?
-            .split_whitespace()
-            .next()?
-            .parse::<u64>()
-            .ok()
+        line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok()
     });
     kib.unwrap_or(0) * 1_024
 }

@@ -37,10 +37,7 @@ impl SpaceNote {
     /// Returns a warning if the disk is short of space.
     pub fn warning(&self, now: Time, store: &ContentStore) -> Option<NoteKind> {
         let (space, dir) = (self.last_measured?, store.root().display().to_string());
-        if self
-            .over_quota_at
-            .is_some_and(|at| now.since(at) < QUOTA_WARNING_TIME)
-        {
+        if self.over_quota_at.is_some_and(|at| now.since(at) < QUOTA_WARNING_TIME) {
             return Some(NoteKind::QuotaExceeded { dir });
         }
         space.is_short().then_some(NoteKind::DiskShort {
@@ -90,9 +87,7 @@ pub(super) async fn watch_space(store: StoreHandle) {
             last_write_ms = last_poll_ms;
             let times =
                 FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_millis(last_poll_ms));
-            File::open(contents.root())
-                .and_then(|root| root.set_times(times))
-                .ok();
+            File::open(contents.root()).and_then(|root| root.set_times(times)).ok();
         }
         if contents.file_system().is_remote() {
             REMOTE_INTERVAL
@@ -110,13 +105,7 @@ pub(super) async fn perform(store: StoreHandle, request: StoreRequest) {
     let event = match request {
         StoreRequest::Save(bytes) => {
             let contents = Arc::clone(store.contents());
-            StoreEvent::Saved(
-                store
-                    .threads()
-                    .run(move || Ok(save(&contents, &bytes)?))
-                    .await
-                    .ok(),
-            )
+            StoreEvent::Saved(store.threads().run(move || Ok(save(&contents, &bytes)?)).await.ok())
         }
         StoreRequest::Load(digest) => loop {
             let contents = Arc::clone(store.contents());

@@ -72,17 +72,10 @@ impl SubmitGuard {
 
 impl SubmitId {
     fn of(submit: &Submit) -> SubmitId {
-        SubmitId {
-            session: submit.session,
-            sequence: submit.sequence,
-        }
+        SubmitId { session: submit.session, sequence: submit.sequence }
     }
 }
 
 fn as_submit(frame: &Frame) -> Option<&Submit> {
-    if let Frame::Submit(submit) = frame {
-        Some(submit)
-    } else {
-        None
-    }
+    if let Frame::Submit(submit) = frame { Some(submit) } else { None }
 }

@@ -30,11 +30,7 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
     let config = WorkerConfig {
         host: name.clone(),
         name,
-        shape: Resources {
-            memory_bytes: 1 << 30,
-            disk_bytes: 1 << 40,
-            ..Resources::cores(1)
-        },
+        shape: Resources { memory_bytes: 1 << 30, disk_bytes: 1 << 40, ..Resources::cores(1) },
         cache_bytes_max: 1 << 30,
         ends: None,
         people: Default::default(),
@@ -97,11 +93,7 @@ impl WaitingRunner {
                 end = wait => end,
                 _ = killed => AttemptEnd::Lost(Loss::WorkerFault),
             };
-            let event = RunnerEvent::Ended {
-                run,
-                end: Some(end),
-                missing_inputs: Vec::new(),
-            };
+            let event = RunnerEvent::Ended { run, end: Some(end), missing_inputs: Vec::new() };
             results.send(event).await.ok();
         });
     }
@@ -111,11 +103,8 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
     fn perform(&mut self, command: RunnerCommand) {
         match command {
             RunnerCommand::Start(start) => {
-                let seconds = start
-                    .argv
-                    .iter()
-                    .last()
-                    .and_then(|argument| argument.parse::<f64>().ok());
+                let seconds =
+                    start.argv.iter().last().and_then(|argument| argument.parse::<f64>().ok());
                 self.start(start.run, Span((seconds.unwrap_or(0.0) * 1e6) as u64));
             }
             RunnerCommand::Kill(run, _) | RunnerCommand::Stop(run) => drop(self.kills.remove(&run)),

@@ -34,24 +34,15 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
     }
     let mut cpus = Vec::from_iter(allowed_cpus.into_iter().map(read_cpu_topology));
     let has_one_numa_node = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
-    let gpu_nodes = if has_one_numa_node {
-        Vec::new()
-    } else {
-        gpus.numa_nodes()
-    };
+    let gpu_nodes = if has_one_numa_node { Vec::new() } else { gpus.numa_nodes() };
     if cpus.len() > cores as usize {
         // Prefer CPUs on the GPUs' NUMA nodes, and take the first CPUs that are not locked.
         cpus.sort_unstable_by_key(|cpu| (!gpu_nodes.contains(&Some(cpu.node)), *cpu));
-        cpus = cpus
-            .into_iter()
-            .filter(|cpu| try_lock_cpu(&cpu.number))
-            .take(cores as usize)
-            .collect();
+        cpus =
+            cpus.into_iter().filter(|cpu| try_lock_cpu(&cpu.number)).take(cores as usize).collect();
     }
     let binding_variables = Vec::from_iter(
-        binding::VARIABLES
-            .into_iter()
-            .filter_map(|name| Some((name.to_owned(), variable(name)?))),
+        binding::VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), variable(name)?))),
     );
     Topology {
         cpus,
@@ -76,14 +67,8 @@ fn read_cpu_topology(number: u32) -> Cpu {
     let siblings =
         fs::read_to_string(format!("{dir}/topology/thread_siblings_list")).unwrap_or_default();
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let node = entries.find_map(|entry| {
-        entry
-            .file_name()
-            .to_str()?
-            .strip_prefix("node")?
-            .parse()
-            .ok()
-    });
+    let node =
+        entries.find_map(|entry| entry.file_name().to_str()?.strip_prefix("node")?.parse().ok());
     Cpu {
         node: node.unwrap_or(0),
         core: first_number(&siblings).map_or(number, |first| first as u32),

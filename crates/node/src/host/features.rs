@@ -25,9 +25,7 @@ fn glibc_features(text: &str) -> Vec<String> {
     let version = text.trim().strip_prefix("glibc 2.");
     let newest = version.and_then(|minor| minor.split('.').next()?.parse::<u32>().ok());
     let versions = newest.map(|newest| GLIBC_MINOR_MIN..=newest.min(GLIBC_MINOR_MAX));
-    { versions.into_iter().flatten() }
-        .map(|minor| format!("{LIBRARY}{minor}"))
-        .collect()
+    { versions.into_iter().flatten() }.map(|minor| format!("{LIBRARY}{minor}")).collect()
 }
 
 /// Returns the highest x86-64 psABI level that this CPU supports, or 0 on other architectures.

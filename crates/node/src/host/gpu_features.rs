@@ -8,15 +8,8 @@ use std::process::Command;
 pub fn gpu_features() -> Vec<String> {
     // Run the query under `timeout`, so that a hung driver cannot keep the worker from starting.
     let mut query = Command::new("timeout");
-    query.args([
-        "10",
-        "nvidia-smi",
-        "--query-gpu=compute_cap",
-        "--format=csv,noheader",
-    ]);
-    let nvidia = query
-        .output()
-        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+    query.args(["10", "nvidia-smi", "--query-gpu=compute_cap", "--format=csv,noheader"]);
+    let nvidia = query.output().map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let nodes = fs::read_dir(KFD_NODES).into_iter().flatten().flatten();
     let amd = nodes.filter_map(|node| fs::read_to_string(node.path().join("properties")).ok());
     let mut features = nvidia_generations(&nvidia.unwrap_or_default());
@@ -33,13 +26,9 @@ fn nvidia_generations(text: &str) -> Vec<String> {
         Some(10 * major.parse::<u32>().ok()? + minor.parse::<u32>().ok()?)
     };
     let oldest = text.lines().filter_map(generation).min().unwrap_or(0);
-    let older = NVIDIA_GENERATIONS
-        .into_iter()
-        .filter(|older| *older < oldest);
+    let older = NVIDIA_GENERATIONS.into_iter().filter(|older| *older < oldest);
     let supported = older.chain((oldest > 0).then_some(oldest));
-    supported
-        .map(|generation| format!("sm_{generation}"))
-        .collect()
+    supported.map(|generation| format!("sm_{generation}")).collect()
 }
 
 /// Converts an AMD device's `gfx_target_version` to its target name. For example, `90010` means
@@ -63,10 +52,7 @@ mod tests {
 
     #[test]
     fn features_cover_the_oldest_device_and_earlier_generations() {
-        assert_eq!(
-            nvidia_generations("7.5\n7.0\n"),
-            ["sm_50", "sm_52", "sm_60", "sm_61", "sm_70"]
-        );
+        assert_eq!(nvidia_generations("7.5\n7.0\n"), ["sm_50", "sm_52", "sm_60", "sm_61", "sm_70"]);
         assert_eq!(nvidia_generations("No devices were found"), [""; 0]);
         let amd =
             |version: &str| amd_target(&format!("simd_count 4\ngfx_target_version {version}\n"));

@@ -121,11 +121,7 @@ impl Grant {
 
     /// Returns the indices of this process's GPUs among the `visible` GPUs.
     pub(crate) fn gpu_range(&self, visible: u32) -> std::ops::Range<u32> {
-        if self.has_bound_gpus {
-            0..visible
-        } else {
-            self.share_of(visible)
-        }
+        if self.has_bound_gpus { 0..visible } else { self.share_of(visible) }
     }
 
     /// Returns this process's part of `0..total`, divided evenly among the processes on the node.
@@ -139,10 +135,7 @@ impl Grant {
 
 impl LocalRank {
     fn new(index: u32, count: u32) -> Option<LocalRank> {
-        (count > 1).then(|| LocalRank {
-            index: index % count,
-            count,
-        })
+        (count > 1).then(|| LocalRank { index: index % count, count })
     }
 }
 
@@ -157,20 +150,12 @@ fn read_slurm(variable: Variables<'_>) -> Option<Grant> {
     // For example, `2(x3),1` means two tasks on each of three nodes, and one on the fourth.
     let layout = variable("SLURM_STEP_TASKS_PER_NODE").unwrap_or_default();
     let mut tasks = layout.split(',').flat_map(|entry| {
-        let nodes = entry
-            .split_once("(x")
-            .and_then(|(_, nodes)| parse_count(nodes));
+        let nodes = entry.split_once("(x").and_then(|(_, nodes)| parse_count(nodes));
         std::iter::repeat_n(parse_count(entry).unwrap_or(1), nodes.unwrap_or(1) as usize)
     });
-    let tasks = tasks
-        .nth(number("SLURM_NODEID").unwrap_or(0) as usize)
-        .unwrap_or(1);
-    let bindings = [
-        "SLURM_GPU_BIND",
-        "SLURM_TRES_BIND",
-        "SLURM_GPUS_PER_TASK",
-        "SLURM_NTASKS_PER_GPU",
-    ];
+    let tasks = tasks.nth(number("SLURM_NODEID").unwrap_or(0) as usize).unwrap_or(1);
+    let bindings =
+        ["SLURM_GPU_BIND", "SLURM_TRES_BIND", "SLURM_GPUS_PER_TASK", "SLURM_NTASKS_PER_GPU"];
     Some(Grant {
         size: resources(cores, memory_mib, number("SLURM_GPUS_ON_NODE")),
         rank: LocalRank::new(number("SLURM_LOCALID").unwrap_or(0), tasks),
@@ -186,15 +171,11 @@ fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
     let slots = parse_count(&variable("JOB_ID").and(variable("NSLOTS"))?)?;
     // `NSLOTS` counts the slots on all hosts, so read this host's share from the host file, whose
     // lines are `HOST SLOTS QUEUE`.
-    let (hosts, this_host) = (
-        read_named_file(variable, "PE_HOSTFILE"),
-        variable("HOSTNAME").unwrap_or_default(),
-    );
+    let (hosts, this_host) =
+        (read_named_file(variable, "PE_HOSTFILE"), variable("HOSTNAME").unwrap_or_default());
     let lines = hosts.lines().filter_map(|line| line.split_once(' '));
     let lines = lines.filter(|(host, _)| host.split('.').next() == this_host.split('.').next());
-    let local_slots = lines
-        .filter_map(|(_, rest)| parse_count(rest))
-        .reduce(u32::saturating_add);
+    let local_slots = lines.filter_map(|(_, rest)| parse_count(rest)).reduce(u32::saturating_add);
     Some(Grant {
         size: resources(slots.min(local_slots.unwrap_or(slots)), None, None),
         gpu_host: Some(this_host),
@@ -227,24 +208,13 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     // counts the threads of one MPI rank, and the node file has a line for each rank.
     let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
     // This host is entry `host_index` among the distinct hosts in the node file.
-    let this_host = hosts
-        .lines()
-        .filter(|host| seen.insert(*host))
-        .nth(host_index);
-    let ranks = hosts
-        .lines()
-        .filter(|host| Some(*host) == this_host)
-        .count() as u32;
-    let cores = number("NCPUS")
-        .or_else(|| number("PBS_NUM_PPN"))
-        .map_or(0, |threads| threads.max(ranks));
+    let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(host_index);
+    let ranks = hosts.lines().filter(|host| Some(*host) == this_host).count() as u32;
+    let cores =
+        number("NCPUS").or_else(|| number("PBS_NUM_PPN")).map_or(0, |threads| threads.max(ranks));
     let host = this_host.map_or_else(crate::daemon::host_name, str::to_owned);
     Some(Grant {
-        size: resources(
-            cores.max(requested.unwrap_or_default().cores_milli / 1_000),
-            None,
-            None,
-        ),
+        size: resources(cores.max(requested.unwrap_or_default().cores_milli / 1_000), None, None),
         gpu_host: host.split('.').next().map(str::to_owned),
         ..Grant::default()
     })
@@ -257,22 +227,16 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
         Vec::from_iter(["PATH", "PBS_O_PATH"].into_iter().filter_map(variable)).join(":");
     // Slurm and Grid Engine also install a `qstat`, so prefer the directory that has PBS's launcher.
     let dir = std::env::split_paths(&search_path)
-        .find(|dir| {
-            ["pbsdsh", "qstat"]
-                .iter()
-                .all(|name| dir.join(name).exists())
-        })
+        .find(|dir| ["pbsdsh", "qstat"].iter().all(|name| dir.join(name).exists()))
         .unwrap_or_default();
     let run = |program: &str, option: &str, names: &BTreeSet<String>| {
         let mut command = Command::new(dir.join(program));
         command.env("PATH", &search_path).arg(option).args(names);
         read_output(command, PBS_TIMEOUT).unwrap_or_default()
     };
-    let Some(mut allocation) = HostAllocation::parse(
-        &run("qstat", "-f", &[job.to_owned()].into()),
-        job,
-        host_index,
-    ) else {
+    let Some(mut allocation) =
+        HostAllocation::parse(&run("qstat", "-f", &[job.to_owned()].into()), job, host_index)
+    else {
         tracing::info!(
             job,
             "qstat does not describe this job, so its size comes from its request and variables"
@@ -291,10 +255,7 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
     allocation.add_exclusive_nodes(&nodes);
     // The job has the whole node but `pbsnodes` gave no answer, so count the CPUs locally.
     if allocation.is_exclusive && nodes.is_empty() {
-        allocation.size.cores_milli = allocation
-            .size
-            .cores_milli
-            .max(cpus::online_count() * 1_000);
+        allocation.size.cores_milli = allocation.size.cores_milli.max(cpus::online_count() * 1_000);
     }
     Some(allocation)
 }
@@ -304,12 +265,7 @@ fn read_htcondor(variable: Variables<'_>) -> Option<Grant> {
     let slot = read_named_file(variable, "_CONDOR_MACHINE_AD");
     let number = |name: &str| {
         let mut lines = slot.lines().filter_map(|line| line.split_once('='));
-        parse_count(
-            lines
-                .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?
-                .1
-                .trim(),
-        )
+        parse_count(lines.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?.1.trim())
     };
     Some(Grant {
         size: resources(number("Cpus")?, number("Memory"), number("GPUs")),
@@ -332,9 +288,7 @@ fn parse_count(text: &str) -> Option<u32> {
 
 /// Returns the contents of the file whose path is in the variable `name`, or an empty string.
 fn read_named_file(variable: Variables<'_>, name: &str) -> String {
-    variable(name)
-        .and_then(|path| fs::read_to_string(path).ok())
-        .unwrap_or_default()
+    variable(name).and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default()
 }
 
 /// Time limit for each PBS query, so that a busy server cannot delay a worker's start for long.
@@ -346,11 +300,8 @@ mod tests {
     use crate::host::tests::fake_env;
 
     fn grant(variables: &str, requested: Option<Resources>) -> Grant {
-        let variables = Vec::from_iter(
-            variables
-                .split(' ')
-                .filter_map(|entry| entry.split_once('=')),
-        );
+        let variables =
+            Vec::from_iter(variables.split(' ').filter_map(|entry| entry.split_once('=')));
         Grant::read(&fake_env(&variables), requested)
     }
 
@@ -363,40 +314,23 @@ mod tests {
             ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_CPU=100", "", 4, 400),
             ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_NODE=0", "", 4, 0),
             ("JOB_ID=7 NSLOTS=2", "", 2, 0),
-            (
-                "JOB_ID=7 NSLOTS=9 HOSTNAME=b PE_HOSTFILE=@",
-                "a.org 6 q\nb.org 3 q\n",
-                3,
-                0,
-            ),
+            ("JOB_ID=7 NSLOTS=9 HOSTNAME=b PE_HOSTFILE=@", "a.org 6 q\nb.org 3 q\n", 3, 0),
             // This host is `a`, which the node file lists twice.
             ("PBS_JOBID=7.head NCPUS=1 PBS_NODEFILE=@", "a\na\nb\n", 2, 0),
-            (
-                "_CONDOR_MACHINE_AD=@",
-                "TotalCpus = 16\nCpus = 3\nMemory = 2048\n",
-                3,
-                2_048,
-            ),
+            ("_CONDOR_MACHINE_AD=@", "TotalCpus = 16\nCpus = 3\nMemory = 2048\n", 3, 2_048),
             // Without `JOB_ID`, this is not a Grid Engine job.
             ("NSLOTS=2", "", 0, 0),
         ] {
             fs::write(&file, contents).unwrap();
             let actual = grant(&variables.replace('@', file.path().to_str().unwrap()), None);
-            assert_eq!(
-                actual.size,
-                resources(cores, Some(memory_mib), None),
-                "{variables}"
-            );
+            assert_eq!(actual.size, resources(cores, Some(memory_mib), None), "{variables}");
         }
     }
 
     #[test]
     fn requested_size_is_used_when_pbs_cannot_be_queried() {
         let requested = resources(8, Some(500), Some(2));
-        assert_eq!(
-            grant("PBS_JOBID=7.head NCPUS=1", Some(requested)).size,
-            requested
-        );
+        assert_eq!(grant("PBS_JOBID=7.head NCPUS=1", Some(requested)).size, requested);
     }
 
     #[test]

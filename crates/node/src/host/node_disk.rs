@@ -24,9 +24,7 @@ pub fn job_scratch_dirs() -> Vec<PathBuf> {
 
 /// Lists the candidate temporary directories: the batch job's own, `TMPDIR`, `/tmp` and `/var/tmp`.
 pub fn temporary_dirs() -> Vec<PathBuf> {
-    let tmpdir = variable("TMPDIR")
-        .map(PathBuf::from)
-        .filter(|dir| dir.is_absolute());
+    let tmpdir = variable("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
     job_scratch_dir(&variable)
         .into_iter()
         .chain(tmpdir)
@@ -38,10 +36,7 @@ pub fn temporary_dirs() -> Vec<PathBuf> {
 /// mounted `noexec`.
 fn usable_file_system(dir: &Path) -> Option<FileSystem> {
     let dir = File::open(dir).ok()?;
-    let may_execute = !rustix::fs::fstatvfs(&dir)
-        .ok()?
-        .f_flag
-        .contains(StatVfsMountFlags::NOEXEC);
+    let may_execute = !rustix::fs::fstatvfs(&dir).ok()?.f_flag.contains(StatVfsMountFlags::NOEXEC);
     let has_space = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
     FileSystem::of(&dir).ok().filter(|file_system| {
         file_system.kind != FileSystemKind::Memory && may_execute && has_space

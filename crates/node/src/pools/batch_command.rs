@@ -47,12 +47,7 @@ impl Ran {
 pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -> Ran {
     let command = quote_line(&line.words);
     match try_run(line, environment) {
-        Ok((code, stdout, stderr)) => Ran {
-            command,
-            code,
-            stdout,
-            stderr,
-        },
+        Ok((code, stdout, stderr)) => Ran { command, code, stdout, stderr },
         Err(error) => {
             let program = line.words.first().map_or("", String::as_str);
             Ran {
@@ -70,10 +65,7 @@ fn try_run(
     line: &CommandLine,
     environment: &BTreeMap<String, String>,
 ) -> io::Result<(Option<i32>, String, String)> {
-    let (program, args) = line
-        .words
-        .split_first()
-        .ok_or(io::ErrorKind::InvalidInput)?;
+    let (program, args) = line.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let input = match &line.input {
         CommandInput::Nothing => Stdio::null(),
         CommandInput::Text(text) => {
@@ -97,13 +89,9 @@ fn try_run(
     // Apply `environment` after removing the inherited credentials, because it may set the same
     // variables: an EC2 pool passes its own credentials this way.
     command.args(args).envs(environment);
-    let names = std::env::vars_os()
-        .map(|(name, _)| name)
-        .chain(environment.keys().map(Into::into));
+    let names = std::env::vars_os().map(|(name, _)| name).chain(environment.keys().map(Into::into));
     for name in names.filter(|name| {
-        REMOVED_PREFIXES
-            .iter()
-            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        REMOVED_PREFIXES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
     }) {
         command.env_remove(name);
     }
@@ -111,11 +99,8 @@ fn try_run(
         command.env_remove(name);
     }
     super::job_variables::remove_job_variables(&mut command, line, environment);
-    let mut child = command
-        .stdin(input)
-        .stdout(stdout.try_clone()?)
-        .stderr(stderr.try_clone()?)
-        .spawn()?;
+    let mut child =
+        command.stdin(input).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
     let mut waited = Duration::ZERO;
     let code = loop {
         if let Some(status) = child.try_wait()? {
@@ -125,9 +110,7 @@ fn try_run(
             child.kill()?;
             child.wait()?;
             let seconds = TIMEOUT.as_secs();
-            return Err(io::Error::other(format!(
-                "the command timed out after {seconds} s"
-            )));
+            return Err(io::Error::other(format!("the command timed out after {seconds} s")));
         }
         thread::sleep(POLL_INTERVAL);
         waited += POLL_INTERVAL;

@@ -42,12 +42,7 @@ impl PoolDir {
 
     /// Returns when the definition was last written.
     pub(super) fn defined_at(&self) -> Option<std::time::SystemTime> {
-        fs::File::open(self.0.join(DEFINITION))
-            .ok()?
-            .metadata()
-            .ok()?
-            .modified()
-            .ok()
+        fs::File::open(self.0.join(DEFINITION)).ok()?.metadata().ok()?.modified().ok()
     }
 
     /// Reads the pool's definition.
@@ -77,20 +72,14 @@ impl PoolDir {
     /// Reads the pool's state, or returns an initial state if none is stored.
     pub fn state(&self) -> Result<Pool, FileError> {
         let path = self.0.join(STATE);
-        if path.exists() {
-            read(&path)
-        } else {
-            Ok(Pool::default())
-        }
+        if path.exists() { read(&path) } else { Ok(Pool::default()) }
     }
 
     /// Writes the pool's state, and removes the files of all but the last `ENDED_MAX` finished
     /// jobs.
     pub fn save_state(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
         write(&self.0.join(STATE), pool)?;
-        let jobs = fs::read_dir(self.job_files_dir(definition).join(JOBS))
-            .into_iter()
-            .flatten();
+        let jobs = fs::read_dir(self.job_files_dir(definition).join(JOBS)).into_iter().flatten();
         let mut ended = Vec::new();
         for entry in jobs.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -180,14 +169,12 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, FileError> {
 /// Writes a JSON file atomically, so that a crash leaves no partial file.
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
     let temp_path = path.with_extension("new");
-    let result = serde_json::to_vec_pretty(value)
-        .map_err(io::Error::from)
-        .and_then(|text| {
-            let mut file = File::create(&temp_path)?;
-            file.write_all(&text)?;
-            file.sync_all()?;
-            fs::rename(&temp_path, path)
-        });
+    let result = serde_json::to_vec_pretty(value).map_err(io::Error::from).and_then(|text| {
+        let mut file = File::create(&temp_path)?;
+        file.write_all(&text)?;
+        file.sync_all()?;
+        fs::rename(&temp_path, path)
+    });
     result.map_err(|source| FileError::new(path, source))
 }
 

@@ -35,10 +35,7 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
         }
         script += &format!("export {name}={}\n", quote(&value));
     }
-    if !definition
-        .options
-        .iter()
-        .any(|option| option.contains("umask="))
+    if !definition.options.iter().any(|option| option.contains("umask="))
         && let Some(mask) = read_umask()
     {
         script += &format!("umask {mask}\n");
@@ -48,9 +45,7 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
 
 fn is_shell_name(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
-        && name
-            .chars()
-            .all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
 }
 
 /// Returns whether a variable is only valid on the foreman's host, or is maintained by the shell.
@@ -72,7 +67,5 @@ fn may_be_set_by_batch_system(name: &str) -> bool {
 /// briefly change the mask for all threads.
 fn read_umask() -> Option<String> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    status
-        .lines()
-        .find_map(|line| Some(line.strip_prefix("Umask:")?.trim().to_owned()))
+    status.lines().find_map(|line| Some(line.strip_prefix("Umask:")?.trim().to_owned()))
 }

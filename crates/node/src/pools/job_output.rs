@@ -20,9 +20,7 @@ pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job
         return local_output(dir, definition, number);
     };
     let command_result = run_command(&command, &definition.environment);
-    command_result
-        .result()
-        .map_or_else(|error| error, ToOwned::to_owned)
+    command_result.result().map_or_else(|error| error, ToOwned::to_owned)
 }
 
 /// Records in `pool` which prologs failed, and why jobs ended before their worker connected.
@@ -53,19 +51,13 @@ pub(super) fn diagnose_start_failures(
         let mut incomplete_jobs = pool.jobs.iter().filter(|(_, job)| lacks_worker(job));
         let warning = incomplete_jobs.find_map(|(number, _)| {
             let output = local_output(dir, definition, *number);
-            Some(format!(
-                "a node of job {number} has no worker: {}",
-                prolog_failure(&output)?
-            ))
+            Some(format!("a node of job {number} has no worker: {}", prolog_failure(&output)?))
         });
         pool.warning = warning.unwrap_or_default();
     }
     for event in events {
-        let ended = pool
-            .ended
-            .iter()
-            .rfind(|ended| ended.number == event.job)
-            .map(|ended| &ended.job);
+        let ended =
+            pool.ended.iter().rfind(|ended| ended.number == event.job).map(|ended| &ended.job);
         // A job needs a diagnosis if its worker never connected, the job was not cancelled, and no
         // reason is known yet. An unobserved job ran while the foreman was unreachable, so its
         // worker may have started without being noticed.
@@ -130,9 +122,7 @@ pub(super) fn connect_error(output: &str) -> Option<String> {
     };
     let reasons = reasons[reasons.len().saturating_sub(REASONS_MAX)..].join("; ");
     let reasons = String::from_iter(reasons.chars().take(FAILURE_CHARS_MAX));
-    Some(format!(
-        "a worker cannot reach the foreman: {reasons}{advice}"
-    ))
+    Some(format!("a worker cannot reach the foreman: {reasons}{advice}"))
 }
 
 /// Returns the tail of the output file in a job's directory, which is empty before the job starts.
@@ -168,9 +158,7 @@ fn read_tail(path: &Path, start: u64) -> io::Result<String> {
     // Ignore `start` if the file has shrunk, because the batch system may truncate it when it
     // reruns the job.
     let start = if start <= size { start } else { 0 };
-    file.seek(SeekFrom::Start(
-        size.saturating_sub(OUTPUT_BYTES_MAX).max(start),
-    ))?;
+    file.seek(SeekFrom::Start(size.saturating_sub(OUTPUT_BYTES_MAX).max(start)))?;
     let mut bytes = Vec::new();
     file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -40,10 +40,7 @@ impl JobWatch {
         pool: &mut Pool,
         events: &[JobEvent],
     ) {
-        for event in events
-            .iter()
-            .filter(|event| event.change == JobChange::Connected)
-        {
+        for event in events.iter().filter(|event| event.change == JobChange::Connected) {
             let bytes = output_bytes(dir, definition, event.job);
             self.output_offsets.insert(event.job, bytes);
         }
@@ -129,11 +126,7 @@ impl JobWatch {
         definition: &Definition,
         number: u64,
     ) -> String {
-        let start = self
-            .output_offsets
-            .get(&number)
-            .copied()
-            .unwrap_or_default();
+        let start = self.output_offsets.get(&number).copied().unwrap_or_default();
         local_output_after(dir, definition, number, start)
     }
 }

@@ -276,11 +276,7 @@ fn execute_plan(
     // last (hosts, nodes) pair, because jobs for the same kind of task avoid the same hosts.
     let mut cached: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
-        let excluded_by_tasks = pool
-            .jobs
-            .get(number)
-            .into_iter()
-            .flat_map(|job| &job.excluded);
+        let excluded_by_tasks = pool.jobs.get(number).into_iter().flat_map(|job| &job.excluded);
         let excluded_hosts =
             BTreeSet::from_iter(excluded_by_tasks.chain(&pool.drained_hosts).cloned());
         cached.take_if(|(cached_hosts, _)| *cached_hosts != excluded_hosts);
@@ -326,10 +322,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let is_default_request =
         job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
     if !submitter.dir.has_passed_trial()
-        || submitter
-            .definition
-            .system
-            .needs_trial(&job, is_default_request)
+        || submitter.definition.system.needs_trial(&job, is_default_request)
     {
         // `Ok(None)` means that no trial was run, and the inner result is the trial's verdict.
         match trial(submitter, &job).map(|command_result| {
@@ -354,11 +347,8 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
 fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
     let system = &definition.system;
     let mut listing = JobListing::default();
-    for ListCommand {
-        line,
-        host,
-        cluster,
-    } in system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
+    for ListCommand { line, host, cluster } in
+        system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
     {
         let command_result = run_command(&line, &definition.environment);
         pool.warn_of_unused_nodes(definition, &command_result.stdout);
@@ -366,10 +356,9 @@ fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, Str
             .result()
             .and_then(|stdout| system.listed(definition, &pool.jobs, stdout));
         match (jobs, host) {
-            (Ok(jobs), _) => listing.jobs.extend(jobs.into_iter().map(|job| ListedJob {
-                cluster: cluster.clone(),
-                ..job
-            })),
+            (Ok(jobs), _) => listing
+                .jobs
+                .extend(jobs.into_iter().map(|job| ListedJob { cluster: cluster.clone(), ..job })),
             // An ssh or local pool is listed host by host, so the error affects only this host.
             (Err(_), Some(host)) => {
                 listing.silent_hosts.insert(host);

@@ -34,12 +34,8 @@ impl OwnPools {
     pub fn start(parent: PoolParent, inputs: mpsc::Sender<ForemanInput>) -> OwnPools {
         // A capacity of 1 is enough, because the keeper sends one request at a time.
         let ((sender, answers), pace) = (mpsc::channel(1), Arc::<Pace>::default());
-        let (dir, poll_pace, mut last_mtimes, mut tasks) = (
-            parent.pools.clone(),
-            Arc::clone(&pace),
-            Vec::new(),
-            Tasks::new(),
-        );
+        let (dir, poll_pace, mut last_mtimes, mut tasks) =
+            (parent.pools.clone(), Arc::clone(&pace), Vec::new(), Tasks::new());
         let poll = move || {
             let mtimes = Vec::from_iter(PoolDir::all(&dir).iter().map(PoolDir::defined_at));
             if std::mem::replace(&mut last_mtimes, mtimes) != last_mtimes {
@@ -47,21 +43,10 @@ impl OwnPools {
             }
             housekeeping::INTERVAL
         };
-        tasks.spawn(
-            "pool definitions",
-            housekeeping::repeat(Disk::of(&parent.pools), poll),
-        );
-        let link = InProcessLink {
-            inputs: inputs.clone(),
-            answers,
-            pace: Arc::clone(&pace),
-        };
+        tasks.spawn("pool definitions", housekeeping::repeat(Disk::of(&parent.pools), poll));
+        let link = InProcessLink { inputs: inputs.clone(), answers, pace: Arc::clone(&pace) };
         spawn_thread(move || keep_pools(&parent, link, || inputs.is_closed()));
-        OwnPools {
-            answers: sender,
-            pace,
-            _tasks: tasks,
-        }
+        OwnPools { answers: sender, pace, _tasks: tasks }
     }
 }
 
@@ -84,10 +69,7 @@ impl ParentLink for InProcessLink {
     ) -> Result<SiteAnswer, CommandError> {
         let stopped = || DaemonError::System(io::Error::other("the foreman has stopped"));
         self.inputs
-            .send(ForemanInput::OwnPools {
-                pools,
-                room: spare_capacity,
-            })
+            .send(ForemanInput::OwnPools { pools, room: spare_capacity })
             .await
             .map_err(|_| stopped())?;
         Ok(self.answers.recv().await.ok_or_else(stopped)?)

@@ -32,15 +32,15 @@ impl Pace {
         let is_idle = *rounds >= IDLE_ROUNDS_MIN;
         let interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         // A short pause always runs to its end. A long pause ends early if `wake` is called.
-        drop(self.woken.wait_timeout_while(rounds, interval, |rounds| {
-            !is_idle || *rounds >= IDLE_ROUNDS_MIN
-        }));
+        drop(
+            self.woken.wait_timeout_while(rounds, interval, |rounds| {
+                !is_idle || *rounds >= IDLE_ROUNDS_MIN
+            }),
+        );
     }
 
     fn lock(&self) -> MutexGuard<'_, u32> {
-        self.idle_rounds
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.idle_rounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,9 +6,7 @@ pub fn is_secret(name: &str, value: &str) -> bool {
     let is_secret_word = |word: &str| {
         let word = word.trim_end_matches(|letter: char| letter.is_ascii_digit());
         SECRET_WORDS.split(' ').any(|known| word == known)
-            || SECRET_SUFFIXES
-                .split(' ')
-                .any(|suffix| word.ends_with(suffix))
+            || SECRET_SUFFIXES.split(' ').any(|suffix| word.ends_with(suffix))
     };
     // Do not treat proxy URLs as secret even if they contain a login, because a daemon behind a
     // proxy cannot start without them.
@@ -24,17 +22,11 @@ pub fn is_secret(name: &str, value: &str) -> bool {
 
 /// Returns whether a variable gives access to an object store. Jobs must not inherit it.
 pub(super) fn is_storage_credential(name: &str, value: &str) -> bool {
-    STORAGE_PREFIXES
-        .split(' ')
-        .any(|prefix| name.starts_with(prefix))
-        && is_secret(name, value)
+    STORAGE_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)) && is_secret(name, value)
 }
 
 fn has_url_with_login(value: &str) -> bool {
-    let mut authorities = value
-        .split("://")
-        .skip(1)
-        .filter_map(|rest| rest.split('/').next());
+    let mut authorities = value.split("://").skip(1).filter_map(|rest| rest.split('/').next());
     authorities.any(|authority| authority.contains('@'))
 }
 
@@ -43,13 +35,7 @@ const SECRET_WORDS: &str =
     "AUTH AUTHORIZATION COOKIE CONNECTION CREDS DSN JWT PAT PW PWD PASS SAS SSHPASS WEBHOOK";
 const SECRET_SUFFIXES: &str =
     "KEY TOKEN SECRET SECRETS PASSWORD PASSWD PASSPHRASE CREDENTIAL CREDENTIALS";
-const HARMLESS: [&str; 5] = [
-    "PWD",
-    "SSH_AUTH_SOCK",
-    "SSH_CONNECTION",
-    "RCLONE_CONFIG",
-    "GPG_KEY",
-];
+const HARMLESS: [&str; 5] = ["PWD", "SSH_AUTH_SOCK", "SSH_CONNECTION", "RCLONE_CONFIG", "GPG_KEY"];
 /// Prefixes of the credential variables that rclone's `env_auth` option reads.
 const STORAGE_PREFIXES: &str = "AWS_ AZURE_ GOOGLE_APPLICATION_ OS_ ST_ OCI_ B2_ QS_";
 
@@ -60,9 +46,7 @@ mod tests {
     #[test]
     fn secrets_are_distinguished_from_settings() {
         let check = |variable: &str| {
-            variable
-                .split_once('=')
-                .is_some_and(|(name, value)| is_secret(name, value))
+            variable.split_once('=').is_some_and(|(name, value)| is_secret(name, value))
         };
         let secrets = "AWS_SECRET_ACCESS_KEY=x AWS_ACCESS_KEY_ID=x HF_TOKEN=x PGPASSWORD=x MYSQL_PWD=x \
                        api_key2=x SLURM_JWT=x DATABASE=pg://me:x@db/a RCLONE_S3_ENDPOINT=x";

@@ -62,9 +62,7 @@ impl SiteLoad {
             .is_some_and(|clock| clock.now().since(Time(0)) < REPORT_MAX_AGE);
         if !is_fresh {
             // Without reports, a job's worker may connect and leave unnoticed.
-            pool.jobs
-                .values_mut()
-                .for_each(|job| job.was_unobserved = true);
+            pool.jobs.values_mut().for_each(|job| job.was_unobserved = true);
         }
         if !is_fresh && definition.desired == Desired::Running {
             return PoolPlan::default();
@@ -92,9 +90,7 @@ impl SiteLoad {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
                 let jobs_left =
                     jobs_max.saturating_sub(u32::try_from(other_jobs).unwrap_or(u32::MAX));
-                definition
-                    .max_workers
-                    .min(jobs_left.saturating_mul(definition.workers_per_job()))
+                definition.max_workers.min(jobs_left.saturating_mul(definition.workers_per_job()))
             }),
 
             ..definition.clone()
@@ -119,10 +115,7 @@ impl SiteLoad {
                 0
             }
         };
-        self.pools
-            .values()
-            .map(spare_capacity)
-            .fold(0, u32::saturating_add)
+        self.pools.values().map(spare_capacity).fold(0, u32::saturating_add)
     }
 
     /// Builds the pools' report for the foreman, including queued jobs, time usage, and the reasons
@@ -159,10 +152,7 @@ impl SiteLoad {
                 .filter_map(|(definition, pool)| pending_jobs(now, definition, pool))
                 .collect(),
             notes: self.notes(now, site),
-            paused: paused
-                .map(|(name, _)| name.clone())
-                .take(POOLS_MAX)
-                .collect(),
+            paused: paused.map(|(name, _)| name.clone()).take(POOLS_MAX).collect(),
             ended: (self.pools.values())
                 .flat_map(|(definition, pool)| pool.explained_ends(definition))
                 .take(BATCH_MAX)
@@ -186,20 +176,15 @@ impl SiteLoad {
     fn batch_pools(&self) -> impl Iterator<Item = &(Definition, Pool)> {
         let pools = self.pools.values().take(POOLS_MAX);
         pools.filter(|(definition, _)| {
-            !matches!(
-                definition.system,
-                BatchSystem::Local | BatchSystem::Ssh { .. }
-            )
+            !matches!(definition.system, BatchSystem::Local | BatchSystem::Ssh { .. })
         })
     }
 
     /// Returns the size that each running pool may reach within the site's limit on jobs.
     fn limits(&self) -> Vec<PoolLimit> {
         let mut jobs_left = self.jobs_max.unwrap_or(u32::MAX);
-        let running = self
-            .pools
-            .values()
-            .filter(|(definition, _)| definition.desired == Desired::Running);
+        let running =
+            self.pools.values().filter(|(definition, _)| definition.desired == Desired::Running);
         let limits = running.take(POOLS_MAX).map(|(definition, pool)| {
             let limit = pool.limit(definition, jobs_left);
             jobs_left -= limit.workers / definition.workers_per_job();
@@ -215,10 +200,7 @@ impl SiteLoad {
             name: name.to_owned(),
             reason: reason.trim().replace(char::is_control, " "),
         };
-        let make_note = |pools| NoteKind::PoolsIdle {
-            site: site.to_owned(),
-            pools,
-        };
+        let make_note = |pools| NoteKind::PoolsIdle { site: site.to_owned(), pools };
         let mut notes = Vec::new();
         for (name, (definition, pool)) in &self.pools {
             notes.extend(
@@ -227,9 +209,7 @@ impl SiteLoad {
             );
         }
         for tasks in &self.waiting {
-            let has_note = notes
-                .iter()
-                .any(|note| note.tasks.is_some() && note.concerns(tasks));
+            let has_note = notes.iter().any(|note| note.tasks.is_some() && note.concerns(tasks));
             let is_active = |(definition, pool): &&(Definition, Pool)| {
                 definition.desired == Desired::Running && !pool.hold.is_blocking(now)
             };
@@ -237,10 +217,7 @@ impl SiteLoad {
             // `None` if at least one active pool can serve these tasks.
             let reasons: Option<Vec<IdlePool>> = active_pools
                 .map(|(definition, pool)| {
-                    Some(idle(
-                        &definition.name,
-                        pool.refusal(now, definition, tasks)?,
-                    ))
+                    Some(idle(&definition.name, pool.refusal(now, definition, tasks)?))
                 })
                 .collect();
             if let Some(reasons) = reasons.filter(|reasons| !has_note && !reasons.is_empty()) {
@@ -254,21 +231,11 @@ impl SiteLoad {
     /// Stores the foreman's latest report of its workers and waiting tasks.
     pub fn update(&mut self, site: &str, answer: SiteAnswer) {
         self.report_age = Some(Clock::start());
-        let SiteAnswer {
-            demand,
-            children,
-            is_spent,
-        } = answer;
+        let SiteAnswer { demand, children, is_spent } = answer;
         self.is_budget_spent = is_spent;
-        let workers = children.into_iter().map(|link| {
-            (
-                link.peer.name,
-                WorkerUse {
-                    slots: link.slots,
-                    tasks: link.leased,
-                },
-            )
-        });
+        let workers = children
+            .into_iter()
+            .map(|link| (link.peer.name, WorkerUse { slots: link.slots, tasks: link.leased }));
         self.workers = workers.collect();
         self.waiting = demand.tasks;
         // Ignore tasks that exclude this site.
@@ -281,15 +248,10 @@ impl SiteLoad {
 /// Describes a pool's queued jobs. Returns `None` until the oldest job has waited for
 /// `PENDING_MIN`, because shorter waits are normal even on an idle cluster.
 fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<PendingJobs> {
-    let jobs = pool
-        .jobs
-        .values()
-        .filter(|job| job.is_queued() && job.cancelled_ms.is_none());
+    let jobs = pool.jobs.values().filter(|job| job.is_queued() && job.cancelled_ms.is_none());
     let age = Span::millis(jobs.clone().filter_map(|job| job.pending_ms(now)).max()?);
     let reasons = BTreeSet::from_iter(
-        jobs.clone()
-            .map(|job| job.reason.trim())
-            .filter(|reason| !reason.is_empty()),
+        jobs.clone().map(|job| job.reason.trim()).filter(|reason| !reason.is_empty()),
     );
     let reason = Vec::from_iter(reasons)
         .join(", ")

@@ -48,9 +48,7 @@ struct PreparedJob {
 impl Submitter<'_> {
     /// Submits a job. Returns the batch system's job id, or an error message.
     pub fn submit(&self, number: u64, job: &Job) -> Result<JobId, String> {
-        let prepared = self
-            .prepare(number, job)
-            .map_err(|error| error.to_string())?;
+        let prepared = self.prepare(number, job).map_err(|error| error.to_string())?;
         let submission = self.submission(job, &prepared);
         let mut log = String::new();
         let mut stdout = String::new();
@@ -121,10 +119,7 @@ impl Submitter<'_> {
         // Without a shared file system, the job gets its own copies of these two files.
         let (program, identity) = match definition.system.own_files(&program_hash) {
             Some(remote_paths) => remote_paths,
-            None => (
-                path_to_string(&program),
-                path_to_string(&job_dir.join(IDENTITY)),
-            ),
+            None => (path_to_string(&program), path_to_string(&job_dir.join(IDENTITY))),
         };
         let files = JobFiles {
             // A fallback in case `program` links to a scratch disk that the job's host lacks.
@@ -155,10 +150,7 @@ impl Submitter<'_> {
             script,
             identity,
             program_hash,
-            architecture: rustix::system::uname()
-                .machine()
-                .to_string_lossy()
-                .into_owned(),
+            architecture: rustix::system::uname().machine().to_string_lossy().into_owned(),
         };
         self.write_files(&job_dir, job, &prepared)
             .map_err(|source| FileError::new(&job_dir, source))?;
@@ -174,18 +166,14 @@ impl Submitter<'_> {
         }
         // Skip the identity file for SSH hosts and EC2 instances, which get their identity another
         // way, and for multi-node jobs, which have one file per node.
-        if !matches!(
-            self.definition.system,
-            BatchSystem::Ssh { .. } | BatchSystem::Ec2(_)
-        ) && self.definition.nodes.is_none()
+        if !matches!(self.definition.system, BatchSystem::Ssh { .. } | BatchSystem::Ec2(_))
+            && self.definition.nodes.is_none()
         {
             write(IDENTITY, &prepared.identity, 0o600)?;
         }
         let definition = super::signed_url::with_signed_url(self.definition)?;
-        let submission = JobSubmission {
-            definition: &definition,
-            ..self.submission(job, prepared)
-        };
+        let submission =
+            JobSubmission { definition: &definition, ..self.submission(job, prepared) };
         for (name, text) in definition.system.more_files(&submission) {
             write(name, &text, 0o600)?;
         }
@@ -241,15 +229,10 @@ impl Submitter<'_> {
 
     /// Issues a worker identity that is valid for the job's maximum queue time plus its time limit.
     fn identity(&self, keys: &Keys, name: &str, job: &Job) -> Result<Credentials, CommandError> {
-        let peer = Peer {
-            role: Role::Worker,
-            site: self.parent.site.clone(),
-            name: name.to_owned(),
-        };
-        let run_time_ms = job
-            .time_limit_ms
-            .or(self.definition.time_limit_ms)
-            .unwrap_or(UNLIMITED_MS);
+        let peer =
+            Peer { role: Role::Worker, site: self.parent.site.clone(), name: name.to_owned() };
+        let run_time_ms =
+            job.time_limit_ms.or(self.definition.time_limit_ms).unwrap_or(UNLIMITED_MS);
         let lifetime = Duration::from_millis(self.definition.queue_time_ms + run_time_ms);
         let parent = [self.parent.local_address()];
         Ok(keys.issue_for(&peer, lifetime, &parent)?)
@@ -282,15 +265,11 @@ impl Submitter<'_> {
             PROGRAM_HASH.set(program_hash).ok();
         }
         let program_hash = PROGRAM_HASH.get().map_or("", String::as_str);
-        let path = self
-            .dir
-            .job_files_dir(self.definition)
-            .join(format!("muster-{program_hash}"));
+        let path = self.dir.job_files_dir(self.definition).join(format!("muster-{program_hash}"));
         if !path.exists() {
-            let copy = self.program_scratch_dir().map_or_else(
-                || path.clone(),
-                |dir| dir.join(format!("muster-{program_hash}")),
-            );
+            let copy = self
+                .program_scratch_dir()
+                .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{program_hash}")));
             copy_program(executable, &copy).map_err(|source| FileError::new(&copy, source))?;
             if copy != path {
                 // Remove a dangling link to a purged copy.
@@ -310,19 +289,13 @@ pub fn excluded_nodes(definition: &Definition, hosts: &BTreeSet<String>) -> Vec<
         letters.all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
     };
     let hosts: Vec<String> = hosts.iter().filter(is_plain).cloned().collect();
-    let command = definition
-        .system
-        .nodes(definition)
-        .filter(|_| !hosts.is_empty());
+    let command = definition.system.nodes(definition).filter(|_| !hosts.is_empty());
     let Some(command) = command else {
         return hosts;
     };
     let command_result = run_command(&command, &definition.environment);
     // If the query fails, exclude nothing, because a job that excludes an unknown host is refused.
-    let nodes = command_result
-        .result()
-        .unwrap_or_default()
-        .split_whitespace();
+    let nodes = command_result.result().unwrap_or_default().split_whitespace();
     let short = |name: &str| name.split('.').next().map(str::to_lowercase);
     let is_excluded = |node: &&str| hosts.iter().any(|host| short(host) == short(node));
     let nodes: BTreeSet<&str> = nodes.filter(is_excluded).collect();
@@ -338,10 +311,7 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     let mut command_result =
         command.map(|command| run_command(&command, &submitter.definition.environment));
     if let Some(command_result) = command_result.as_mut().filter(|command_result| {
-        submitter
-            .definition
-            .system
-            .is_trial_success(&command_result.stderr)
+        submitter.definition.system.is_trial_success(&command_result.stderr)
     }) {
         // The message says that the job would be accepted, so override the exit status.
         command_result.code = Some(0);
@@ -365,9 +335,7 @@ fn cancel_trial(submission: &JobSubmission<'_>, stdout: &str) {
     let mut job = submission.job.clone();
     job.id = Some(id.number);
     for command in
-        definition
-            .system
-            .cancel(definition, &[(submission.files.name.clone(), &job)], true)
+        definition.system.cancel(definition, &[(submission.files.name.clone(), &job)], true)
     {
         if let Err(error) = run_command(&command, &definition.environment).result() {
             tracing::warn!(job = job.id, %error, "cannot delete the held job that tested the pool's options");
@@ -381,16 +349,9 @@ pub fn describe(command_result: &Ran) -> String {
         Some(code) => format!("exit code {code}"),
         None => "no exit code".to_owned(),
     };
-    let lines = format!(
-        "{}\n{}",
-        command_result.stdout.trim_end(),
-        command_result.stderr.trim_end()
-    );
-    format!(
-        "$ {}\n{}\n[{code}]\n",
-        command_result.command,
-        lines.trim_matches('\n')
-    )
+    let lines =
+        format!("{}\n{}", command_result.stdout.trim_end(), command_result.stderr.trim_end());
+    format!("$ {}\n{}\n[{code}]\n", command_result.command, lines.trim_matches('\n'))
 }
 
 fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
@@ -399,10 +360,7 @@ fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
     }
     if let Some(dir) = copy.parent() {
         // Recreate the directory in case the scratch disk was purged.
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     muster_store::publish::write_file(copy, muster_store::Durability::Synced, |file| {
         io::copy(&mut fs::File::open(program)?, file)?;
@@ -440,22 +398,12 @@ mod tests {
     #[test]
     fn copy_program_recreates_a_purged_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (program, copy) = (
-            dir.path().join("muster"),
-            dir.path().join("purged/store/muster"),
-        );
+        let (program, copy) = (dir.path().join("muster"), dir.path().join("purged/store/muster"));
         fs::write(&program, "program").unwrap();
 
         copy_program(&program, &copy).unwrap();
 
         assert_eq!(fs::read_to_string(copy).unwrap(), "program");
-        assert_eq!(
-            fs::metadata(dir.path().join("purged"))
-                .unwrap()
-                .permissions()
-                .mode()
-                & 0o77,
-            0
-        );
+        assert_eq!(fs::metadata(dir.path().join("purged")).unwrap().permissions().mode() & 0o77, 0);
     }
 }

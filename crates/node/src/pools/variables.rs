@@ -27,17 +27,8 @@ const COMMON_VARIABLES: [&str; 17] = [
     "NO_PROXY",
 ];
 /// Prefixes of batch system variables.
-const BATCH_PREFIXES: [&str; 9] = [
-    "SLURM_",
-    "SBATCH_",
-    "SGE_",
-    "CONDOR_",
-    "_CONDOR_",
-    "PBS_",
-    "LSF_",
-    "LSB_DEFAULT",
-    "MUNGE_",
-];
+const BATCH_PREFIXES: [&str; 9] =
+    ["SLURM_", "SBATCH_", "SGE_", "CONDOR_", "_CONDOR_", "PBS_", "LSF_", "LSB_DEFAULT", "MUNGE_"];
 /// Prefixes of variables that describe the batch job in which the user's shell may be running. They
 /// are not saved, because they do not apply to the pool's jobs.
 const JOB_PREFIXES: [&str; 9] = [

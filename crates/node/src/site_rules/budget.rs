@@ -27,12 +27,7 @@ impl TryFrom<BudgetTable> for BudgetRule {
     type Error = String;
 
     fn try_from(table: BudgetTable) -> Result<BudgetRule, String> {
-        let BudgetTable {
-            core_hours,
-            since,
-            project,
-            person,
-        } = table;
+        let BudgetTable { core_hours, since, project, person } = table;
         if !(0.0..=1e9).contains(&core_hours) {
             return Err("core_hours must be between 0 and 1000000000".to_owned());
         }
@@ -54,18 +49,11 @@ impl TryFrom<BudgetTable> for BudgetRule {
 
 /// Returns the beginning of a day in this host's time zone, in milliseconds since 1970.
 fn parse_date(value: &toml::Value) -> Option<u64> {
-    let text = value
-        .as_str()
-        .map(str::to_owned)
-        .or_else(|| Some(value.as_datetime()?.to_string()))?;
+    let text =
+        value.as_str().map(str::to_owned).or_else(|| Some(value.as_datetime()?.to_string()))?;
     let date: Date = text.parse().ok()?;
     let midnight = date.to_zoned_datetime(TimeZone::system()).ok()?;
     // Accept only a plain `YYYY-MM-DD`, without a time of day.
-    (date.to_string() == text).then(|| {
-        midnight
-            .timestamp()
-            .as_millisecond()
-            .try_into()
-            .unwrap_or(0)
-    })
+    (date.to_string() == text)
+        .then(|| midnight.timestamp().as_millisecond().try_into().unwrap_or(0))
 }

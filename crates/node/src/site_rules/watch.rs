@@ -71,12 +71,8 @@ impl RulesWatch {
 
     /// Recomputes the rules that apply now, and returns whether they have changed.
     fn update(&mut self) -> bool {
-        self.file
-            .weights
-            .extend(self.command_line_weights.iter().cloned());
-        let mut rules = self
-            .file
-            .current_rules(StopOrder::read(&self.state_dir).as_ref());
+        self.file.weights.extend(self.command_line_weights.iter().cloned());
+        let mut rules = self.file.current_rules(StopOrder::read(&self.state_dir).as_ref());
         rules.site.drains =
             drains::read(&self.state_dir).unwrap_or_else(|_| self.current.site.drains.clone());
         rules.site.is_outdated = self.error.is_some();

@@ -61,10 +61,7 @@ fn pack(
         return Err(io::ErrorKind::NotFound.into());
     }
     let disk = rustix::fs::statvfs(store.root())?;
-    let bytes = files
-        .values()
-        .map(|file| file.bytes)
-        .fold(0, u64::saturating_add);
+    let bytes = files.values().map(|file| file.bytes).fold(0, u64::saturating_add);
     // Fail early if the files cannot fit, unless the file system reports no size.
     if disk.f_blocks > 0 && bytes > disk.f_bavail.saturating_mul(disk.f_frsize) {
         return Err(io::ErrorKind::StorageFull.into());
@@ -80,10 +77,8 @@ fn pack(
         let copy = download_dir.path().join(&name);
         // The bulk download renames objects whose names have unusual characters. Such an object has
         // no copy under the expected name, so it is read from the backend below.
-        let has_copy = name
-            .components()
-            .all(|part| matches!(part, Component::Normal(_)))
-            && copy.is_file();
+        let has_copy =
+            name.components().all(|part| matches!(part, Component::Normal(_))) && copy.is_file();
         let is_executable = match listed.is_executable {
             Some(is_executable) => is_executable,
             None if has_copy => copy.metadata()?.permissions().mode() & 0o100 != 0,

@@ -41,10 +41,8 @@ impl Backend for Directory {
         expected: Option<FileRef>,
         _: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable> {
-        let file = self
-            .resolve(path)
-            .filter(|path| !path.is_dir())
-            .ok_or(DataUnavailable::NoFile)?;
+        let file =
+            self.resolve(path).filter(|path| !path.is_dir()).ok_or(DataUnavailable::NoFile)?;
         let imported = match expected {
             Some(expected)
                 if file.metadata().is_ok_and(|metadata| {
@@ -93,10 +91,7 @@ impl Backend for Directory {
     fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
         let base_dir = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
         let mut files = BTreeMap::new();
-        for entry in walkdir::WalkDir::new(&base_dir)
-            .min_depth(1)
-            .follow_links(true)
-        {
+        for entry in walkdir::WalkDir::new(&base_dir).min_depth(1).follow_links(true) {
             let entry = entry.map_err(io::Error::other)?;
             if entry.path_is_symlink() && self.resolve(entry.path()).is_none() {
                 return Err(io::Error::other(format!(
@@ -108,10 +103,7 @@ impl Backend for Directory {
             // Skip the temporary files of outputs that are still being written.
             let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
             if entry.file_type().is_file() && !is_draft {
-                let path = entry
-                    .path()
-                    .strip_prefix(&base_dir)
-                    .map_err(io::Error::other)?;
+                let path = entry.path().strip_prefix(&base_dir).map_err(io::Error::other)?;
                 let metadata = entry.metadata()?;
                 files.insert(
                     path.to_owned(),
@@ -134,13 +126,7 @@ impl Backend for Directory {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(if new.executable { 0o777 } else { 0o666 });
         let file = rustix::fs::openat(&directory, &temporary, flags, mode)?.into();
-        let draft = OutputDraft {
-            file,
-            directory,
-            temporary,
-            name,
-            replaces: new.replaces,
-        };
+        let draft = OutputDraft { file, directory, temporary, name, replaces: new.replaces };
         let source = File::open(new.source)?;
         while io::copy(&mut (&source).take(COPY_CHUNK_BYTES), &mut &draft.file)? > 0 {
             check_abort(abort)?;
@@ -152,9 +138,7 @@ impl Backend for Directory {
         // Ignore errors: if the file system has no extended attributes, the caller stores the mark
         // in the foreman's state directory instead.
         rustix::fs::fsetxattr(&draft.file, MARK_ATTRIBUTE, &mark, XattrFlags::empty()).ok();
-        publish::publish(&[draft], Durability::Synced)
-            .into_iter()
-            .collect()
+        publish::publish(&[draft], Durability::Synced).into_iter().collect()
     }
 }
 
@@ -162,10 +146,7 @@ impl Directory {
     /// Resolves symbolic links. Returns `None` if `path` is missing or leads outside the root.
     fn resolve(&self, path: &Path) -> Option<PathBuf> {
         let root = self.root.canonicalize().ok()?;
-        root.join(path)
-            .canonicalize()
-            .ok()
-            .filter(|file| file.starts_with(&root))
+        root.join(path).canonicalize().ok().filter(|file| file.starts_with(&root))
     }
 
     /// Opens the parent directory of `path`, creating it if needed. Also returns the file name.
@@ -248,28 +229,18 @@ fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
         Err(Errno::NOENT) => return Ok(None),
         opened => opened?.metadata()?,
     };
-    let readable = metadata
-        .is_file()
-        .then(|| open_in(dir, name, OFlags::NONBLOCK).ok());
+    let readable = metadata.is_file().then(|| open_in(dir, name, OFlags::NONBLOCK).ok());
     let Some(file) = readable.flatten() else {
         // Report an impossible length, so that an unreadable or special file never matches an
         // output.
-        return Ok(Some(ExistingFile {
-            bytes: u64::MAX,
-            stamp: String::new(),
-            mark: None,
-        }));
+        return Ok(Some(ExistingFile { bytes: u64::MAX, stamp: String::new(), mark: None }));
     };
     // Read the metadata again, because a network file system refreshes it when the file is opened.
     let metadata = file.metadata()?;
     let (stamp, mut bytes) = (stamp_of(&metadata), [0; MARK_BYTES_MAX]);
     let length = rustix::fs::fgetxattr(&file, MARK_ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
     let mark = StampedMark::decode(&bytes[..length], &stamp);
-    Ok(Some(ExistingFile {
-        bytes: metadata.len(),
-        stamp,
-        mark,
-    }))
+    Ok(Some(ExistingFile { bytes: metadata.len(), stamp, mark }))
 }
 
 fn open_in(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
@@ -280,13 +251,7 @@ fn open_in(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
 /// Returns a file's stamp. It includes the inode, because a copy can preserve attributes and
 /// modification time.
 fn stamp_of(metadata: &Metadata) -> String {
-    format!(
-        "{} {} {}.{}",
-        metadata.ino(),
-        metadata.len(),
-        metadata.mtime(),
-        metadata.mtime_nsec()
-    )
+    format!("{} {} {}.{}", metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec())
 }
 
 const MARK_ATTRIBUTE: &str = "user.muster.written";

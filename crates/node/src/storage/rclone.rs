@@ -35,23 +35,14 @@ impl FromStr for Remote {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Remote, Self::Err> {
-        let (name, path) = text
-            .split_once(':')
-            .ok_or("write it as NAME=REMOTE:BUCKET/PATH")?;
+        let (name, path) = text.split_once(':').ok_or("write it as NAME=REMOTE:BUCKET/PATH")?;
         if name.is_empty() || name.starts_with('-') || name.contains([',', '/']) {
             return Err(
                 "name a remote of `rclone config`: other users of this host can read the settings in a command line",
             );
         }
-        let path = if path == "/" {
-            path
-        } else {
-            path.trim_end_matches('/')
-        };
-        Ok(Remote {
-            name: name.to_owned(),
-            path: path.to_owned(),
-        })
+        let path = if path == "/" { path } else { path.trim_end_matches('/') };
+        Ok(Remote { name: name.to_owned(), path: path.to_owned() })
     }
 }
 
@@ -134,18 +125,12 @@ impl Backend for Remote {
         };
         let copy = || {
             let (mut writer, mut received) = (store.writer(bytes)?, 0);
-            run(
-                rclone().arg("cat").arg(self.object_path(path)),
-                abort,
-                &mut |chunk| {
-                    received += chunk.len() as u64;
-                    Ok(writer.write_all(chunk)?)
-                },
-            )?;
+            run(rclone().arg("cat").arg(self.object_path(path)), abort, &mut |chunk| {
+                received += chunk.len() as u64;
+                Ok(writer.write_all(chunk)?)
+            })?;
             if received != bytes {
-                return Err(io::Error::other(
-                    "the object does not have the expected size",
-                ));
+                return Err(io::Error::other("the object does not have the expected size"));
             }
             let (digest, bytes) = writer.finish(expected.map(|file| file.digest))?;
             Ok(FileRef { digest, bytes })
@@ -169,34 +154,18 @@ impl Backend for Remote {
     }
 
     fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()> {
-        run(
-            rclone().arg("cat").arg(self.object_path(path)),
-            abort,
-            &mut |chunk| out.write_all(chunk),
-        )
+        run(rclone().arg("cat").arg(self.object_path(path)), abort, &mut |chunk| {
+            out.write_all(chunk)
+        })
     }
 
     fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
         // Leave out times, MIME types and modes, each of which would cost one request per object.
-        let args = [
-            "lsjson",
-            "--recursive",
-            "--files-only",
-            "--no-modtime",
-            "--no-mimetype",
-        ];
+        let args = ["lsjson", "--recursive", "--files-only", "--no-modtime", "--no-mimetype"];
         let stdout = capture_output(rclone().args(args).arg(self.object_path(dir)), abort)?;
         let files = serde_json::from_slice::<Vec<ListedObject>>(&stdout)?.into_iter();
         Ok(files
-            .map(|file| {
-                (
-                    file.path,
-                    ListedFile {
-                        bytes: file.size,
-                        is_executable: None,
-                    },
-                )
-            })
+            .map(|file| (file.path, ListedFile { bytes: file.size, is_executable: None }))
             .collect())
     }
 
@@ -210,22 +179,11 @@ impl Backend for Remote {
     fn download(&self, dir: &Path, target: &Path, abort: &AtomicBool) -> io::Result<()> {
         let mut command = rclone();
         command
-            .args([
-                "copy",
-                "--transfers=16",
-                "--use-server-modtime",
-                "--metadata",
-            ])
+            .args(["copy", "--transfers=16", "--use-server-modtime", "--metadata"])
             // `--metadata` preserves the objects' modes. It would also restore their owners, which
             // only root may do, so set the owner to the current user.
-            .arg(format!(
-                "--metadata-set=uid={}",
-                rustix::process::geteuid().as_raw()
-            ))
-            .arg(format!(
-                "--metadata-set=gid={}",
-                rustix::process::getegid().as_raw()
-            ))
+            .arg(format!("--metadata-set=uid={}", rustix::process::geteuid().as_raw()))
+            .arg(format!("--metadata-set=gid={}", rustix::process::getegid().as_raw()))
             .env("RCLONE_DISABLE", "ReadDirMetadata,WriteDirMetadata")
             .arg(self.object_path(dir))
             .arg(std::path::absolute(target)?);
@@ -245,10 +203,7 @@ impl Backend for Remote {
             ))
             // When replacing, force the upload, because rclone would skip an object with the same
             // size and time. Otherwise never overwrite.
-            .arg(
-                new.replaces
-                    .map_or("--ignore-existing", |_| "--ignore-times"),
-            )
+            .arg(new.replaces.map_or("--ignore-existing", |_| "--ignore-times"))
             .arg(std::path::absolute(new.source)?)
             .arg(self.object_path(path));
         run(&mut command, abort, &mut |_| Ok(()))

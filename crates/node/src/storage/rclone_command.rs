@@ -23,10 +23,7 @@ pub(super) fn rclone() -> Command {
         "--low-level-retries=4",
         "--progress=false",
     ]);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     // Stop rclone when this process dies, so that no upload outlives it.
     // SAFETY: the closure only makes one system call.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
@@ -35,9 +32,7 @@ pub(super) fn rclone() -> Command {
 
 pub(super) fn capture_output(command: &mut Command, abort: &AtomicBool) -> io::Result<Vec<u8>> {
     let mut stdout = Vec::new();
-    run(command, abort, &mut |chunk| {
-        io::Write::write_all(&mut stdout, chunk)
-    })?;
+    run(command, abort, &mut |chunk| io::Write::write_all(&mut stdout, chunk))?;
     Ok(stdout)
 }
 
@@ -46,10 +41,7 @@ type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// Runs rclone until it exits or the request is aborted.
 pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> io::Result<()> {
-    let messages = File::from(rustix::fs::memfd_create(
-        "rclone",
-        rustix::fs::MemfdFlags::CLOEXEC,
-    )?);
+    let messages = File::from(rustix::fs::memfd_create("rclone", rustix::fs::MemfdFlags::CLOEXEC)?);
     let mut child = command
         .stderr(messages.try_clone()?)
         .spawn()
@@ -108,18 +100,12 @@ fn known_secrets() -> io::Result<Vec<String>> {
 
 /// Redacts `secrets` from `line`. Also redacts all URLs, because they may be signed.
 fn redact(line: &str, secrets: &[String]) -> String {
-    let words = line
-        .split(' ')
-        .map(|word| if word.contains("://") { "[URL]" } else { word });
-    let line = Vec::from_iter(words)
-        .join(" ")
-        .replace(char::is_control, "?");
+    let words = line.split(' ').map(|word| if word.contains("://") { "[URL]" } else { word });
+    let line = Vec::from_iter(words).join(" ").replace(char::is_control, "?");
     let mut secrets = Vec::from_iter(secrets);
     // Replace the longest secrets first, because one secret may contain another.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets
-        .into_iter()
-        .fold(line, |line, secret| line.replace(secret, "[secret]"))
+    secrets.into_iter().fold(line, |line, secret| line.replace(secret, "[secret]"))
 }
 
 fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result<()> {
@@ -127,12 +113,7 @@ fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result
     let mut chunk = vec![0; muster_transfer::CHUNK_BYTES];
     loop {
         check_abort(abort)?;
-        if poll(
-            &mut [PollFd::new(&stdout, PollFlags::IN)],
-            Some(&ABORT_INTERVAL),
-        )
-        .unwrap_or(0)
-            > 0
+        if poll(&mut [PollFd::new(&stdout, PollFlags::IN)], Some(&ABORT_INTERVAL)).unwrap_or(0) > 0
         {
             match stdout.read(&mut chunk)? {
                 0 => return Ok(()),
@@ -148,10 +129,7 @@ const FILE_NOT_FOUND: i32 = 4;
 const NOTHING_TRANSFERRED: i32 = 9;
 
 /// How often the `abort` flag is checked while rclone prints nothing.
-const ABORT_INTERVAL: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 100_000_000,
-};
+const ABORT_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// How much of the end of rclone's standard error is searched for the cause of a failure.
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 
@@ -163,9 +141,6 @@ mod tests {
     fn redact_hides_urls_and_credentials() {
         let line = r#"Get "https://me:pw@host/key?Signature=abc": key AKIA17 is unknown"#;
 
-        assert_eq!(
-            redact(line, &["AKIA17".to_owned()]),
-            "Get [URL] key [secret] is unknown"
-        );
+        assert_eq!(redact(line, &["AKIA17".to_owned()]), "Get [URL] key [secret] is unknown");
     }
 }

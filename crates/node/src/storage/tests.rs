@@ -31,9 +31,7 @@ fn imports_stay_inside_the_offered_directory() {
     assert_eq!(import("others/x"), Err(DataUnavailable::NotOffered));
     // `*` asks for a whole directory. `x` is not a directory, `y` is missing, and the link `out`
     // leads outside, which also makes `data/*` fail.
-    for path in [
-        "data", "data/*", "data/x/*", "data/y/*", "data/y", "data/out", "data/x/y",
-    ] {
+    for path in ["data", "data/*", "data/x/*", "data/y/*", "data/y", "data/out", "data/x/y"] {
         assert_eq!(import(path), Err(DataUnavailable::NoFile), "{path}");
     }
 }
@@ -42,10 +40,7 @@ fn imports_stay_inside_the_offered_directory() {
 fn archiving_fails_if_a_file_size_differs_from_the_listing() {
     let site = Site::new();
     // These files report a size of 0 but are not empty.
-    let backend = Directory {
-        root: "/proc/sys/kernel".into(),
-        writer: String::new(),
-    };
+    let backend = Directory { root: "/proc/sys/kernel".into(), writer: String::new() };
 
     let result = archive::import(
         &backend,
@@ -65,14 +60,8 @@ fn writes_do_not_follow_symlinks() {
     symlink("../outside", site.path("dir")).unwrap();
     symlink("../outside/file", site.path("file")).unwrap();
 
-    assert_eq!(
-        site.write("dir/x", "a", 1, "text"),
-        Err(WriteFailure::BadPath)
-    );
-    assert_eq!(
-        site.write("file", "a", 1, "text"),
-        Err(WriteFailure::ForeignFile)
-    );
+    assert_eq!(site.write("dir/x", "a", 1, "text"), Err(WriteFailure::BadPath));
+    assert_eq!(site.write("file", "a", 1, "text"), Err(WriteFailure::ForeignFile));
     assert_eq!(fs::read_dir(site.path("../outside")).unwrap().count(), 0);
 }
 
@@ -86,10 +75,8 @@ fn only_a_later_submission_by_the_same_person_replaces_a_file() {
     let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
     for task in 1..300 {
         let name = *rng.pick(&["x", "y", "z"]);
-        let (actor, text) = (
-            *rng.pick(&["a", "a", "a", "b", "editor", "rm"]),
-            rng.below(4).to_string(),
-        );
+        let (actor, text) =
+            (*rng.pick(&["a", "a", "a", "b", "editor", "rm"]), rng.below(4).to_string());
         // A write takes effect if the file is new, or if the same person wrote it in an earlier
         // submission. For example, task 20 replaces the file of task 19, but task 21 does not
         // replace the file of task 20.
@@ -132,12 +119,8 @@ impl Site {
             is_writable: true,
         };
         let store = Arc::new(ContentStore::open(&home.path().join("store")).unwrap());
-        let storage = SiteStorage::new(
-            &[("data".to_owned(), offer)].into(),
-            &store,
-            home.path(),
-            "head",
-        );
+        let storage =
+            SiteStorage::new(&[("data".to_owned(), offer)].into(), &store, home.path(), "head");
         Site { home, storage }
     }
 
@@ -176,12 +159,7 @@ impl Site {
             })),
             check: None,
         };
-        self.storage.write(
-            &WriteRequest {
-                frame,
-                project: "p".to_owned(),
-            },
-            &AtomicBool::new(false),
-        )
+        self.storage
+            .write(&WriteRequest { frame, project: "p".to_owned() }, &AtomicBool::new(false))
     }
 }

@@ -68,9 +68,7 @@ impl Gpus {
         if requested > Some(own_indices.len() as u32) {
             return Gpus::discover(&variable, dev_dir, requested);
         }
-        visible.select(&Vec::from_iter(
-            own_indices.take(requested.unwrap_or(u32::MAX) as usize),
-        ))
+        visible.select(&Vec::from_iter(own_indices.take(requested.unwrap_or(u32::MAX) as usize)))
     }
 
     /// Returns the number of GPUs that a worker would offer by default, without claiming them.
@@ -97,38 +95,25 @@ impl Gpus {
 
     fn select(mut self, indices: &[u32]) -> Gpus {
         for (_, names) in &mut self.variables {
-            *names = indices
-                .iter()
-                .filter_map(|index| names.get(*index as usize).cloned())
-                .collect();
+            *names =
+                indices.iter().filter_map(|index| names.get(*index as usize).cloned()).collect();
         }
         self
     }
 
     /// Returns the NUMA node of each GPU, where it is known.
     pub(crate) fn numa_nodes(&self) -> Vec<Option<u32>> {
-        let Some((variable, names)) = self
-            .variables
-            .first()
-            .filter(|(_, names)| !names.is_empty())
+        let Some((variable, names)) = self.variables.first().filter(|(_, names)| !names.is_empty())
         else {
             return Vec::new();
         };
-        let devices = if *variable == ROCR {
-            amd_devices()
-        } else {
-            nvidia_devices()
-        };
+        let devices = if *variable == ROCR { amd_devices() } else { nvidia_devices() };
         let node_of = |name: &String| {
             let (_, dir) = match name.parse::<usize>() {
                 Ok(index) => devices.get(index)?,
                 Err(_) => devices.iter().find(|(uuid, _)| uuid.starts_with(name))?,
             };
-            fs::read_to_string(format!("{dir}/numa_node"))
-                .ok()?
-                .trim()
-                .parse()
-                .ok()
+            fs::read_to_string(format!("{dir}/numa_node")).ok()?.trim().parse().ok()
         };
         names.iter().map(node_of).collect()
     }
@@ -139,10 +124,8 @@ impl Gpus {
         dev_dir: &Path,
         requested: Option<u32>,
     ) -> Gpus {
-        let (nvidia_count, has_amd_driver) = (
-            count_devices(dev_dir, "nvidia"),
-            dev_dir.join("kfd").exists(),
-        );
+        let (nvidia_count, has_amd_driver) =
+            (count_devices(dev_dir, "nvidia"), dev_dir.join("kfd").exists());
         let has_nvidia_smi = || {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())
@@ -151,17 +134,9 @@ impl Gpus {
         let is_amd =
             nvidia_count == 0 && (has_amd_driver || variable(ROCR).is_some() && !has_nvidia_smi());
         let mut gpus = Gpus::from_variables(variable, is_amd);
-        if let Some(listed_count) = gpus
-            .variables
-            .iter()
-            .map(|(_, names)| names.len() as u32)
-            .min()
+        if let Some(listed_count) = gpus.variables.iter().map(|(_, names)| names.len() as u32).min()
         {
-            let limit = if is_batch_job(variable) {
-                listed_count
-            } else {
-                u32::MAX
-            };
+            let limit = if is_batch_job(variable) { listed_count } else { u32::MAX };
             return gpus
                 .with_count(requested.map_or(listed_count, |requested| requested.min(limit)));
         }
@@ -172,25 +147,15 @@ impl Gpus {
         };
         gpus.variables = names.iter().map(|name| (*name, Vec::new())).collect();
         // A batch job without assigned devices gets no GPUs, even if its host has some.
-        gpus.with_count(requested.unwrap_or(if is_batch_job(variable) {
-            0
-        } else {
-            device_count
-        }))
+        gpus.with_count(requested.unwrap_or(if is_batch_job(variable) { 0 } else { device_count }))
     }
 
     /// Returns the devices listed in the environment variables.
     fn from_variables(variable: &impl Fn(&str) -> Option<String>, is_amd: bool) -> Gpus {
-        let from_grid_engine = || {
-            Some(
-                variable("SGE_HGR_gpu")?
-                    .replace("gpu", "")
-                    .replace(' ', ","),
-            )
-        };
-        let cuda = variable(CUDA)
-            .or_else(from_grid_engine)
-            .map(|value| (CUDA, parse_device_list(&value)));
+        let from_grid_engine =
+            || Some(variable("SGE_HGR_gpu")?.replace("gpu", "").replace(' ', ","));
+        let cuda =
+            variable(CUDA).or_else(from_grid_engine).map(|value| (CUDA, parse_device_list(&value)));
         match variable(ROCR).map(|value| (ROCR, parse_device_list(&value))) {
             Some(rocr) if is_amd => Gpus {
                 variables: vec![rocr],
@@ -211,9 +176,8 @@ impl Gpus {
         for (_, names) in &mut self.variables {
             names.truncate(requested as usize);
             let known = names.clone();
-            let free = (0..u32::MAX)
-                .map(|number| number.to_string())
-                .filter(|name| !known.contains(name));
+            let free =
+                (0..u32::MAX).map(|number| number.to_string()).filter(|name| !known.contains(name));
             names.extend(free.take(requested as usize - known.len()));
         }
         self
@@ -231,22 +195,13 @@ impl Gpus {
             return Vec::new();
         }
         let named = self.variables.iter().map(|(variable, names)| {
-            let names = indices
-                .iter()
-                .filter_map(|device| names.get(*device as usize));
-            (
-                *variable,
-                Vec::from_iter(names.map(String::as_str)).join(","),
-            )
+            let names = indices.iter().filter_map(|device| names.get(*device as usize));
+            (*variable, Vec::from_iter(names.map(String::as_str)).join(","))
         });
         let from_zero =
             Vec::from_iter((0..indices.len()).map(|number| number.to_string())).join(",");
         named
-            .chain(
-                self.relative_variables
-                    .iter()
-                    .map(|variable| (*variable, from_zero.clone())),
-            )
+            .chain(self.relative_variables.iter().map(|variable| (*variable, from_zero.clone())))
             .collect()
     }
 }
@@ -259,10 +214,7 @@ fn nvidia_devices() -> Vec<(String, String)> {
     let device = |line: &str| {
         // Strip four zeros, because the PCI domain has eight digits here and four in sysfs.
         let (uuid, bus) = line.split_once(", 0000")?;
-        Some((
-            uuid.to_owned(),
-            format!("/sys/bus/pci/devices/{}", bus.to_lowercase()),
-        ))
+        Some((uuid.to_owned(), format!("/sys/bus/pci/devices/{}", bus.to_lowercase())))
     };
     stdout.lines().filter_map(device).collect()
 }
@@ -272,14 +224,7 @@ fn amd_devices() -> Vec<(String, String)> {
     // Linux numbers its render devices from 128.
     let usable = (128..128 + DEVICES_MAX)
         .filter(|minor| fs::File::open(format!("/dev/dri/renderD{minor}")).is_ok());
-    usable
-        .map(|minor| {
-            (
-                String::new(),
-                format!("/sys/class/drm/renderD{minor}/device"),
-            )
-        })
-        .collect()
+    usable.map(|minor| (String::new(), format!("/sys/class/drm/renderD{minor}/device"))).collect()
 }
 
 /// An upper bound on the number of GPUs in one host.
@@ -288,24 +233,15 @@ const DEVICES_MAX: u32 = 64;
 /// Counts the files in `dir` whose names are `prefix` and a number.
 fn count_devices(dir: &Path, prefix: &str) -> u32 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let numbers = entries.filter_map(|entry| {
-        entry
-            .file_name()
-            .to_str()?
-            .strip_prefix(prefix)?
-            .parse::<u32>()
-            .ok()
-    });
+    let numbers = entries
+        .filter_map(|entry| entry.file_name().to_str()?.strip_prefix(prefix)?.parse::<u32>().ok());
     numbers.count() as u32
 }
 
 /// Parses a device list such as `CUDA_VISIBLE_DEVICES`, stopping at the first `NO_DEVICE` entry.
 fn parse_device_list(value: &str) -> Vec<String> {
     let names = value.split(',').map(str::trim);
-    names
-        .take_while(|name| !NO_DEVICE.contains(name))
-        .map(str::to_owned)
-        .collect()
+    names.take_while(|name| !NO_DEVICE.contains(name)).map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -32,11 +32,7 @@ pub struct OverlayRule {
 
 impl OverlayRule {
     /// A policy that never creates a user namespace for an overlay.
-    pub const NEVER: Self = Self {
-        when: Overlay::Never,
-        copies_bytes_max: 0,
-        cores_milli: 0,
-    };
+    pub const NEVER: Self = Self { when: Overlay::Never, copies_bytes_max: 0, cores_milli: 0 };
 
     /// Returns whether a run's supervisor should create a user namespace for an overlay.
     pub(super) fn namespace_for(&self, run: &RunSpec) -> UserNamespace {
@@ -47,11 +43,7 @@ impl OverlayRule {
             Overlay::Auto => copy_bytes() > self.copies_bytes_max,
             Overlay::Always => copy_bytes() > 0,
         };
-        if is_wanted {
-            UserNamespace::ForOverlay
-        } else {
-            UserNamespace::AsConfigured
-        }
+        if is_wanted { UserNamespace::ForOverlay } else { UserNamespace::AsConfigured }
     }
 }
 

@@ -45,10 +45,8 @@ const NO_BINDING: [(&str, &str); 5] = [
     ("I_MPI_PIN", "0"),
 ];
 /// Variables that set how many ranks Open MPI starts without `-n`.
-const DEFAULT_RANKS: [&str; 2] = [
-    "OMPI_MCA_orte_set_default_slots",
-    "PRTE_MCA_prte_set_default_slots",
-];
+const DEFAULT_RANKS: [&str; 2] =
+    ["OMPI_MCA_orte_set_default_slots", "PRTE_MCA_prte_set_default_slots"];
 /// Makes MPI launchers ignore the batch job. Otherwise they would assume that the task owns the
 /// job's whole allocation.
 const IGNORE_JOB: [(&str, &str); 5] = [
@@ -75,9 +73,8 @@ impl Launchers {
     /// started by `muster run` inside the user's own job, and its tasks need `srun` to reach that
     /// job's other nodes.
     pub fn detect(serves_site: bool) -> Launchers {
-        let job_and_node = variable("SLURM_JOB_ID")
-            .zip(variable("SLURMD_NODENAME"))
-            .filter(|_| serves_site);
+        let job_and_node =
+            variable("SLURM_JOB_ID").zip(variable("SLURMD_NODENAME")).filter(|_| serves_site);
         Launchers {
             is_in_job: is_batch_job(&variable),
             srun_dir: job_and_node.and_then(|(job, node)| write_srun(&job, &node)),
@@ -158,14 +155,11 @@ fn write_srun(job: &str, node: &str) -> Option<TempDir> {
         real_srun = quote(real_srun.to_str()?),
         node = quote(node)
     );
-    let result = tempfile::Builder::new()
-        .prefix("muster-srun-")
-        .tempdir()
-        .and_then(|dir| {
-            let path = dir.path().join("srun");
-            fs::write(&path, script)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).map(|()| dir)
-        });
+    let result = tempfile::Builder::new().prefix("muster-srun-").tempdir().and_then(|dir| {
+        let path = dir.path().join("srun");
+        fs::write(&path, script)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).map(|()| dir)
+    });
     result
         .inspect_err(
             |error| tracing::warn!(%error, "srun in a task may start its step on another node"),

@@ -88,9 +88,8 @@ impl SlotTask {
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
-            let deferred = supervisor
-                .as_mut()
-                .and_then(|connection| connection.deferred_run.take());
+            let deferred =
+                supervisor.as_mut().and_then(|connection| connection.deferred_run.take());
             let result = match (&mut supervisor, deferred) {
                 (_, Some(request)) => {
                     supervisor = None;
@@ -99,8 +98,7 @@ impl SlotTask {
                 (Some(connection), None) => self.exchange(connection).await,
                 (None, None) => match self.requests.recv().await {
                     Some(ToSupervisor::Run(run)) => {
-                        self.start_supervisor(&mut supervisor, ToSupervisor::Run(run))
-                            .await
+                        self.start_supervisor(&mut supervisor, ToSupervisor::Run(run)).await
                     }
                     // Ignore these requests, because the run that they refer to is already over.
                     Some(
@@ -120,11 +118,7 @@ impl SlotTask {
                 Ok(Ok(())) => {}
                 Ok(Err(RunnerGone)) => return,
                 Err(error) => {
-                    let Some(SupervisorConnection {
-                        runs,
-                        fork_server_id,
-                        ..
-                    }) = supervisor.take()
+                    let Some(SupervisorConnection { runs, fork_server_id, .. }) = supervisor.take()
                     else {
                         continue;
                     };
@@ -174,15 +168,8 @@ impl SlotTask {
                 let ToSupervisor::Run(run) = request else {
                     return Ok(Ok(()));
                 };
-                let assigned = AssignedRun {
-                    run: RunId(run.run_id),
-                    inputs: Vec::new(),
-                };
-                let loss = if is_no_space(&error) {
-                    Loss::DiskFull
-                } else {
-                    Loss::HostFault
-                };
+                let assigned = AssignedRun { run: RunId(run.run_id), inputs: Vec::new() };
+                let loss = if is_no_space(&error) { Loss::DiskFull } else { Loss::HostFault };
                 Ok(self.report_lost(VecDeque::from([assigned]), loss).await)
             }
         }
@@ -191,11 +178,7 @@ impl SlotTask {
     async fn report_copy_bytes(&self, bytes: u64) {
         let slot = self.number;
         // Ignore the error, which means that the worker has stopped.
-        (self
-            .event_sender
-            .send(RunnerEvent::CopiesKept { slot, bytes })
-            .await)
-            .ok();
+        (self.event_sender.send(RunnerEvent::CopiesKept { slot, bytes }).await).ok();
     }
 
     /// Waits for either a request to forward to the supervisor or a message from it, and handles
@@ -230,11 +213,7 @@ impl SlotTask {
         &mut self,
         connection: &mut SupervisorConnection,
     ) -> io::Result<Result<(), RunnerGone>> {
-        while let Some(message) = connection
-            .decoder
-            .next_message()
-            .map_err(io::Error::other)?
-        {
+        while let Some(message) = connection.decoder.next_message().map_err(io::Error::other)? {
             match message {
                 FromSupervisor::SmallOutputs(files) => {
                     let results = self.store.store_small(files).await;
@@ -265,11 +244,7 @@ impl SlotTask {
                         // foreman or master instead of reporting a failure.
                         sleep(delay).await;
                     }
-                    if self
-                        .report(assigned.run, end, missing_inputs)
-                        .await
-                        .is_err()
-                    {
+                    if self.report(assigned.run, end, missing_inputs).await.is_err() {
                         return Ok(Err(RunnerGone));
                     }
                 }
@@ -302,11 +277,7 @@ impl SlotTask {
         missing_inputs: Vec<Digest>,
     ) -> Result<(), RunnerGone> {
         self.finished_runs.send(run).await.map_err(|_| RunnerGone)?;
-        let ended = RunnerEvent::Ended {
-            run,
-            end,
-            missing_inputs,
-        };
+        let ended = RunnerEvent::Ended { run, end, missing_inputs };
         self.event_sender.send(ended).await.map_err(|_| RunnerGone)
     }
 
@@ -350,16 +321,10 @@ impl SlotTask {
         namespace: UserNamespace,
     ) -> io::Result<(UnixStream, u32, Confinement)> {
         let (fork_server, number) = (Arc::clone(&self.fork_server), self.number);
-        let link = self
-            .threads
-            .run(move || fork_server.start_supervisor(number, namespace))
-            .await??;
+        let link =
+            self.threads.run(move || fork_server.start_supervisor(number, namespace)).await??;
         link.stream.set_nonblocking(true)?;
-        Ok((
-            UnixStream::from_std(link.stream)?,
-            link.server_generation,
-            link.confinement,
-        ))
+        Ok((UnixStream::from_std(link.stream)?, link.server_generation, link.confinement))
     }
 }
 
@@ -378,46 +343,26 @@ fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
         Err(Failure::Exit(code)) => code - 128,
         _ => return None,
     };
-    Some(
-        if SHUTDOWN_SIGNALS
-            .iter()
-            .any(|signal| signal.as_raw() == signal_number)
-        {
-            Duration::from_secs(1)
-        } else {
-            // Even this failure may be due to a shutdown signal, which some programs catch before
-            // exiting with their own status. The worker usually receives the signal before its
-            // tasks do, so a short wait suffices.
-            Duration::from_millis(20)
-        },
-    )
+    Some(if SHUTDOWN_SIGNALS.iter().any(|signal| signal.as_raw() == signal_number) {
+        Duration::from_secs(1)
+    } else {
+        // Even this failure may be due to a shutdown signal, which some programs catch before
+        // exiting with their own status. The worker usually receives the signal before its
+        // tasks do, so a short wait suffices.
+        Duration::from_millis(20)
+    })
 }
 
 /// Returns whether the disk or the quota is full.
 fn is_no_space(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns all files that a run reads from the store.
 fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
-    let packs = run
-        .made_inputs
-        .iter()
-        .filter_map(|input| input.pack.as_ref());
-    let checkpoint_files = run
-        .checkpoint
-        .iter()
-        .flat_map(|spec| spec.previous.all_files());
-    run.inputs
-        .iter()
-        .chain(&run.software)
-        .chain(packs)
-        .chain(checkpoint_files)
-        .cloned()
-        .collect()
+    let packs = run.made_inputs.iter().filter_map(|input| input.pack.as_ref());
+    let checkpoint_files = run.checkpoint.iter().flat_map(|spec| spec.previous.all_files());
+    run.inputs.iter().chain(&run.software).chain(packs).chain(checkpoint_files).cloned().collect()
 }
 
 impl SupervisorConnection {
@@ -427,25 +372,16 @@ impl SupervisorConnection {
             && !Arc::ptr_eq(&run.shared, &self.shared)
         {
             self.shared = Arc::clone(&run.shared);
-            encode(
-                &ToSupervisor::Shared(Arc::clone(&run.shared)),
-                &mut self.frame,
-            );
+            encode(&ToSupervisor::Shared(Arc::clone(&run.shared)), &mut self.frame);
         }
         if let ToSupervisor::Run(run) = &mut request {
             let inputs = all_inputs(run);
             let locate = |input: &InputFile| {
-                Some((
-                    input.file.digest,
-                    store.contents().locate(input.file.digest)?,
-                ))
+                Some((input.file.digest, store.contents().locate(input.file.digest)?))
             };
             run.small_inputs = inputs.iter().filter_map(locate).collect();
             run.small_output_bytes_max = SMALL_OUTPUT_BYTES_MAX;
-            self.runs.push_back(AssignedRun {
-                run: RunId(run.run_id),
-                inputs,
-            });
+            self.runs.push_back(AssignedRun { run: RunId(run.run_id), inputs });
         }
         encode(&request, &mut self.frame);
         // Keep reading while writing. A supervisor does not read while it sends outputs, so the two

@@ -26,9 +26,8 @@ use rustix::io::Errno;
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
 
 /// The variables that every program needs.
-const ESSENTIAL_VARIABLES: [&str; 8] = [
-    "PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "SHELL",
-];
+const ESSENTIAL_VARIABLES: [&str; 8] =
+    ["PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "SHELL"];
 
 /// The variables that describe an attempt.
 const ATTEMPT_VARIABLES: [&str; 3] = ["MUSTER_TASK_ID", "MUSTER_ATTEMPT", "MUSTER_MASTER"];
@@ -64,9 +63,8 @@ impl BaseEnv {
             EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
-        let mut variables: Vec<(String, String)> = worker_variables
-            .filter(|(name, _)| is_inherited(name))
-            .collect();
+        let mut variables: Vec<(String, String)> =
+            worker_variables.filter(|(name, _)| is_inherited(name)).collect();
         if !variables.iter().any(|(name, _)| name == "PATH") {
             variables.push(("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()));
         }
@@ -80,11 +78,7 @@ impl BaseEnv {
         if source == EnvSource::Worker {
             remove_launcher(&mut variables);
         }
-        Self {
-            launchers,
-            variables,
-            source,
-        }
+        Self { launchers, variables, source }
     }
 
     /// Returns whether the worker serves a site, as opposed to a single user command.
@@ -159,11 +153,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run.in_place = start.in_place.clone().map(|place| {
         let TaskKey { master, task } = start.attempt.key;
         let task = format!("{:016x}-{}", master.0, task.0);
-        RunInPlace {
-            attempt_no: start.attempt.attempt_no,
-            place,
-            task,
-        }
+        RunInPlace { attempt_no: start.attempt.attempt_no, place, task }
     });
     run.inputs.clone_from(&start.inputs);
     run.direct_inputs.clone_from(&start.direct_inputs);
@@ -187,12 +177,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
 /// resource variables take precedence, except that an in-place task keeps the values that the user
 /// has set.
 fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
-    let Resources {
-        cores_milli,
-        gpus,
-        memory_bytes,
-        disk_bytes,
-    } = start.resources;
+    let Resources { cores_milli, gpus, memory_bytes, disk_bytes } = start.resources;
     let cores = cores_milli.div_ceil(1_000).max(1).to_string();
     let resource_variables = [
         ("MUSTER_CORES", cores.clone()),
@@ -222,9 +207,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     }
     // Limit inherited thread counts to the task's cores, unless they are the user's own settings.
     if start.in_place.is_none() || base_env.belongs_to_site() {
-        let counts = merged
-            .iter_mut()
-            .filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
+        let counts = merged.iter_mut().filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
         counts.for_each(|(_, count)| count.clone_from(&cores));
     }
     for (name, value) in base_env.launchers.defaults(&cores) {
@@ -252,20 +235,14 @@ fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
         return Vec::new();
     }
     let TaskKey { master, task } = start.attempt.key;
-    let values = [
-        task.0.to_string(),
-        start.attempt.attempt_no.to_string(),
-        format!("{:016x}", master.0),
-    ];
+    let values =
+        [task.0.to_string(), start.attempt.attempt_no.to_string(), format!("{:016x}", master.0)];
     let names = ATTEMPT_VARIABLES.map(str::to_owned);
     names.into_iter().zip(values).collect()
 }
 
 fn set_variable(environment: &mut Vec<(String, String)>, name: &str, value: String) {
-    match environment
-        .iter_mut()
-        .find(|(existing, _)| existing == name)
-    {
+    match environment.iter_mut().find(|(existing, _)| existing == name) {
         Some((_, old_value)) => *old_value = value,
         None => environment.push((name.to_owned(), value)),
     }
@@ -316,15 +293,9 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::NoDirectory | ExitReason::ServerRefused => {
             return Some(AttemptEnd::Lost(Loss::NotServed));
         }
-        ExitReason::Exhausted {
-            resource,
-            measured,
-            limit,
-        } => Err(Failure::Exhausted {
-            resource,
-            measured,
-            limit,
-        }),
+        ExitReason::Exhausted { resource, measured, limit } => {
+            Err(Failure::Exhausted { resource, measured, limit })
+        }
         ExitReason::BadArchive { name, fault } => Err(Failure::BadArchive { name, fault }),
         ExitReason::InputMissing(name) => Err(Failure::InputMissing(name)),
         ExitReason::TooMuchOutput => Err(Failure::TooMuchOutput),
@@ -336,17 +307,11 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::Overlapped => Err(Failure::Overlapped),
         ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),
-        ExitReason::StagingFailed {
-            name,
-            reason: cause,
-        } => {
+        ExitReason::StagingFailed { name, reason: cause } => {
             tracing::warn!(%name, why = cause, "an input could not be placed in a sandbox");
             return Some(AttemptEnd::Lost(Loss::NotStaged));
         }
-        ExitReason::CollectingFailed {
-            name,
-            reason: cause,
-        } => {
+        ExitReason::CollectingFailed { name, reason: cause } => {
             tracing::warn!(%name, why = cause, "an output could not be added to the content store");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
@@ -405,9 +370,7 @@ fn is_host_error(errno: i32) -> bool {
         Errno::STALE,
         Errno::TIMEDOUT,
     ];
-    host_errors
-        .iter()
-        .any(|error| error.raw_os_error() == errno)
+    host_errors.iter().any(|error| error.raw_os_error() == errno)
 }
 
 /// Converts `name` to a `RelPath`, using a placeholder if it is not valid.

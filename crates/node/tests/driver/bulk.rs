@@ -29,19 +29,14 @@ async fn small_and_large_files_transfer_in_both_directions() {
     files.push(pattern(1, 3 << 20));
     files.push(pattern(2, (1 << 20) + 1));
     files.push(pattern(3, 1 << 20));
-    let inputs: Vec<Digest> = files
-        .iter()
-        .map(|bytes| store_bytes(&master.store, bytes))
-        .collect();
+    let inputs: Vec<Digest> = files.iter().map(|bytes| store_bytes(&master.store, bytes)).collect();
     fetch(&worker, to_master, &files, &inputs).await;
     expect_fetch_results(&mut worker, to_master, &inputs, FetchResult::Stored).await;
     assert_all_stored(&worker.store, &files);
 
     let outputs = [pattern(4, 2 << 20), pattern(5, 10)];
-    let digests: Vec<Digest> = outputs
-        .iter()
-        .map(|bytes| store_bytes(&worker.store, bytes))
-        .collect();
+    let digests: Vec<Digest> =
+        outputs.iter().map(|bytes| store_bytes(&worker.store, bytes)).collect();
     fetch(&master, to_worker, &outputs, &digests).await;
     expect_fetch_results(&mut master, to_worker, &digests, FetchResult::Stored).await;
     assert_all_stored(&master.store, &outputs);
@@ -77,27 +72,14 @@ async fn deleted_file_can_be_fetched_again() {
     master.expect_link_up().await;
     let bytes = pattern(1, 1_000);
     let digest = store_bytes(&master.store, &bytes);
-    let fetch = || Output::Fetch {
-        link: to_master,
-        digest,
-        bytes: 1_000,
-        urgency: Urgency::Staging,
-    };
-    let forget = || Output::Forget {
-        digest,
-        gate: Gate::Now,
-    };
+    let fetch =
+        || Output::Fetch { link: to_master, digest, bytes: 1_000, urgency: Urgency::Staging };
+    let forget = || Output::Forget { digest, gate: Gate::Now };
     for _ in 0..20 {
         // `forget` deletes the file. Requests take effect in order, even if they overlap, so the
         // file must exist after the last fetch.
         worker.emit(vec![fetch(), forget(), fetch()]).await;
-        expect_fetch_results(
-            &mut worker,
-            to_master,
-            &[digest, digest],
-            FetchResult::Stored,
-        )
-        .await;
+        expect_fetch_results(&mut worker, to_master, &[digest, digest], FetchResult::Stored).await;
         assert_eq!(worker.store.contains(digest), Some(1_000));
         worker.emit(vec![forget()]).await;
         worker.emit(vec![fetch()]).await;
@@ -141,11 +123,7 @@ async fn malformed_request_resets_its_stream_but_not_the_connection() {
     let user = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
     let digest = digest_of(b"x");
     let put_request = |length: u64| {
-        [
-            BulkRequest::Put(vec![digest]).encode(),
-            length.to_le_bytes().to_vec(),
-        ]
-        .concat()
+        [BulkRequest::Put(vec![digest]).encode(), length.to_le_bytes().to_vec()].concat()
     };
     let oversized_request = [&u32::to_le_bytes(40_000)[..], &[0; 40_000]].concat();
     for bytes in [
@@ -165,39 +143,23 @@ async fn malformed_request_resets_its_stream_but_not_the_connection() {
         send_stream.write_all(&bytes).await.ok();
         let mut answer = [0];
         let result = recv_stream.read_exact(&mut answer).await;
-        assert!(
-            matches!(result, Err(ReadExactError::ReadError(_))),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(ReadExactError::ReadError(_))), "{result:?}");
     }
-    assert_eq!(
-        query_stored(&user, &[digest]).await,
-        [0],
-        "the connection still answers requests"
-    );
+    assert_eq!(query_stored(&user, &[digest]).await, [0], "the connection still answers requests");
 }
 
 async fn fetch(node: &Node, link: LinkId, files: &[Vec<u8>], digests: &[Digest]) {
-    let fetches = files
-        .iter()
-        .zip(digests)
-        .map(|(contents, digest)| Output::Fetch {
-            link,
-            digest: *digest,
-            bytes: contents.len() as u64,
-            urgency: Urgency::Staging,
-        });
+    let fetches = files.iter().zip(digests).map(|(contents, digest)| Output::Fetch {
+        link,
+        digest: *digest,
+        bytes: contents.len() as u64,
+        urgency: Urgency::Staging,
+    });
     node.emit(fetches.collect()).await;
 }
 
 async fn fetch_one(node: &Node, link: LinkId, digest: Digest, bytes: u64) {
-    node.emit(vec![Output::Fetch {
-        link,
-        digest,
-        bytes,
-        urgency: Urgency::Staging,
-    }])
-    .await;
+    node.emit(vec![Output::Fetch { link, digest, bytes, urgency: Urgency::Staging }]).await;
 }
 
 /// Waits until the fetch of each digest has finished with `expected`, in any order.
@@ -242,10 +204,7 @@ async fn put(bulk: &Link, digests: &[Digest], files: &[&[u8]]) -> Option<u8> {
     let request = BulkRequest::Put(digests.to_vec()).encode();
     send_stream.write_all(&request).await.expect("written");
     for bytes in files {
-        send_stream
-            .write_all(&(bytes.len() as u64).to_le_bytes())
-            .await
-            .ok();
+        send_stream.write_all(&(bytes.len() as u64).to_le_bytes()).await.ok();
         send_stream.write_all(bytes).await.ok();
     }
     send_stream.finish().ok();

@@ -77,9 +77,7 @@ async fn a_path_that_loses_full_size_packets_gets_no_tcp_stream() {
     let master = world.master();
     let firewall = Firewall::start(master.address.unwrap(), FirewallRule::SmallTcpPackets);
     let user = world.credentials(Role::User, "u");
-    let link = dial(firewall.address, &user, LinkKind::Bulk, &[Role::Master])
-        .await
-        .unwrap();
+    let link = dial(firewall.address, &user, LinkKind::Bulk, &[Role::Master]).await.unwrap();
 
     let streams = Streams::request_over_tcp(&link, &BulkRequest::Get(vec![digest_of(b"x")])).await;
 
@@ -98,9 +96,8 @@ async fn uploads_over_tcp_need_the_right_role_and_contents() {
         (Role::User, &contents, None),
     ] {
         let link = world.dial(role, "u", &master, LinkKind::Bulk).await;
-        let mut streams = Streams::request_over_tcp(&link, &BulkRequest::Put(vec![digest]))
-            .await
-            .unwrap();
+        let mut streams =
+            Streams::request_over_tcp(&link, &BulkRequest::Put(vec![digest])).await.unwrap();
 
         stream::write(
             &mut streams.sending,
@@ -150,10 +147,7 @@ async fn check_route(route: Route) {
             _ => contents.len(),
         };
         let tcp_bytes = transfer(route, rule, &contents).await;
-        assert!(
-            tcp_bytes >= tcp_bytes_min,
-            "{rule:?}: {tcp_bytes} bytes over TCP"
-        );
+        assert!(tcp_bytes >= tcp_bytes_min, "{rule:?}: {tcp_bytes} bytes over TCP");
     }
 }
 
@@ -168,10 +162,7 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
         world.node(
             Role::Worker,
             "w",
-            NodeOptions {
-                parent: Some(firewall.address),
-                ..NodeOptions::default()
-            },
+            NodeOptions { parent: Some(firewall.address), ..NodeOptions::default() },
         )
     };
     let received = match route {
@@ -215,10 +206,7 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
             master.store.path(digest)
         }
     };
-    assert!(
-        fs::read(received).expect("the file exists") == contents,
-        "{rule:?}"
-    );
+    assert!(fs::read(received).expect("the file exists") == contents, "{rule:?}");
     firewall.tcp_stream_bytes.load(Relaxed)
 }
 
@@ -290,9 +278,7 @@ async fn relay(
     // Apply the rule only to file streams, which the TLS hello names in plain text. Connections
     // that tunnel QUIC pass unchanged.
     if !String::from_utf8_lossy(&hello).contains("muster-stream") {
-        return tokio::io::copy_bidirectional(&mut client, &mut server)
-            .await
-            .map(drop);
+        return tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop);
     }
     let (client, server) = (client.split(), server.split());
     tokio::select! {

@@ -53,10 +53,7 @@ async fn large_submit_is_split_into_ordered_frames() {
         reply_to_submit(&master, link, submit.sequence, Err(SubmitRefusal::NoSpace)).await;
     };
     let (result, ()) = tokio::join!(client.submit(&shared_template, vec![task(1)]), serve);
-    assert!(matches!(
-        result,
-        Err(ClientError::SubmitRefused(SubmitRefusal::NoSpace))
-    ));
+    assert!(matches!(result, Err(ClientError::SubmitRefused(SubmitRefusal::NoSpace))));
 
     let mut oversized_template = template();
     oversized_template.environment =
@@ -82,10 +79,7 @@ async fn interrupted_submit_is_resent_with_the_same_sequence() {
         master
     };
     let (ranges, _master) = tokio::join!(client.submit(&shared_template, vec![task(1)]), crash);
-    assert_eq!(
-        ranges.expect("the submit is accepted"),
-        [(TaskId(5), TaskId(5))]
-    );
+    assert_eq!(ranges.expect("the submit is accepted"), [(TaskId(5), TaskId(5))]);
 }
 
 #[tokio::test]
@@ -99,14 +93,8 @@ async fn outcome_is_delivered_once_across_master_restarts() {
     expect_watch(&mut master, link, &all).await;
     // Tasks 1 and 2 have ended, and one task is unfinished.
     send_outcomes(&master, link, &[1, 2], 1).await;
-    assert_eq!(
-        next_outcomes(&mut outcome_stream).await,
-        ([1, 2].to_vec(), 1)
-    );
-    client
-        .mark_delivered(&[TaskId(1)])
-        .await
-        .expect("the acknowledgement is sent");
+    assert_eq!(next_outcomes(&mut outcome_stream).await, ([1, 2].to_vec(), 1));
+    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
     assert_eq!(expect_delivered(&mut master, link).await, [TaskId(1)]);
 
     // The master lost the acknowledgement of task 1, and sends all outcomes again. The client
@@ -140,15 +128,10 @@ async fn concurrent_requests_get_their_replies() {
     let serve = async {
         for _ in 0..3 {
             let reply: Frame = match master.expect_frame(link).await {
-                Frame::CancelTasks(cancel) => Cancelled {
-                    count: cancel.ranges.len() as u64,
+                Frame::CancelTasks(cancel) => {
+                    Cancelled { count: cancel.ranges.len() as u64 }.into()
                 }
-                .into(),
-                Frame::Status(_) => StatusReply {
-                    epoch: 7,
-                    ..StatusReply::default()
-                }
-                .into(),
+                Frame::Status(_) => StatusReply { epoch: 7, ..StatusReply::default() }.into(),
                 Frame::Explain(explain) => ExplainReply {
                     lines: vec![muster_proto::reason::Sentence::Text(format!(
                         "{:?}",
@@ -172,10 +155,7 @@ async fn concurrent_requests_get_their_replies() {
     assert_eq!(cancelled.expect("an answer"), 2);
     assert_eq!(status.expect("an answer").epoch, 7);
     assert_eq!(history.expect("an answer"), ["Task(TaskId(4))"]);
-    client
-        .mark_delivered(&[TaskId(1)])
-        .await
-        .expect("the acknowledgement is sent");
+    client.mark_delivered(&[TaskId(1)]).await.expect("the acknowledgement is sent");
     client.close().await;
     assert_eq!(
         expect_delivered(&mut master, link).await,
@@ -189,14 +169,10 @@ async fn concurrent_requests_get_their_replies() {
 async fn files_are_uploaded_and_downloaded() {
     let world = World::new();
     let master = world.master();
-    let outputs: Vec<Vec<u8>> = (0..300)
-        .map(|n| pattern(n, n * 1_000))
-        .chain([pattern(9, 5 << 20)])
-        .collect();
-    let targets: Vec<DownloadTarget> = (0..)
-        .zip(&outputs)
-        .map(|(n, bytes)| target(&master, n, bytes))
-        .collect();
+    let outputs: Vec<Vec<u8>> =
+        (0..300).map(|n| pattern(n, n * 1_000)).chain([pattern(9, 5 << 20)]).collect();
+    let targets: Vec<DownloadTarget> =
+        (0..).zip(&outputs).map(|(n, bytes)| target(&master, n, bytes)).collect();
     let client = connect(&world, &master).await;
     let dir = world.dir.path().join("user");
     fs::create_dir_all(&dir).expect("a directory");
@@ -220,10 +196,7 @@ async fn files_are_uploaded_and_downloaded() {
 
     // Restart the master first, so that the download has to reconnect.
     let _master = restart(&world, master).await;
-    client
-        .get_files(&dir, &targets)
-        .await
-        .expect("the download succeeds");
+    client.get_files(&dir, &targets).await.expect("the download succeeds");
     for (target, bytes) in targets.iter().zip(&outputs) {
         assert!(
             fs::read(dir.join(target.name.as_str())).expect("a file") == *bytes,
@@ -234,10 +207,7 @@ async fn files_are_uploaded_and_downloaded() {
 
     let absent = DownloadTarget {
         name: RelPath::new("absent").expect("a name"),
-        file: FileRef {
-            digest: digest_of(b"absent"),
-            bytes: 6,
-        },
+        file: FileRef { digest: digest_of(b"absent"), bytes: 6 },
         executable: false,
     };
     let result = client.get_files(&dir, &[absent]).await;
@@ -248,10 +218,7 @@ async fn files_are_uploaded_and_downloaded() {
 #[tokio::test]
 async fn connecting_to_a_non_master_fails_immediately() {
     let world = World::new();
-    let options = NodeOptions {
-        listens_at: Some(free_address()),
-        ..NodeOptions::default()
-    };
+    let options = NodeOptions { listens_at: Some(free_address()), ..NodeOptions::default() };
     let foreman = world.node(Role::Foreman, "f", options);
     let result = Client::connect(client_options(&world, &foreman)).await;
     let Err(ClientError::Unreachable { source, .. }) = result else {
@@ -265,10 +232,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
     let digest = store_bytes(&master.store, bytes);
     DownloadTarget {
         name: RelPath::new(&format!("results/{}/{n}", n % 7)).expect("a name"),
-        file: FileRef {
-            digest,
-            bytes: bytes.len() as u64,
-        },
+        file: FileRef { digest, bytes: bytes.len() as u64 },
         executable: n.is_multiple_of(2),
     }
 }
@@ -295,10 +259,7 @@ async fn connect(world: &World, master: &Node) -> Client {
 async fn restart(world: &World, master: Node) -> Node {
     let address = master.address;
     master.stop().await;
-    let options = NodeOptions {
-        listens_at: address,
-        ..NodeOptions::default()
-    };
+    let options = NodeOptions { listens_at: address, ..NodeOptions::default() };
     world.node(Role::Master, "m", options)
 }
 

@@ -30,10 +30,7 @@ async fn a_closed_link_still_sends_earlier_frames() {
     pair.close().await;
 
     read_frames(&mut pair.user).await;
-    assert_eq!(
-        pair.user.link.closed().await,
-        CloseReason::Closed(CloseCode::Done)
-    );
+    assert_eq!(pair.user.link.closed().await, CloseReason::Closed(CloseCode::Done));
 }
 
 #[tokio::test]
@@ -58,10 +55,7 @@ async fn a_peer_that_has_ended_its_own_stream_gets_the_queued_frames() {
     pair.master.expect_link_down(pair.link).await;
 
     read_frames(&mut pair.user).await;
-    assert_eq!(
-        pair.user.link.closed().await,
-        CloseReason::Closed(CloseCode::Done)
-    );
+    assert_eq!(pair.user.link.closed().await, CloseReason::Closed(CloseCode::Done));
 }
 
 #[tokio::test]
@@ -97,29 +91,19 @@ impl SlowPair {
     async fn connect() -> SlowPair {
         let world = World::new();
         let mut master = world.master();
-        let conditions = NetworkConditions {
-            bytes_per_s: Some(1_000_000),
-            ..NetworkConditions::GOOD
-        };
+        let conditions =
+            NetworkConditions { bytes_per_s: Some(1_000_000), ..NetworkConditions::GOOD };
         let address = master.address.expect("the master has an address");
         let proxy = UdpProxy::start_with(address, 1, conditions).expect("a proxy");
         let user = world.connect_raw_at(Role::User, "u", proxy.address()).await;
         let (link, ..) = master.expect_link_up().await;
-        SlowPair {
-            master,
-            link,
-            user,
-            proxy,
-            _world: world,
-        }
+        SlowPair { master, link, user, proxy, _world: world }
     }
 
     /// Makes the master queue the large frames. Waits for a small marker frame from the same batch,
     /// which proves that they are queued.
     async fn queue_frames(&mut self) {
-        let frames = [parent_frame(0)]
-            .into_iter()
-            .chain(vec![large_frame(); FRAMES]);
+        let frames = [parent_frame(0)].into_iter().chain(vec![large_frame(); FRAMES]);
         let (link, gate) = (self.link, Gate::Now);
         let outputs = frames.map(|frame| Output::Send { link, frame, gate });
         self.master.emit(outputs.collect()).await;

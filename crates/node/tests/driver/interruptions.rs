@@ -65,9 +65,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
 
     // Simulate a crash by copying the live store, which gives exactly what SIGKILL would leave.
     let mut copy = Command::new("cp");
-    copy.arg("-a")
-        .arg(&store)
-        .arg(store.with_file_name("master-second"));
+    copy.arg("-a").arg(&store).arg(store.with_file_name("master-second"));
     assert!(copy.status().unwrap().success());
     relay.sent_bytes = 0;
     let (mut restarted, _control) = start_receiver(&world, "second", relay.digest).await;
@@ -80,10 +78,7 @@ async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
 
 /// Starts a master that fetches the file from the worker `relay`.
 async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, RawConnection) {
-    let options = NodeOptions {
-        listens_at: Some(free_address()),
-        ..NodeOptions::default()
-    };
+    let options = NodeOptions { listens_at: Some(free_address()), ..NodeOptions::default() };
     let mut receiver = world.node(Role::Master, name, options);
     let control = world.connect_raw(Role::Worker, "relay", &receiver).await;
     let (link, ..) = receiver.expect_link_up().await;
@@ -92,9 +87,7 @@ async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, Raw
 }
 
 async fn connect(world: &World, node: &Node) -> Link {
-    world
-        .dial(Role::Worker, "relay", node, LinkKind::Bulk)
-        .await
+    world.dial(Role::Worker, "relay", node, LinkKind::Bulk).await
 }
 
 struct Relay {
@@ -134,15 +127,10 @@ impl Relay {
             if matches!(request, BulkRequest::OverTcp) {
                 continue;
             }
-            let (_, source) = send_request(&self.to_sender, &request)
-                .await
-                .expect("a reply");
+            let (_, source) = send_request(&self.to_sender, &request).await.expect("a reply");
             let mut source = source.take(total - self.sent_bytes);
             let mut bytes = Vec::new();
-            source
-                .read_to_end(&mut bytes)
-                .await
-                .expect("the sender sends");
+            source.read_to_end(&mut bytes).await.expect("the sender sends");
             self.sent_bytes += bytes.len() as u64;
             reply.write_all(&bytes).await.expect("the receiver reads");
             if self.sent_bytes == total {

@@ -49,54 +49,24 @@ const SMALL: usize = 10_000;
 const LARGE: usize = 3 << 20;
 
 const BAD_REPLIES: [BadReplyCase; 22] = [
-    (
-        "bulk/small-absent",
-        SMALL,
-        |reply| reply.length = ABSENT,
-        FetchResult::Absent,
-    ),
-    (
-        "bulk/small-length-of-2-to-63",
-        SMALL,
-        |reply| reply.length = 1 << 63,
-        FetchResult::Failed,
-    ),
+    ("bulk/small-absent", SMALL, |reply| reply.length = ABSENT, FetchResult::Absent),
+    ("bulk/small-length-of-2-to-63", SMALL, |reply| reply.length = 1 << 63, FetchResult::Failed),
     (
         "bulk/small-length-beyond-what-was-announced",
         SMALL,
         |reply| reply.length += 1,
         FetchResult::Failed,
     ),
-    (
-        "bulk/small-length-less",
-        SMALL,
-        |reply| reply.length -= 1,
-        FetchResult::Failed,
-    ),
-    (
-        "bulk/small-length-of-nothing",
-        SMALL,
-        |reply| reply.length = 0,
-        FetchResult::Failed,
-    ),
-    (
-        "bulk/small-wrong-byte",
-        SMALL,
-        |reply| reply.bytes[5_000] ^= 1,
-        FetchResult::Failed,
-    ),
+    ("bulk/small-length-less", SMALL, |reply| reply.length -= 1, FetchResult::Failed),
+    ("bulk/small-length-of-nothing", SMALL, |reply| reply.length = 0, FetchResult::Failed),
+    ("bulk/small-wrong-byte", SMALL, |reply| reply.bytes[5_000] ^= 1, FetchResult::Failed),
     (
         "bulk/small-other-contents",
         SMALL,
         |reply| reply.bytes = reply.other_file.clone(),
         FetchResult::Failed,
     ),
-    (
-        "bulk/small-fewer-bytes",
-        SMALL,
-        |reply| reply.bytes.truncate(9_999),
-        FetchResult::Failed,
-    ),
+    ("bulk/small-fewer-bytes", SMALL, |reply| reply.bytes.truncate(9_999), FetchResult::Failed),
     (
         "bulk/small-reset",
         SMALL,
@@ -107,24 +77,9 @@ const BAD_REPLIES: [BadReplyCase; 22] = [
         FetchResult::Failed,
     ),
     // The file is stored, because it is complete and correct before the filler bytes begin.
-    (
-        "bulk/small-and-endless",
-        SMALL,
-        |reply| reply.end = ReplyEnd::Endless,
-        FetchResult::Stored,
-    ),
-    (
-        "bulk/large-absent",
-        LARGE,
-        |reply| reply.length = ABSENT,
-        FetchResult::Absent,
-    ),
-    (
-        "bulk/large-length-of-2-to-63",
-        LARGE,
-        |reply| reply.length = 1 << 63,
-        FetchResult::Failed,
-    ),
+    ("bulk/small-and-endless", SMALL, |reply| reply.end = ReplyEnd::Endless, FetchResult::Stored),
+    ("bulk/large-absent", LARGE, |reply| reply.length = ABSENT, FetchResult::Absent),
+    ("bulk/large-length-of-2-to-63", LARGE, |reply| reply.length = 1 << 63, FetchResult::Failed),
     (
         "bulk/large-length-just-below-absent",
         LARGE,
@@ -137,42 +92,22 @@ const BAD_REPLIES: [BadReplyCase; 22] = [
         |reply| reply.length += 1,
         FetchResult::Failed,
     ),
-    (
-        "bulk/large-length-less",
-        LARGE,
-        |reply| reply.length = 10,
-        FetchResult::Failed,
-    ),
+    ("bulk/large-length-less", LARGE, |reply| reply.length = 10, FetchResult::Failed),
     (
         "bulk/large-wrong-byte-in-a-part",
         LARGE,
         |reply| *reply.bytes.last_mut().expect("bytes") ^= 1,
         FetchResult::Failed,
     ),
-    (
-        "bulk/large-wrong-byte-in-a-proof",
-        LARGE,
-        |reply| reply.bytes[40] ^= 1,
-        FetchResult::Failed,
-    ),
+    ("bulk/large-wrong-byte-in-a-proof", LARGE, |reply| reply.bytes[40] ^= 1, FetchResult::Failed),
     (
         "bulk/large-parts-of-other-contents",
         LARGE,
         |reply| reply.bytes = reply.other_file.clone(),
         FetchResult::Failed,
     ),
-    (
-        "bulk/large-fewer-bytes",
-        LARGE,
-        |reply| reply.bytes.truncate(1_000),
-        FetchResult::Failed,
-    ),
-    (
-        "bulk/large-nothing",
-        LARGE,
-        |reply| reply.bytes.clear(),
-        FetchResult::Failed,
-    ),
+    ("bulk/large-fewer-bytes", LARGE, |reply| reply.bytes.truncate(1_000), FetchResult::Failed),
+    ("bulk/large-nothing", LARGE, |reply| reply.bytes.clear(), FetchResult::Failed),
     (
         "bulk/large-reset",
         LARGE,
@@ -182,12 +117,7 @@ const BAD_REPLIES: [BadReplyCase; 22] = [
         },
         FetchResult::Failed,
     ),
-    (
-        "bulk/large-and-endless",
-        LARGE,
-        |reply| reply.end = ReplyEnd::Endless,
-        FetchResult::Stored,
-    ),
+    ("bulk/large-and-endless", LARGE, |reply| reply.end = ReplyEnd::Endless, FetchResult::Stored),
 ];
 
 #[tokio::test]
@@ -198,9 +128,7 @@ async fn no_wrong_contents_get_into_a_store() {
     // Connect the hostile peer as a worker, so that the master can fetch from it.
     let control = world.connect_raw(Role::Worker, "liar", &master).await;
     let (to_hostile_peer, ..) = master.expect_link_up().await;
-    let bulk = world
-        .dial(Role::Worker, "liar", &master, LinkKind::Bulk)
-        .await;
+    let bulk = world.dial(Role::Worker, "liar", &master, LinkKind::Bulk).await;
     let hostile_peer = HostilePeer::new(world.dir.path());
     for (n, (case, bytes, corrupt, expected)) in BAD_REPLIES.into_iter().enumerate() {
         // Use different contents for each case, so that no case resumes another's partial download.
@@ -217,17 +145,10 @@ async fn no_wrong_contents_get_into_a_store() {
         let fetch_ended = expect_fetch_result(&mut master, to_hostile_peer, wanted, case, expected);
         hostile_peer.answer(&bulk, corrupt, fetch_ended).await;
         let stored_size = master.store.contains(wanted);
-        assert_eq!(
-            stored_size.is_some(),
-            expected == FetchResult::Stored,
-            "{case}"
-        );
+        assert_eq!(stored_size.is_some(), expected == FetchResult::Stored, "{case}");
         for stored in master.store.list() {
             let digest = stored.expect("an object").digest;
-            assert!(
-                master.store.verify(digest).expect("readable"),
-                "{case}: {digest}"
-            );
+            assert!(master.store.verify(digest).expect("readable"), "{case}: {digest}");
         }
         assert_eq!(
             master.store.contains(digest_of(&pattern(1, bytes))),
@@ -236,13 +157,8 @@ async fn no_wrong_contents_get_into_a_store() {
         );
         // Check that a correct reply is still accepted afterwards.
         master.emit(vec![fetch()]).await;
-        let fetch_ended = expect_fetch_result(
-            &mut master,
-            to_hostile_peer,
-            wanted,
-            case,
-            FetchResult::Stored,
-        );
+        let fetch_ended =
+            expect_fetch_result(&mut master, to_hostile_peer, wanted, case, FetchResult::Stored);
         hostile_peer.answer(&bulk, |_| {}, fetch_ended).await;
         assert_eq!(master.store.contains(wanted), Some(bytes as u64), "{case}");
         protected.assert_untouched(case);
@@ -250,13 +166,7 @@ async fn no_wrong_contents_get_into_a_store() {
     drop(control);
     let upload_cases = check_invalid_uploads(&world, &master).await;
     protected.assert_untouched("what users put");
-    assert_listed(
-        "bulk",
-        BAD_REPLIES
-            .iter()
-            .map(|(case, ..)| *case)
-            .chain(upload_cases),
-    );
+    assert_listed("bulk", BAD_REPLIES.iter().map(|(case, ..)| *case).chain(upload_cases));
 }
 
 /// A peer that corrupts its replies.
@@ -307,31 +217,21 @@ impl HostilePeer {
             }
             BulkRequest::Parts { digest, groups } => {
                 let read = |digest| {
-                    let mut reader = self
-                        .store
-                        .open_parts(digest, &ranges(groups))
-                        .expect("the file is stored");
+                    let mut reader =
+                        self.store.open_parts(digest, &ranges(groups)).expect("the file is stored");
                     reader.read(16 << 20).expect("readable")
                 };
                 (read(*digest), read(digest_of(&pattern(1, LARGE))), LARGE)
             }
             other => panic!("expected a download request, got {other:?}"),
         };
-        Reply {
-            length: length as u64,
-            bytes,
-            other_file,
-            end: ReplyEnd::Finish,
-        }
+        Reply { length: length as u64, bytes, other_file, end: ReplyEnd::Finish }
     }
 }
 
 async fn send_reply(mut send_stream: SendStream, mut reply: Reply, corrupt: fn(&mut Reply)) {
     corrupt(&mut reply);
-    send_stream
-        .write_all(&reply.length.to_le_bytes())
-        .await
-        .ok();
+    send_stream.write_all(&reply.length.to_le_bytes()).await.ok();
     send_stream.write_all(&reply.bytes).await.ok();
     match reply.end {
         ReplyEnd::Finish => send_stream.finish().ok(),
@@ -347,10 +247,7 @@ async fn read_request(recv_stream: &mut RecvStream) -> BulkRequest {
     let mut length = [0; 4];
     recv_stream.read_exact(&mut length).await.expect("a length");
     let mut request = vec![0; u32::from_le_bytes(length) as usize];
-    recv_stream
-        .read_exact(&mut request)
-        .await
-        .expect("a request");
+    recv_stream.read_exact(&mut request).await.expect("a request");
     BulkRequest::decode(&request).expect("well formed")
 }
 
@@ -393,18 +290,9 @@ async fn check_invalid_uploads(world: &World, master: &Node) -> Vec<&'static str
             "bulk/put-length-of-2-to-63",
             encode_put(digest, &[&(1_u64 << 63).to_le_bytes(), &contents]),
         ),
-        (
-            "bulk/put-length-of-absent",
-            encode_put(digest, &[&ABSENT.to_le_bytes(), &contents]),
-        ),
-        (
-            "bulk/put-wrong-bytes",
-            encode_put(digest, &[&length, &wrong]),
-        ),
-        (
-            "bulk/put-fewer-bytes",
-            encode_put(digest, &[&length, &contents[..SMALL - 1]]),
-        ),
+        ("bulk/put-length-of-absent", encode_put(digest, &[&ABSENT.to_le_bytes(), &contents])),
+        ("bulk/put-wrong-bytes", encode_put(digest, &[&length, &wrong])),
+        ("bulk/put-fewer-bytes", encode_put(digest, &[&length, &contents[..SMALL - 1]])),
         (
             "bulk/put-more-bytes",
             encode_put(digest, &[&(SMALL as u64 - 1).to_le_bytes(), &contents]),
@@ -437,24 +325,16 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
             let status = Command::new("mkfifo").arg(path).status();
             assert!(status.expect("mkfifo").success());
         }),
-        ("send/device", |path, _| {
-            symlink("/dev/zero", path).expect("a link")
-        }),
-        ("send/directory", |path, _| {
-            fs::create_dir(path).expect("a directory")
-        }),
+        ("send/device", |path, _| symlink("/dev/zero", path).expect("a link")),
+        ("send/directory", |path, _| fs::create_dir(path).expect("a directory")),
         ("send/link-to-another-file", |path, protected| {
             symlink(protected.join("precious"), path).expect("a link")
         }),
         ("send/link-to-a-pipe", |path, protected| {
             symlink(protected.join("pipe"), path).expect("a link")
         }),
-        ("send/longer", |path, _| {
-            fs::write(path, pattern(1, 20_000)).expect("a file")
-        }),
-        ("send/shorter", |path, _| {
-            fs::write(path, "").expect("a file")
-        }),
+        ("send/longer", |path, _| fs::write(path, pattern(1, 20_000)).expect("a file")),
+        ("send/shorter", |path, _| fs::write(path, "").expect("a file")),
     ];
     let world = World::new();
     let protected = ProtectedTree::create(&world.dir.path().join("protected"));

@@ -59,11 +59,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     let mut worker = world.worker("w", &master);
     let (to_worker, ..) = master.expect_link_up().await;
     let (to_master, ..) = worker.expect_link_up().await;
-    let send = |n, gate| Output::Send {
-        link: to_worker,
-        frame: parent_frame(n),
-        gate,
-    };
+    let send = |n, gate| Output::Send { link: to_worker, frame: parent_frame(n), gate };
     master
         .emit(vec![
             Output::Record(ByteRecord(7)),
@@ -75,9 +71,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         .await;
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(0));
     // The disk fails and the commit is tried again. Frames 1 and 2 must wait until it succeeds.
-    commit_results
-        .send(Err("the disk is full".to_owned()))
-        .expect("the journal is running");
+    commit_results.send(Err("the disk is full".to_owned())).expect("the journal is running");
     master.sends(to_worker, parent_frame(9)).await;
     assert_eq!(
         worker.expect_frame(to_master).await,
@@ -88,11 +82,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
     commit_results.send(Ok(())).expect("the journal is running");
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(1));
     assert_eq!(worker.expect_frame(to_master).await, parent_frame(2));
-    assert_eq!(
-        committed.recv(),
-        Ok(vec![7, 8]),
-        "the retried commit writes each record once"
-    );
+    assert_eq!(committed.recv(), Ok(vec![7, 8]), "the retried commit writes each record once");
     master.stop().await;
 }
 
@@ -113,15 +103,10 @@ async fn submit_is_refused_while_the_journal_fails() {
     master.emit(vec![Output::Record(ByteRecord(7))]).await;
     user.sends(&encoded(&submit(2))).await;
     assert_eq!(master.expect_frame(to_user).await, submit(2));
-    commit_results
-        .send(Err("the disk is full".to_owned()))
-        .expect("the journal is running");
+    commit_results.send(Err("the disk is full".to_owned())).expect("the journal is running");
     while count_status_warnings(&master, &mut worker, to_worker, to_master).await == 0 {}
     user.sends(&encoded(&submit(3))).await;
-    let refused = Submitted {
-        sequence: 3,
-        result: Err(SubmitRefusal::NoSpace),
-    };
+    let refused = Submitted { sequence: 3, result: Err(SubmitRefusal::NoSpace) };
     assert_eq!(user.next_frame().await, Frame::from(refused));
     user.sends(&encoded(&submit(2))).await;
     assert_eq!(
@@ -209,10 +194,7 @@ async fn a_child_reconnects_when_its_parent_is_back() {
         master = world.node(
             Role::Master,
             "m",
-            NodeOptions {
-                listens_at: address,
-                ..NodeOptions::default()
-            },
+            NodeOptions { listens_at: address, ..NodeOptions::default() },
         );
     }
 }
@@ -234,11 +216,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
     let mut trailing_byte = encoded(&child_frame(1));
     trailing_byte.push(0);
     trailing_byte[0] += 1;
-    let hello = Hello {
-        oldest: 1,
-        newest: 1,
-        release: "again".into(),
-    };
+    let hello = Hello { oldest: 1, newest: 1, release: "again".into() };
     let cases = [
         ("long", long),
         ("unknown", unknown),
@@ -253,11 +231,7 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
         assert_eq!(master.expect_frame(link).await, child_frame(5), "{name}");
         bad.sends(&bytes).await;
         master.expect_link_down(link).await;
-        assert_eq!(
-            bad.link.closed().await,
-            CloseReason::Closed(CloseCode::Protocol),
-            "{name}"
-        );
+        assert_eq!(bad.link.closed().await, CloseReason::Closed(CloseCode::Protocol), "{name}");
         assert_eq!(warnings.load(Ordering::Relaxed), number + 1, "{name}");
     }
     good.sends(&encoded(&child_frame(6))).await;
@@ -270,20 +244,11 @@ async fn incompatible_versions_are_refused() {
     let mut master = world.master();
     // `VERSIONS` is (oldest, newest) supported. One range is too old, and the other too new.
     for (oldest, newest) in [(0, 0), (VERSIONS.1 + 1, VERSIONS.1 + 6)] {
-        let link = world
-            .dial(Role::Worker, "w", &master, LinkKind::Control)
-            .await;
+        let link = world.dial(Role::Worker, "w", &master, LinkKind::Control).await;
         let (mut sending, _receiving) = link.open().await.expect("a stream");
         let release = "another".to_owned();
-        let hello = Hello {
-            oldest,
-            newest,
-            release,
-        };
-        sending
-            .write_all(&encoded(&hello.into()))
-            .await
-            .expect("written");
+        let hello = Hello { oldest, newest, release };
+        sending.write_all(&encoded(&hello.into())).await.expect("written");
         assert_eq!(link.closed().await, CloseReason::Closed(CloseCode::Version));
     }
     // The state machine saw neither of the refused links.
@@ -342,10 +307,7 @@ async fn driver_adds_memory_and_traffic_to_status() {
     };
     assert!(reply.rss_bytes > 1 << 20);
     let link = &reply.links[0];
-    assert!(
-        link.sent_bytes > 1_000 && link.received_bytes > 1_000 && link.rtt_us > 0,
-        "{link:?}"
-    );
+    assert!(link.sent_bytes > 1_000 && link.received_bytes > 1_000 && link.rtt_us > 0, "{link:?}");
     assert!(matches!(reply.notes[..], []));
 }
 
@@ -357,20 +319,10 @@ async fn pending_fetch_ends_when_its_link_closes() {
     let (link, ..) = master.expect_link_up().await;
     let digest = muster_proto::Digest([1; 32]);
     // The peer opens no connection for file transfers, so the fetch is pending when the link ends.
-    master
-        .emit(vec![Output::Fetch {
-            link,
-            digest,
-            bytes: 1,
-            urgency: Urgency::Staging,
-        }])
-        .await;
+    master.emit(vec![Output::Fetch { link, digest, bytes: 1, urgency: Urgency::Staging }]).await;
     raw.link.close(CloseCode::Done);
     let input = master.next_input().await;
-    assert!(
-        matches!(input, Input::Fetched { digest: ended, .. } if ended == digest),
-        "{input:?}"
-    );
+    assert!(matches!(input, Input::Fetched { digest: ended, .. } if ended == digest), "{input:?}");
     master.expect_link_down(link).await;
 }
 
@@ -405,11 +357,7 @@ fn start_master_with_manual_journal(
         })),
         ..NodeOptions::default()
     };
-    (
-        world.node(Role::Master, "m", options),
-        commit_results,
-        committed,
-    )
+    (world.node(Role::Master, "m", options), commit_results, committed)
 }
 
 type CommitResult = Result<(), String>;
@@ -432,9 +380,7 @@ impl JournalBackend for ManualJournal {
 
     fn commit(&mut self) -> Result<(), String> {
         self.commit_results.recv().unwrap_or(Ok(()))?;
-        self.committed_bytes
-            .send(std::mem::take(&mut self.batch))
-            .ok();
+        self.committed_bytes.send(std::mem::take(&mut self.batch)).ok();
         Ok(())
     }
 

@@ -38,10 +38,8 @@ async fn check_corrupt_contents(large_size: usize) {
     }
     let (never_sent, already_sent) = (pattern(3, large_size), pattern(4, large_size));
     let small = pattern(5, 900);
-    let (never_sent, already_sent) = (
-        store_bytes(&master.store, &never_sent),
-        store_bytes(&master.store, &already_sent),
-    );
+    let (never_sent, already_sent) =
+        (store_bytes(&master.store, &never_sent), store_bytes(&master.store, &already_sent));
     let small = store_bytes(&master.store, &small);
 
     // Send one of the large files while it is still intact.
@@ -102,10 +100,7 @@ async fn contents_are_served_while_they_arrive() {
     let world = World::new();
     let mut master = world.master();
     let proxy = proxy(&master);
-    proxy.set(NetworkConditions {
-        bytes_per_s: Some(20_000_000),
-        ..NetworkConditions::GOOD
-    });
+    proxy.set(NetworkConditions { bytes_per_s: Some(20_000_000), ..NetworkConditions::GOOD });
     let mut foreman = world.node(
         Role::Foreman,
         "f",
@@ -141,11 +136,7 @@ async fn contents_are_served_while_they_arrive() {
     while fs::metadata(&arriving).map_or(0, |metadata| metadata.permissions().mode() & 0o600) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(
-        foreman.store.contains(digest),
-        None,
-        "the foreman is still receiving the file"
-    );
+    assert_eq!(foreman.store.contains(digest), None, "the foreman is still receiving the file");
     expect_fetch_end(&mut worker, digest, FetchResult::Stored).await;
     expect_fetch_end(&mut foreman, digest, FetchResult::Stored).await;
     let downstream_bytes = proxy.passed().down;
@@ -162,12 +153,7 @@ fn proxy(master: &Node) -> UdpProxy {
 
 pub async fn start_fetch(node: &Node, link: LinkId, digest: Digest, length: usize) {
     let bytes = length as u64;
-    let fetch = Output::Fetch {
-        link,
-        digest,
-        bytes,
-        urgency: Urgency::Staging,
-    };
+    let fetch = Output::Fetch { link, digest, bytes, urgency: Urgency::Staging };
     node.emit(vec![fetch]).await;
 }
 
@@ -189,11 +175,7 @@ pub async fn expect_fetch_end(node: &mut Node, wanted: Digest, expected: FetchRe
 fn flip_bit(path: &PathBuf, offset: u64) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))
         .expect("the file is made writable");
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(path)
-        .expect("the file exists");
+    let file = OpenOptions::new().read(true).write(true).open(path).expect("the file exists");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("long enough");
     file.write_all_at(&[byte[0] ^ 1], offset).expect("written");

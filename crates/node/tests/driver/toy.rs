@@ -61,10 +61,7 @@ impl Machine for Toy {
             Input::Local(outputs) => out.extend(outputs),
             Input::Drain => self.is_draining = true,
             Input::Announced { .. } | Input::Store(_) => {}
-            Input::Frame {
-                link,
-                frame: Frame::DescribeQueue(_),
-            } => {
+            Input::Frame { link, frame: Frame::DescribeQueue(_) } => {
                 // Always give the same answer, so that a restarted node looks like the same master.
                 let frame = Frame::from(QueueInfo {
                     numbering: Numbering::consecutive(MasterId(1), 1 << 20),
@@ -72,11 +69,7 @@ impl Machine for Toy {
                     open_max: QueueSize::DEFAULT_MAX,
                     owner: None,
                 });
-                out.push(Output::Send {
-                    link,
-                    frame,
-                    gate: Gate::Now,
-                });
+                out.push(Output::Send { link, frame, gate: Gate::Now });
             }
             other => drop(self.inputs.send(other)),
         }
@@ -124,11 +117,7 @@ impl World {
     }
 
     pub fn credentials(&self, role: Role, name: &str) -> Arc<Credentials> {
-        let peer = Peer {
-            role,
-            site: "here".into(),
-            name: name.into(),
-        };
+        let peer = Peer { role, site: "here".into(), name: name.into() };
         Arc::new(self.authority.issue(&peer).expect("credentials"))
     }
 
@@ -137,10 +126,7 @@ impl World {
         self.node(
             Role::Master,
             "m",
-            NodeOptions {
-                listens_at: Some(free_address()),
-                ..NodeOptions::default()
-            },
+            NodeOptions { listens_at: Some(free_address()), ..NodeOptions::default() },
         )
     }
 
@@ -149,10 +135,7 @@ impl World {
         self.node(
             Role::Worker,
             name,
-            NodeOptions {
-                parent: parent.address,
-                ..NodeOptions::default()
-            },
+            NodeOptions { parent: parent.address, ..NodeOptions::default() },
         )
     }
 
@@ -169,9 +152,7 @@ impl World {
                 .expect("a listener"),
             relations: relations.to_vec(),
         });
-        let address = acceptor
-            .as_ref()
-            .map(|acceptor| acceptor.listener.local_address());
+        let address = acceptor.as_ref().map(|acceptor| acceptor.listener.local_address());
         let store = Arc::new(open_store(&self.dir.path().join(format!("{role}-{name}"))));
         let (outputs, local) = mpsc::channel(16);
         let (sender, inputs) = mpsc::unbounded_channel();
@@ -184,9 +165,7 @@ impl World {
             journal: options.journal.map(|log| (log, Lsn(1))),
             store: StoreHandle::start(Arc::clone(&store)).expect("a store thread"),
             parents: Parents::fixed(Vec::from_iter(
-                options
-                    .parent
-                    .map(|address| Parent::at(address, &[Role::Master, Role::Foreman])),
+                options.parent.map(|address| Parent::at(address, &[Role::Master, Role::Foreman])),
             )),
             observer: None,
             acceptor,
@@ -202,34 +181,19 @@ impl World {
             is_drained: |toy: &Toy| toy.is_draining,
             drain_timeout: |_| Duration::from_secs(8),
         };
-        let toy = Toy {
-            inputs: sender,
-            is_draining: false,
-        };
+        let toy = Toy { inputs: sender, is_draining: false };
         let (ended_sender, ended) = oneshot::channel();
         let mut tasks = Tasks::new();
         tasks.spawn("node", async move {
-            let toy = run(toy, setup)
-                .await
-                .expect("the driver exits without an error");
+            let toy = run(toy, setup).await.expect("the driver exits without an error");
             ended_sender.send(toy).ok();
         });
-        Node {
-            peer,
-            address,
-            store,
-            outputs,
-            inputs,
-            stop,
-            ended,
-            _tasks: tasks,
-        }
+        Node { peer, address, store, outputs, inputs, stop, ended, _tasks: tasks }
     }
 
     /// Opens a control connection to `to` without a driver, and completes the handshake.
     pub async fn connect_raw(&self, role: Role, name: &str, to: &Node) -> RawConnection {
-        self.connect_raw_at(role, name, to.address.expect("the node has an address"))
-            .await
+        self.connect_raw_at(role, name, to.address.expect("the node has an address")).await
     }
 
     /// Like `connect_raw`, but dials `address`, which may be a proxy.
@@ -241,40 +205,21 @@ impl World {
     ) -> RawConnection {
         let link = self.dial_at(role, name, address, LinkKind::Control).await;
         let (mut sending, receiving) = link.open().await.expect("a stream");
-        let hello = Hello {
-            oldest: VERSIONS.0,
-            newest: VERSIONS.1,
-            release: "raw".into(),
-        };
-        sending
-            .write_all(&encoded(&hello.into()))
-            .await
-            .expect("written");
-        let mut raw = RawConnection {
-            link,
-            sending,
-            receiving,
-        };
+        let hello = Hello { oldest: VERSIONS.0, newest: VERSIONS.1, release: "raw".into() };
+        sending.write_all(&encoded(&hello.into())).await.expect("written");
+        let mut raw = RawConnection { link, sending, receiving };
         assert!(matches!(raw.next_frame().await, Frame::Hello(_)));
         raw
     }
 
     pub async fn dial(&self, role: Role, name: &str, to: &Node, kind: LinkKind) -> Link {
-        self.dial_at(
-            role,
-            name,
-            to.address.expect("the node has an address"),
-            kind,
-        )
-        .await
+        self.dial_at(role, name, to.address.expect("the node has an address"), kind).await
     }
 
     async fn dial_at(&self, role: Role, name: &str, address: SocketAddr, kind: LinkKind) -> Link {
         let credentials = self.credentials(role, name);
         let roles = [Role::Master, Role::Foreman];
-        dial(address, &credentials, kind, &roles)
-            .await
-            .expect("a link")
+        dial(address, &credentials, kind, &roles).await.expect("a link")
     }
 }
 
@@ -298,11 +243,7 @@ impl Node {
     /// Expects a new link as the next input.
     pub async fn expect_link_up(&mut self) -> (LinkId, Peer, Relation) {
         match self.next_input().await {
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            } => (link, peer, relation),
+            Input::LinkUp { link, peer, relation } => (link, peer, relation),
             other => panic!("expected LinkUp, got {other:?}"),
         }
     }
@@ -361,16 +302,10 @@ impl RawConnection {
 
     async fn any_frame(&mut self) -> Frame {
         let mut head = [0; HEADER_BYTES];
-        self.receiving
-            .read_exact(&mut head)
-            .await
-            .expect("a header");
+        self.receiving.read_exact(&mut head).await.expect("a header");
         let header = Header::read(head).expect("a good header");
         let mut payload = vec![0; header.bytes as usize];
-        self.receiving
-            .read_exact(&mut payload)
-            .await
-            .expect("a payload");
+        self.receiving.read_exact(&mut payload).await.expect("a payload");
         Frame::decode(header, &payload).expect("a frame")
     }
 }
@@ -401,10 +336,7 @@ pub fn child_frame(n: u64) -> Frame {
 }
 
 fn first_attempt() -> AttemptNo {
-    AttemptNo {
-        epoch: Epoch(1),
-        n: 1,
-    }
+    AttemptNo { epoch: Epoch(1), n: 1 }
 }
 
 /// A frame of almost 1 MiB.
@@ -419,9 +351,7 @@ pub fn open_store(dir: &Path) -> ContentStore {
 
 /// Generates file contents that differ for each seed and length.
 pub fn pattern(seed: usize, length: usize) -> Vec<u8> {
-    (0..length)
-        .map(|index| (index / 251 + index + seed) as u8)
-        .collect()
+    (0..length).map(|index| (index / 251 + index + seed) as u8).collect()
 }
 
 pub fn digest_of(bytes: &[u8]) -> Digest {

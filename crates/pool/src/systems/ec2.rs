@@ -34,12 +34,7 @@ impl Handler for Ec2Settings {
 
     fn job_id(&self, stdout: &str) -> Option<JobId> {
         let reply: Value = serde_json::from_str(stdout).ok()?;
-        Some(
-            reply["Instances"][0]["InstanceId"]
-                .as_str()?
-                .to_owned()
-                .into(),
-        )
+        Some(reply["Instances"][0]["InstanceId"].as_str()?.to_owned().into())
     }
 
     fn list(
@@ -52,13 +47,7 @@ impl Handler for Ec2Settings {
         vec![
             ec2_command(
                 definition,
-                &[
-                    "describe-instances",
-                    "--filters",
-                    &filter,
-                    "--output",
-                    "json",
-                ],
+                &["describe-instances", "--filters", &filter, "--output", "json"],
             )
             .into(),
         ]
@@ -79,14 +68,9 @@ impl Handler for Ec2Settings {
             .filter_map(|reservation| reservation["Instances"].as_array())
             .flatten();
         let parse_instance = |instance: &Value| {
-            let tag = instance["Tags"]
-                .as_array()?
-                .iter()
-                .find(|tag| tag["Key"] == JOB_TAG)?;
+            let tag = instance["Tags"].as_array()?.iter().find(|tag| tag["Key"] == JOB_TAG)?;
             let state = instance["State"]["Name"].as_str()?;
-            let cause = instance["StateReason"]["Message"]
-                .as_str()
-                .filter(|text| !text.is_empty());
+            let cause = instance["StateReason"]["Message"].as_str().filter(|text| !text.is_empty());
             Some(ListedJob {
                 granted: None,
                 name: tag["Value"].as_str()?.to_owned(),
@@ -142,10 +126,7 @@ impl Handler for Ec2Settings {
                 ],
                 SET_BY_POOL_REASON,
             ),
-            (
-                &["--disable-api-termination"],
-                "the pool could not terminate its instances",
-            ),
+            (&["--disable-api-termination"], "the pool could not terminate its instances"),
         ]
     }
 
@@ -164,15 +145,7 @@ impl Handler for Ec2Settings {
         let id = job.id.as_deref()?;
         Some(ec2_command(
             definition,
-            &[
-                "get-console-output",
-                "--instance-id",
-                id,
-                "--query",
-                "Output",
-                "--output",
-                "text",
-            ],
+            &["get-console-output", "--instance-id", id, "--query", "Output", "--output", "text"],
         ))
     }
 }
@@ -274,16 +247,10 @@ fn submit(
 ) -> CommandLine {
     let (definition, name) = (submission.definition, &submission.files.name);
     let mut tags = settings.tags.clone();
-    tags.entry("Name".to_owned())
-        .or_insert_with(|| name.clone());
-    tags.extend([
-        (POOL_TAG.to_owned(), pool_tag(definition)),
-        (JOB_TAG.to_owned(), name.clone()),
-    ]);
-    let tags = Vec::from_iter(
-        tags.iter()
-            .map(|(key, value)| json!({ "Key": key, "Value": value })),
-    );
+    tags.entry("Name".to_owned()).or_insert_with(|| name.clone());
+    tags.extend([(POOL_TAG.to_owned(), pool_tag(definition)), (JOB_TAG.to_owned(), name.clone())]);
+    let tags =
+        Vec::from_iter(tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })));
     let tag_specifications =
         json!(["instance", "volume"].map(|kind| json!({ "ResourceType": kind, "Tags": tags })));
     let mut line = CommandLine::new(["aws", "ec2", "run-instances"]);
@@ -294,21 +261,16 @@ fn submit(
         ["--client-token", name],
         ["--instance-initiated-shutdown-behavior", "terminate"],
         ["--tag-specifications", &tag_specifications.to_string()],
-        [
-            "--user-data",
-            &format!("file://{}", submission.path(USER_DATA)),
-        ],
+        ["--user-data", &format!("file://{}", submission.path(USER_DATA))],
         ["--output", "json"],
     ]
     .map(|pair| pair.map(str::to_owned));
     line.words.extend(pool_args.into_iter().flatten());
     if settings.is_spot {
         let market = json!({ "MarketType": "spot", "SpotOptions": { "SpotInstanceType": "one-time", "InstanceInterruptionBehavior": "terminate" } });
-        line.words
-            .extend(["--instance-market-options".to_owned(), market.to_string()]);
+        line.words.extend(["--instance-market-options".to_owned(), market.to_string()]);
     }
-    line.words
-        .extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    line.words.extend(extra_args.iter().map(|arg| (*arg).to_owned()));
     line
 }
 
@@ -316,19 +278,10 @@ fn ec2_command(definition: &Definition, args: &[&str]) -> CommandLine {
     let mut line = CommandLine::new(["aws", "ec2"].iter().chain(args).copied());
     for name in GLOBAL_OPTIONS {
         let value = definition.option_values(&[name]).last();
-        line.words.extend(
-            value
-                .into_iter()
-                .flat_map(|value| [name.to_owned(), value.to_owned()]),
-        );
+        line.words.extend(value.into_iter().flat_map(|value| [name.to_owned(), value.to_owned()]));
     }
-    line.words.extend(
-        definition
-            .options
-            .iter()
-            .filter(|option| *option == "--no-verify-ssl")
-            .cloned(),
-    );
+    line.words
+        .extend(definition.options.iter().filter(|option| *option == "--no-verify-ssl").cloned());
     line
 }
 

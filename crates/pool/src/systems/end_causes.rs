@@ -16,9 +16,7 @@ impl BatchSystem {
         let refusal = refusal.to_lowercase();
         // Exclude limits such as "on resource ncpus", which a single job may exceed by itself.
         !refusal.contains("on resource")
-            && JOB_LIMIT_PHRASES
-                .iter()
-                .any(|phrase| refusal.contains(phrase))
+            && JOB_LIMIT_PHRASES.iter().any(|phrase| refusal.contains(phrase))
     }
 }
 

@@ -80,11 +80,7 @@ impl Handler for GridEngine {
                 reason: format!("{reason} ({state})"),
             })
         };
-        Ok(stdout
-            .split("<job_list")
-            .skip(1)
-            .filter_map(parse_job)
-            .collect())
+        Ok(stdout.split("<job_list").skip(1).filter_map(parse_job).collect())
     }
 
     fn cancel(
@@ -93,18 +89,14 @@ impl Handler for GridEngine {
         jobs: &[(String, &Job)],
         _at_once: bool,
     ) -> Vec<CommandLine> {
-        vec![CommandLine::new(
-            ["qdel".to_owned()].into_iter().chain(job_ids(jobs)),
-        )]
+        vec![CommandLine::new(["qdel".to_owned()].into_iter().chain(job_ids(jobs)))]
     }
 
     /// Determines which resources the user's `qsub` options already specify.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         // The slot count may be a range, as in `-pe smp 4-8`. The lower bound is used.
         let slots = definition.options.windows(3).rfind(|args| args[0] == "-pe");
-        let resources = definition
-            .option_values(&["-l"])
-            .flat_map(|list| list.split(','));
+        let resources = definition.option_values(&["-l"]).flat_map(|list| list.split(','));
         let gpus = resources
             .filter_map(|resource| resource.split_once('='))
             .filter(|(name, _)| ["gpu", "gpus"].contains(name));
@@ -148,22 +140,17 @@ impl Handler for GridEngine {
 fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let (directory, output) = (&submission.files.directory, submission.path("output"));
-    let fixed = [
-        "qsub", "-terse", "-notify", "-S", "/bin/sh", "-j", "y", "-wd", directory, "-o", &output,
-    ];
+    let fixed =
+        ["qsub", "-terse", "-notify", "-S", "/bin/sh", "-j", "y", "-wd", directory, "-o", &output];
     let mut args: Vec<String> = fixed.map(str::to_owned).into();
     let user_shape = definition.job_shape();
     let cores = user_shape.cores.unwrap_or(submission.cores()).max(1);
     if cores > 1 && !user_shape.fixes_cores {
         args.extend(["-pe".to_owned(), "smp".to_owned(), cores.to_string()]);
     }
-    let time = submission
-        .time_limit_seconds()
-        .map(|seconds| format!("h_rt={seconds}"));
+    let time = submission.time_limit_seconds().map(|seconds| format!("h_rt={seconds}"));
     // Memory is requested per slot.
-    let memory = submission
-        .memory_mib()
-        .map(|memory| memory + WORKER_ADDRESS_SPACE_MIB);
+    let memory = submission.memory_mib().map(|memory| memory + WORKER_ADDRESS_SPACE_MIB);
     let memory = memory.map(|memory| format!("h_vmem={}M", memory.div_ceil(cores.into())));
     // Exclude each host by both its short and its fully qualified name.
     let names = submission.excluded.iter();
@@ -210,9 +197,8 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
     let parse_amount = |text: &str| {
         let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
         let number: f64 = text.strip_suffix(unit)?.parse().ok()?;
-        let power = ["K", "M", "G", "T"]
-            .iter()
-            .position(|prefix| unit.to_uppercase().starts_with(prefix));
+        let power =
+            ["K", "M", "G", "T"].iter().position(|prefix| unit.to_uppercase().starts_with(prefix));
         Some(number * power.map_or(1.0, |power| f64::from(1 << 10).powf(power as f64 + 1.0)))
     };
     let is_near_limit = |used: &str, limit: &str| {

@@ -62,9 +62,7 @@ pub trait Handler {
 
     /// Parses the job id from the output of the last [`Handler::submit`] command.
     fn job_id(&self, stdout: &str) -> Option<JobId> {
-        find_unique_job_id(stdout, |line| {
-            is_number(line).then(|| line.to_owned().into())
-        })
+        find_unique_job_id(stdout, |line| is_number(line).then(|| line.to_owned().into()))
     }
 
     /// Returns a trial: a dry-run command that checks whether the job would be accepted.

@@ -47,11 +47,7 @@ impl Handler for Hosts {
         );
         vec![
             on_host(definition, host, &["sh", "-c", &copy]).with_input(CommandInput::Program),
-            script_on(
-                definition,
-                host,
-                format!("{}r=\n{start}", write_files_script(submission)),
-            ),
+            script_on(definition, host, format!("{}r=\n{start}", write_files_script(submission))),
         ]
     }
 
@@ -60,11 +56,7 @@ impl Handler for Hosts {
             return None;
         }
         let script = check_machine(submission) + "\nuname -sm\n";
-        Some(script_on(
-            submission.definition,
-            submission.job.host.as_deref()?,
-            script,
-        ))
+        Some(script_on(submission.definition, submission.job.host.as_deref()?, script))
     }
 
     fn list(
@@ -77,10 +69,8 @@ impl Handler for Hosts {
         // The `[m]` keeps `grep` from matching its own command line. The final `end` shows that the
         // output is complete.
         let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
-        let script = format!(
-            "grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n",
-            quote(&pattern)
-        );
+        let script =
+            format!("grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n", quote(&pattern));
         let hosts = definition.system.hosts().unwrap_or_default();
         let list_host = |host: &str| ListCommand {
             line: script_on(definition, host, script.clone()),
@@ -244,10 +234,7 @@ mod tests {
             let submission = JobSubmission {
                 definition: &definition,
                 job: &Job::new(0, JobRequest::default(), None),
-                files: &JobFiles {
-                    name: definition.job_name(number),
-                    ..JobFiles::default()
-                },
+                files: &JobFiles { name: definition.job_name(number), ..JobFiles::default() },
                 script: "",
                 identity: "",
                 excluded: &[],
@@ -261,12 +248,8 @@ mod tests {
             assert!(status.expect("the shell starts").success());
         }
 
-        let exists = |number: &u64| {
-            pools
-                .join(definition.job_name(*number))
-                .join("identity")
-                .exists()
-        };
+        let exists =
+            |number: &u64| pools.join(definition.job_name(*number)).join("identity").exists();
         assert_eq!((1..=25).filter(exists).count(), 25);
         assert_eq!((26..50).filter(exists).count(), ENDED_MAX);
     }

@@ -117,10 +117,8 @@ impl Handler for HtCondor {
     /// Determines which resources the user's submit options already fix. The pool does not request
     /// these resources itself.
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        let (cores, gpus) = (
-            user_setting(definition, "requestcpus"),
-            user_setting(definition, "requestgpus"),
-        );
+        let (cores, gpus) =
+            (user_setting(definition, "requestcpus"), user_setting(definition, "requestgpus"));
         JobShape {
             fixes_cores: cores.is_some(),
             fixes_memory: user_setting(definition, "requestmemory").is_some(),
@@ -147,11 +145,7 @@ impl Handler for HtCondor {
         let list =
             user_setting(definition, "environment").or_else(|| user_setting(definition, "env"));
         let entries = list.unwrap_or_default().split([' ', ';', '"', '\'']);
-        Some(
-            entries
-                .filter_map(|entry| Some(entry.split_once('=')?.0))
-                .collect(),
-        )
+        Some(entries.filter_map(|entry| Some(entry.split_once('=')?.0)).collect())
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
@@ -168,18 +162,12 @@ impl Handler for HtCondor {
     }
 
     fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
-        let id = job
-            .id
-            .as_deref()
-            .filter(|_| job.live.is_listed && !job.is_queued())?;
+        let id = job.id.as_deref().filter(|_| job.live.is_listed && !job.is_queued())?;
         Some(tail(definition, id))
     }
 
     fn accounting(&self, definition: &Definition, job: &Job) -> Option<CommandLine> {
-        Some(history(
-            definition,
-            job.id.as_deref().filter(|_| !job.live.is_listed)?,
-        ))
+        Some(history(definition, job.id.as_deref().filter(|_| !job.live.is_listed)?))
     }
 
     fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
@@ -198,10 +186,7 @@ impl Handler for HtCondor {
 /// Returns the value of the user's `NAME=VALUE` option. `name` is in lower case and has no
 /// underscores, because HTCondor accepts both `request_cpus` and `RequestCpus`.
 fn user_setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
-    let mut settings = definition
-        .options
-        .iter()
-        .filter_map(|option| option.split_once('='));
+    let mut settings = definition.options.iter().filter_map(|option| option.split_once('='));
     let (_, value) =
         settings.rfind(|(key, _)| key.trim().replace('_', "").eq_ignore_ascii_case(name))?;
     Some(value.trim())
@@ -238,10 +223,7 @@ fn submit_description(submission: &JobSubmission<'_>) -> String {
     if !submission.excluded.is_empty() {
         // Excluding `node7` matches `node7` and `node7.example.org`, but not `node70`.
         let names = submission.excluded.join("|").replace('.', "[.]");
-        let _written = writeln!(
-            text,
-            "requirements = !regexp(\"^({names})([.]|$)\", Machine)"
-        );
+        let _written = writeln!(text, "requirements = !regexp(\"^({names})([.]|$)\", Machine)");
     }
     text + "queue\n"
 }
@@ -275,11 +257,8 @@ fn scheduler_command(program: &str, definition: &Definition) -> CommandLine {
         ("-addr", &["-addr"]),
     ] {
         let value = definition.option_values(names).last();
-        line.words.extend(
-            value
-                .into_iter()
-                .flat_map(|value| [option.to_owned(), value.to_owned()]),
-        );
+        line.words
+            .extend(value.into_iter().flat_map(|value| [option.to_owned(), value.to_owned()]));
     }
     line
 }
@@ -296,11 +275,7 @@ fn history(definition: &Definition, id: &str) -> CommandLine {
 /// job ends.
 fn tail(definition: &Definition, id: &str) -> CommandLine {
     let mut line = scheduler_command("condor_tail", definition);
-    (line.words).extend([
-        "-maxbytes".to_owned(),
-        "16384".to_owned(),
-        format!("{id}.0"),
-    ]);
+    (line.words).extend(["-maxbytes".to_owned(), "16384".to_owned(), format!("{id}.0")]);
     line
 }
 

@@ -4,10 +4,7 @@
 /// The per-node resources that are fixed by the user's submit options or by the host. A pool
 /// requests only the resources that are not fixed.
 #[derive(Clone, Copy, Debug, Default)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each resource is fixed separately"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "each resource is fixed separately")]
 pub struct JobShape {
     pub(crate) fixes_cores: bool,
     pub(crate) fixes_memory: bool,

@@ -61,9 +61,7 @@ impl Definition {
         let has_cores = self.cores_milli.is_some()
             || self.has_nodes_of_options
             || self.pbs_resource("ncpus=").is_some()
-            || self
-                .requested_chunks()
-                .is_some_and(|chunks| chunks.cores.is_some());
+            || self.requested_chunks().is_some_and(|chunks| chunks.cores.is_some());
         self.nodes.is_some() && !has_cores
     }
 
@@ -77,9 +75,7 @@ impl Definition {
             } else {
                 // Skip leading short flags that take no value, such as the `H` in `-Ha`.
                 let flags = arg.strip_prefix('-').unwrap_or_default();
-                flags
-                    .trim_start_matches(['H', 'O', 's', 'v'])
-                    .starts_with(&name[1..])
+                flags.trim_start_matches(['H', 'O', 's', 'v']).starts_with(&name[1..])
             }
         };
         self.system == BatchSystem::Slurm && self.options.iter().any(is_match)
@@ -93,14 +89,12 @@ impl Definition {
             .option_values(&["-N", "--nodes"])
             .any(|nodes| self.nodes.is_some() || !matches!(nodes, "1" | "1-1"))
         {
-            return Err(
-                "only one node of such a job would get a worker: put --nodes before `--`"
-                    .to_owned(),
-            );
+            return Err("only one node of such a job would get a worker: put --nodes before `--`"
+                .to_owned());
         }
         if super::slurm::given_clusters(self).contains(&"all") {
             return Err(
-                "name the clusters instead of `all`, so that the pool finds its jobs".to_owned(),
+                "name the clusters instead of `all`, so that the pool finds its jobs".to_owned()
             );
         }
         Ok(())
@@ -115,19 +109,14 @@ impl Definition {
 
     /// Returns whether any `-l` resource list contains one of `keywords`.
     pub(super) fn lists_resource(&self, keywords: &[&str]) -> bool {
-        self.option_values(&["-l"]).any(|list| {
-            keywords
-                .iter()
-                .any(|keyword| list.to_lowercase().contains(keyword))
-        })
+        self.option_values(&["-l"])
+            .any(|list| keywords.iter().any(|keyword| list.to_lowercase().contains(keyword)))
     }
 
     /// Returns the variables that `qsub -v NAME=VALUE,NAME` exports.
     pub(super) fn qsub_variables(&self) -> Vec<&str> {
         let entries = self.option_values(&["-v"]).flat_map(|list| list.split(','));
-        entries
-            .filter_map(|entry| entry.trim().split('=').next())
-            .collect()
+        entries.filter_map(|entry| entry.trim().split('=').next()).collect()
     }
 
     /// Returns whether the submit options include any of `names`.
@@ -139,15 +128,12 @@ impl Definition {
     /// and PBS, `-nV`.
     pub(super) fn option_values<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
         let allows_joined_value = self.system.has_joined_options();
-        self.options
-            .iter()
-            .enumerate()
-            .filter_map(move |(index, arg)| {
-                names.iter().find_map(|name| match arg.strip_prefix(name)? {
-                    "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
-                    rest if name.starts_with("--") => rest.strip_prefix('='),
-                    rest => allows_joined_value.then_some(rest),
-                })
+        self.options.iter().enumerate().filter_map(move |(index, arg)| {
+            names.iter().find_map(|name| match arg.strip_prefix(name)? {
+                "" => Some(self.options.get(index + 1).map_or("", String::as_str)),
+                rest if name.starts_with("--") => rest.strip_prefix('='),
+                rest => allows_joined_value.then_some(rest),
             })
+        })
     }
 }

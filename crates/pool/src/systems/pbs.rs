@@ -79,10 +79,8 @@ impl Handler for Pbs {
         let stdout = format!("\n{}", stdout.replace("\n\t", ""));
         let parse_job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);
-            let (state_code, comment) = (
-                attribute("job_state")?,
-                attribute("comment").unwrap_or_default(),
-            );
+            let (state_code, comment) =
+                (attribute("job_state")?, attribute("comment").unwrap_or_default());
             let (state, label) = match state_code {
                 "Q" if comment.starts_with("Can Never Run") => (ListedState::Stuck, "queued"),
                 "Q" | "W" | "T" | "M" => (ListedState::Waiting, "queued"),
@@ -104,11 +102,7 @@ impl Handler for Pbs {
                 },
             })
         };
-        Ok(stdout
-            .split("\nJob Id:")
-            .skip(1)
-            .filter_map(parse_job)
-            .collect())
+        Ok(stdout.split("\nJob Id:").skip(1).filter_map(parse_job).collect())
     }
 
     /// Stops a busy single-node job with SIGURG, which only the worker handles. `qdel` would send
@@ -129,21 +123,12 @@ impl Handler for Pbs {
                 && job.connected_ms.is_some()
                 && job.live.idle_since_ms.is_none()
         });
-        let signal = [
-            "sh",
-            "-c",
-            r#"qsig -s SIGURG "$@" || exec qdel "$@""#,
-            "qsig",
-        ];
+        let signal = ["sh", "-c", r#"qsig -s SIGURG "$@" || exec qdel "$@""#, "qsig"];
         let groups = [(&signal[..], busy), (&["qdel"], others)].into_iter();
         groups
             .filter(|(_, jobs)| !jobs.is_empty())
             .map(|(args, jobs)| {
-                CommandLine::new(
-                    args.iter()
-                        .map(|arg| (*arg).to_owned())
-                        .chain(job_ids(&jobs)),
-                )
+                CommandLine::new(args.iter().map(|arg| (*arg).to_owned()).chain(job_ids(&jobs)))
             })
             .collect()
     }
@@ -206,12 +191,9 @@ impl Handler for Pbs {
     /// In a multi-node job, removes the marker file that tells `pbsdsh_on_each_node.sh` that this
     /// node's worker still runs.
     fn script_end(&self, definition: &Definition, files: &JobFiles) -> Option<String> {
-        definition.nodes.map(|_| {
-            format!(
-                "rm -f {}/node.\"$PBS_NODENUM\"/running",
-                quote(&files.directory)
-            )
-        })
+        definition
+            .nodes
+            .map(|_| format!("rm -f {}/node.\"$PBS_NODENUM\"/running", quote(&files.directory)))
     }
 
     fn node_variable(&self) -> Option<&'static str> {
@@ -234,25 +216,18 @@ impl Handler for Pbs {
 fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     // `-r n` keeps PBS from rerunning the job, and `-j oe` merges stderr into stdout.
     let output = submission.path("pbs-output");
-    let mut line = CommandLine::new([
-        "qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output,
-    ]);
+    let mut line =
+        CommandLine::new(["qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output]);
     let time = submission
         .time_limit_seconds()
         .map(|s| format!("walltime={:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60));
     for resource in size_resources(submission).into_iter().chain(time) {
         line.words.extend(["-l".to_owned(), resource]);
     }
-    line.words
-        .extend(submission.definition.options.iter().cloned());
-    line.words
-        .extend(extra_args.iter().map(|arg| (*arg).to_owned()));
+    line.words.extend(submission.definition.options.iter().cloned());
+    line.words.extend(extra_args.iter().map(|arg| (*arg).to_owned()));
     // The last `-N` wins, so this overrides any job name in the user's options.
-    line.words.extend([
-        "-N".to_owned(),
-        submission.files.name.clone(),
-        submission.path("script"),
-    ]);
+    line.words.extend(["-N".to_owned(), submission.files.name.clone(), submission.path("script")]);
     line
 }
 
@@ -262,25 +237,16 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     // State the node size explicitly, because a chunk (a per-node request) without a size may get
     // one core and 256 MB, even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
-    let node_memory = if definition.no_memory {
-        0
-    } else {
-        node.memory_bytes >> 20
-    };
+    let node_memory = if definition.no_memory { 0 } else { node.memory_bytes >> 20 };
     // The name, amount per node and unit of each resource.
     let amounts = [
-        (
-            "ncpus=",
-            u64::from(requested.cores_milli.max(node.cores_milli) / 1_000),
-            "",
-        ),
+        ("ncpus=", u64::from(requested.cores_milli.max(node.cores_milli) / 1_000), ""),
         ("mem=", submission.memory_mib().unwrap_or(node_memory), "mb"),
         ("ngpus=", requested.gpus.into(), ""),
     ];
     let is_given = |name: &str| definition.pbs_resource(name).is_some();
-    let unspecified = amounts
-        .into_iter()
-        .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
+    let unspecified =
+        amounts.into_iter().filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
     if definition.requested_chunks().is_none() {
         // PBS refuses `select` if the user's options request a resource such as `mem=` for the
@@ -294,11 +260,7 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
         resources.push(format!("select={nodes}{}", String::from_iter(chunk)));
     }
     if definition.nodes.is_some() && !is_given("place=") && !is_given("nodes=") {
-        let sharing = if definition.has_whole_nodes() {
-            ":excl"
-        } else {
-            ""
-        };
+        let sharing = if definition.has_whole_nodes() { ":excl" } else { "" };
         resources.push(format!("place=scatter{sharing}"));
     }
     resources
@@ -317,10 +279,7 @@ fn job_id(line: &str) -> Option<JobId> {
 /// filter by user, so `qselect` picks the jobs. Exit statuses 35 and 153 are ignored: they mean
 /// that a job ended between the two commands, and the other jobs are still printed.
 fn list(definition: &Definition) -> CommandLine {
-    let server = definition
-        .option_values(&["-q"])
-        .last()
-        .and_then(|queue| queue.split_once('@'));
+    let server = definition.option_values(&["-q"]).last().and_then(|queue| queue.split_once('@'));
     let server = server.map(|(_, server)| format!("@{server}"));
     let script = r#"command -v qselect > /dev/null || exec qstat -f "$@"
 jobs=$(qselect -u "$(id -un)" ${1:+-q "$1"}) || exit

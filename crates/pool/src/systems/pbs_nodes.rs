@@ -25,23 +25,13 @@ impl Chunks {
     fn parse(statement: &str) -> Chunks {
         let count = |chunk: &str| chunk.split(':').next()?.parse::<u32>().ok();
         let amount = |chunk: &str, names: [&str; 2]| {
-            names
-                .iter()
-                .find_map(|name| chunk_value(chunk, name))?
-                .parse::<u32>()
-                .ok()
+            names.iter().find_map(|name| chunk_value(chunk, name))?.parse::<u32>().ok()
         };
         let chunks = || statement.trim_matches(['"', '\'']).split('+');
         Chunks {
             count: (chunks().map(|chunk| count(chunk).unwrap_or(1))).fold(0, u32::saturating_add),
-            cores: chunks()
-                .map(|chunk| amount(chunk, ["ncpus", "ppn"]))
-                .min()
-                .flatten(),
-            gpus: chunks()
-                .map(|chunk| amount(chunk, ["ngpus", "gpus"]))
-                .min()
-                .flatten(),
+            cores: chunks().map(|chunk| amount(chunk, ["ncpus", "ppn"])).min().flatten(),
+            gpus: chunks().map(|chunk| amount(chunk, ["ngpus", "gpus"])).min().flatten(),
         }
     }
 }

@@ -30,22 +30,16 @@ impl HostAllocation {
         // Join wrapped lines: a long value continues on the next line after a tab.
         let stdout = stdout.replace("\n\t", "");
         let number = job.split('.').next();
-        let record = stdout
-            .split("Job Id: ")
-            .find(|record| record.split(['.', '\n']).next() == number)?;
+        let record =
+            stdout.split("Job Id: ").find(|record| record.split(['.', '\n']).next() == number)?;
         // `exec_host` and `exec_vnode` both have one entry for each chunk, for example
         // `n1/0*2+n2/0` and `(n1:ncpus=2)+(n2:ncpus=1)`.
-        let hosts = attribute(record, "exec_host")?
-            .split('+')
-            .filter_map(|chunk| chunk.split_once('/'));
-        let mut chunks = attribute(record, "exec_vnode")
-            .unwrap_or_default()
-            .split(")+(");
+        let hosts =
+            attribute(record, "exec_host")?.split('+').filter_map(|chunk| chunk.split_once('/'));
+        let mut chunks = attribute(record, "exec_vnode").unwrap_or_default().split(")+(");
         let mut seen = BTreeSet::new();
-        let (this_host, _) = hosts
-            .clone()
-            .filter(|(host, _)| seen.insert(*host))
-            .nth(host_index)?;
+        let (this_host, _) =
+            hosts.clone().filter(|(host, _)| seen.insert(*host)).nth(host_index)?;
         let placement = attribute(record, "Resource_List.place").unwrap_or_default();
         let time = |name| parse_span(attribute(record, name)?).ok();
         let mut allocation = HostAllocation {
@@ -72,18 +66,12 @@ impl HostAllocation {
     /// enforces it as a limit.
     pub fn add_exclusive_nodes(&mut self, stdout: &str) {
         let is_held_exclusively = |record: &&str| {
-            record
-                .split_whitespace()
-                .next()
-                .is_some_and(|name| self.vnodes.contains(name))
+            record.split_whitespace().next().is_some_and(|name| self.vnodes.contains(name))
                 && (self.is_exclusive
                     || attribute(record, "state")
                         .is_some_and(|state| state.contains("job-exclusive")))
         };
-        let sizes = stdout
-            .split("\n\n")
-            .filter(is_held_exclusively)
-            .map(node_size);
+        let sizes = stdout.split("\n\n").filter(is_held_exclusively).map(node_size);
         let total = sizes.fold(Resources::default(), |sum, size| sum.plus(&size));
         self.size.cores_milli = self.size.cores_milli.max(total.cores_milli);
         self.size.gpus = self.size.gpus.max(total.gpus);
@@ -98,14 +86,11 @@ impl HostAllocation {
         if chunk.is_empty() {
             // Torque has no `exec_vnode`, so take the core count from `exec_host`.
             let cores = slots.split_once('*').map_or("1", |(_, cores)| cores);
-            self.size = self
-                .size
-                .plus(&read_size(|name| (name == "ncpus").then_some(cores)));
+            self.size = self.size.plus(&read_size(|name| (name == "ncpus").then_some(cores)));
             return;
         }
         for part in chunk.split('+') {
-            self.vnodes
-                .extend(part.split(':').next().map(str::to_owned));
+            self.vnodes.extend(part.split(':').next().map(str::to_owned));
             self.size = self.size.plus(&read_size(|name| chunk_value(part, name)));
         }
     }
@@ -118,16 +103,12 @@ pub(super) fn node_size(record: &str) -> Resources {
 
 /// Returns the value of a line `NAME = VALUE`.
 pub(super) fn attribute<'a>(record: &'a str, name: &str) -> Option<&'a str> {
-    record
-        .lines()
-        .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
+    record.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
 }
 
 /// Returns the value of the resource `name` in a chunk such as `2:ncpus=4:mem=1gb`.
 pub(super) fn chunk_value<'a>(chunk: &'a str, name: &str) -> Option<&'a str> {
-    chunk
-        .split(':')
-        .find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+    chunk.split(':').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Returns the `mpiprocs` of each chunk of a job.
@@ -135,20 +116,13 @@ fn chunk_ranks(record: &str) -> impl Iterator<Item = u32> {
     let statement = attribute(record, "Resource_List.select").unwrap_or_default();
     statement.split('+').flat_map(|chunks| {
         let ranks = chunk_value(chunks, "mpiprocs").and_then(|ranks| ranks.parse().ok());
-        let count = chunks
-            .split(':')
-            .next()
-            .and_then(|count| count.parse().ok());
+        let count = chunks.split(':').next().and_then(|count| count.parse().ok());
         std::iter::repeat_n(ranks.unwrap_or(1), count.unwrap_or(1))
     })
 }
 
 fn read_size<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Resources {
-    let count = |name| {
-        value_of(name)
-            .and_then(|text| text.parse::<u32>().ok())
-            .unwrap_or(0)
-    };
+    let count = |name| value_of(name).and_then(|text| text.parse::<u32>().ok()).unwrap_or(0);
     Resources {
         cores_milli: count("ncpus").saturating_mul(1_000),
         gpus: count("ngpus"),
@@ -159,11 +133,7 @@ fn read_size<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Resources {
 
 fn parse_bytes(text: &str) -> Option<u64> {
     let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit());
-    let power = ["b", "kb", "mb", "gb", "tb"]
-        .iter()
-        .position(|known| unit.eq_ignore_ascii_case(known))?;
-    text.strip_suffix(unit)?
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(1 << (10 * power))
+    let power =
+        ["b", "kb", "mb", "gb", "tb"].iter().position(|known| unit.eq_ignore_ascii_case(known))?;
+    text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

@@ -55,11 +55,7 @@ impl Handler for Slurm {
     ) -> Vec<ListCommand> {
         let configured = given_clusters(definition);
         let mut clusters: BTreeSet<Option<&str>> = configured.iter().copied().map(Some).collect();
-        clusters.extend(
-            jobs.values()
-                .filter_map(|job| job.cluster.as_deref())
-                .map(Some),
-        );
+        clusters.extend(jobs.values().filter_map(|job| job.cluster.as_deref()).map(Some));
         // `None` stands for the local cluster.
         if configured.is_empty()
             && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none()))
@@ -69,17 +65,9 @@ impl Handler for Slurm {
         let list_cluster = |cluster: Option<&str>| {
             // Without `--all`, jobs in hidden partitions are left out.
             let mut line = CommandLine::new(["squeue", "--all", "--noheader", "--states=all"]);
-            line.words.extend([
-                format!("--user={user}"),
-                "--format=%A|%T|%j|%r|%C|%M".to_owned(),
-            ]);
-            line.words
-                .extend(cluster.map(|name| format!("--clusters={name}")));
-            ListCommand {
-                line,
-                host: None,
-                cluster: cluster.map(str::to_owned),
-            }
+            line.words.extend([format!("--user={user}"), "--format=%A|%T|%j|%r|%C|%M".to_owned()]);
+            line.words.extend(cluster.map(|name| format!("--clusters={name}")));
+            ListCommand { line, host: None, cluster: cluster.map(str::to_owned) }
         };
         clusters.into_iter().map(list_cluster).collect()
     }
@@ -119,43 +107,26 @@ impl Handler for Slurm {
         jobs: &[(String, &Job)],
         at_once: bool,
     ) -> Vec<CommandLine> {
-        jobs.iter()
-            .filter_map(|(_, job)| cancel(definition, job, at_once))
-            .collect()
+        jobs.iter().filter_map(|(_, job)| cancel(definition, job, at_once)).collect()
     }
 
     fn nodes(&self, definition: &Definition) -> Option<CommandLine> {
         let mut line = CommandLine::new(["sinfo", "--noheader", "--Node", "--format=%N"]);
-        line.words.extend(
-            given_clusters(definition)
-                .first()
-                .map(|name| format!("--clusters={name}")),
-        );
+        line.words
+            .extend(given_clusters(definition).first().map(|name| format!("--clusters={name}")));
         Some(line)
     }
 
     /// Determines which resources the user's `sbatch` options already fix. `ranks` is the number of
     /// Slurm tasks (processes) on each node.
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        let (size, nodes) = (
-            SlurmSize::parse(&definition.options),
-            definition.workers_per_job(),
-        );
+        let (size, nodes) = (SlurmSize::parse(&definition.options), definition.workers_per_job());
         let (ranks, gpus) = (size.tasks_on_node(nodes), size.gpus_on_node(nodes));
-        let cores = size
-            .cpus_of_task(nodes)
-            .map(|cpus| cpus.saturating_mul(ranks.unwrap_or(1)));
+        let cores = size.cpus_of_task(nodes).map(|cpus| cpus.saturating_mul(ranks.unwrap_or(1)));
         JobShape {
             fixes_cores: size.cpus_per_task.or(size.cpus_per_gpu).is_some()
-                || definition
-                    .options
-                    .iter()
-                    .any(|option| option == "--exclusive"),
-            fixes_memory: size
-                .mem_mib
-                .or(size.mem_per_cpu_mib)
-                .or(size.mem_per_gpu_mib)
-                .is_some(),
+                || definition.options.iter().any(|option| option == "--exclusive"),
+            fixes_memory: size.mem_mib.or(size.mem_per_cpu_mib).or(size.mem_per_gpu_mib).is_some(),
             fixes_gpus: gpus.is_some(),
             fixes_time: definition.has_option(&["-t", "--time"]),
             cores: cores.or(ranks).max(size.mincpus),
@@ -205,18 +176,14 @@ impl Handler for Slurm {
 
     fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
         // Skip a completed job, because the listing has already shown its final state.
-        let id = job
-            .id
-            .as_deref()
-            .filter(|_| !job.reason.starts_with("completed"))?;
+        let id = job.id.as_deref().filter(|_| !job.reason.starts_with("completed"))?;
         // Pass `--duplicates`, because a requeued job has one record for each run.
         let mut line = CommandLine::new(
             "sacct --noheader --parsable2 --allocations --duplicates --format=State --jobs"
                 .split(' ')
                 .chain([id]),
         );
-        line.words
-            .extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
+        line.words.extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
         Some(line)
     }
 
@@ -241,11 +208,7 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         "--open-mode=append".to_owned(),
     ];
     args.extend(size_options(submission));
-    args.extend(
-        submission
-            .time_limit_minutes()
-            .map(|time| format!("--time={time}")),
-    );
+    args.extend(submission.time_limit_minutes().map(|time| format!("--time={time}")));
     if !submission.excluded.is_empty() && !definition.has_option(&["--exclude", "-x"]) {
         args.push(format!("--exclude={}", submission.excluded.join(",")));
     }
@@ -261,20 +224,12 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 /// Returns options for the resources that the user's options do not specify.
 fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
     let (definition, requested) = (submission.definition, &submission.job.shape);
-    let (user_shape, size) = (
-        Slurm.job_shape(definition),
-        SlurmSize::parse(&definition.options),
-    );
+    let (user_shape, size) = (Slurm.job_shape(definition), SlurmSize::parse(&definition.options));
     // Always give a node count, because Slurm could otherwise spread the cores over nodes that have
     // no worker.
     let mut args = vec![format!("--nodes={}", definition.workers_per_job())];
     if user_shape.ranks.or(size.ntasks_per_gpu).is_none() {
-        args.push(
-            definition
-                .nodes
-                .map_or("--ntasks=1", |_| "--ntasks-per-node=1")
-                .to_owned(),
-        );
+        args.push(definition.nodes.map_or("--ntasks=1", |_| "--ntasks-per-node=1").to_owned());
     }
     // Keep a multi-node job running when one node fails.
     args.extend(definition.nodes.map(|_| "--no-kill".to_owned()));
@@ -286,19 +241,13 @@ fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
     }
     if !definition.no_memory && !user_shape.fixes_memory {
         // Zero requests all the memory of a node.
-        let memory = submission
-            .memory_mib()
-            .or(definition.has_whole_nodes().then_some(0));
+        let memory = submission.memory_mib().or(definition.has_whole_nodes().then_some(0));
         args.extend(memory.map(|memory| format!("--mem={memory}M")));
     }
     if requested.gpus > 0 && !user_shape.fixes_gpus {
         // Avoid `--gres` if the user passes it too, because the user's value would replace the
         // pool's.
-        let option = if size.gres.is_empty() {
-            "--gres=gpu:"
-        } else {
-            "--gpus-per-node="
-        };
+        let option = if size.gres.is_empty() { "--gres=gpu:" } else { "--gpus-per-node=" };
         args.push(format!("{option}{}", requested.gpus));
     }
     args
@@ -308,31 +257,20 @@ fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
 /// wrapper drops `--parsable`.
 fn job_id(line: &str) -> Option<JobId> {
     let rest = line.strip_prefix("Submitted batch job ").unwrap_or(line);
-    let parts = rest
-        .split_once(';')
-        .or_else(|| rest.split_once(" on cluster "));
+    let parts = rest.split_once(';').or_else(|| rest.split_once(" on cluster "));
     let (number, cluster) = parts.map_or((rest, None), |(number, cluster)| (number, Some(cluster)));
-    (is_number(number) && cluster.is_none_or(muster_proto::peer::is_name)).then(|| JobId {
-        number: number.to_owned(),
-        cluster: cluster.map(str::to_owned),
-    })
+    (is_number(number) && cluster.is_none_or(muster_proto::peer::is_name))
+        .then(|| JobId { number: number.to_owned(), cluster: cluster.map(str::to_owned) })
 }
 
 /// Returns the clusters selected by the user's options or environment. An empty list means the
 /// local cluster.
 pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
     let variable = |name: &str| definition.environment.get(name).map(String::as_str);
-    let configured = definition
-        .option_values(&["-M", "--clusters", "--cluster"])
-        .last();
-    let configured = configured
-        .or_else(|| variable("SBATCH_CLUSTERS"))
-        .or_else(|| variable("SLURM_CLUSTERS"));
-    configured
-        .unwrap_or_default()
-        .split(',')
-        .filter(|name| !name.is_empty())
-        .collect()
+    let configured = definition.option_values(&["-M", "--clusters", "--cluster"]).last();
+    let configured =
+        configured.or_else(|| variable("SBATCH_CLUSTERS")).or_else(|| variable("SLURM_CLUSTERS"));
+    configured.unwrap_or_default().split(',').filter(|name| !name.is_empty()).collect()
 }
 
 /// Parses a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
@@ -362,16 +300,13 @@ fn parse_state(state: &str, reason: &str) -> ListedState {
 /// id, in case another job has reused the id.
 fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
     let mut line = CommandLine::new(["scancel"]);
-    line.words
-        .extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
-    line.words
-        .extend(job.listed_name.iter().map(|name| format!("--name={name}")));
+    line.words.extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
+    line.words.extend(job.listed_name.iter().map(|name| format!("--name={name}")));
     if !at_once && job.connected_ms.is_some() {
         // The signal must reach the workers. In a single-node job, the worker runs in the batch
         // script, which `--batch` selects. In a multi-node job, the workers run under `srun`, which
         // `scancel` signals by default.
-        line.words
-            .extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
+        line.words.extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
         line.words.push("--signal=TERM".to_owned());
     }
     line.words.push(job.id.clone()?);
@@ -390,13 +325,8 @@ const ENDED_STATES: [&str; 10] = [
     "DEADLINE",
     "REVOKED",
 ];
-const WAITING_STATES: [&str; 5] = [
-    "PENDING",
-    "REQUEUE",
-    "RESV_DEL_HOLD",
-    "EXPEDITING",
-    "SPECIAL_EXIT",
-];
+const WAITING_STATES: [&str; 5] =
+    ["PENDING", "REQUEUE", "RESV_DEL_HOLD", "EXPEDITING", "SPECIAL_EXIT"];
 /// Pending reasons which mean that a job exceeds a per-job limit and will never start.
 const NEVER_START_REASONS: [&str; 4] = [
     "PartitionTimeLimit",

@@ -49,17 +49,9 @@ impl SlurmSize {
 
     /// Returns the number of Slurm tasks on each of `nodes` nodes.
     pub fn tasks_on_node(&self, nodes: u32) -> Option<u32> {
-        let from_gpus = || {
-            Some(
-                self.ntasks_per_gpu?
-                    .saturating_mul(self.explicit_gpus(nodes)?),
-            )
-        };
+        let from_gpus = || Some(self.ntasks_per_gpu?.saturating_mul(self.explicit_gpus(nodes)?));
         let from_total = self.ntasks.map(|tasks| tasks / nodes);
-        from_total
-            .or(self.ntasks_per_node)
-            .or_else(from_gpus)
-            .map(|tasks| tasks.max(1))
+        from_total.or(self.ntasks_per_node).or_else(from_gpus).map(|tasks| tasks.max(1))
     }
 
     /// Returns the number of CPUs per Slurm task.
@@ -73,30 +65,22 @@ impl SlurmSize {
     /// Returns the number of GPUs on each of `nodes` nodes.
     pub fn gpus_on_node(&self, nodes: u32) -> Option<u32> {
         self.explicit_gpus(nodes).or_else(|| {
-            Some(
-                self.gpus_per_task?
-                    .saturating_mul(self.tasks_on_node(nodes).unwrap_or(1)),
-            )
+            Some(self.gpus_per_task?.saturating_mul(self.tasks_on_node(nodes).unwrap_or(1)))
         })
     }
 
     /// Returns whether `--gres` names a resource other than GPUs.
     pub fn has_other_gres(&self) -> bool {
-        self.gres
-            .iter()
-            .any(|entry| entry != "none" && !is_gpu(entry))
+        self.gres.iter().any(|entry| entry != "none" && !is_gpu(entry))
     }
 
     /// Returns the GPUs per node from `--gpus-per-node`, `--gpus` or `--gres`, none of which depend
     /// on the task count.
     fn explicit_gpus(&self, nodes: u32) -> Option<u32> {
         let from_gres = self.gres.iter().filter(|entry| is_gpu(entry));
-        let from_gres = from_gres
-            .map(|entry| parse_gpus(entry).unwrap_or(1))
-            .reduce(u32::saturating_add);
-        self.gpus_per_node
-            .or(self.gpus.map(|gpus| gpus.div_ceil(nodes)))
-            .or(from_gres)
+        let from_gres =
+            from_gres.map(|entry| parse_gpus(entry).unwrap_or(1)).reduce(u32::saturating_add);
+        self.gpus_per_node.or(self.gpus.map(|gpus| gpus.div_ceil(nodes))).or(from_gres)
     }
 
     /// All options that determine the size.
@@ -191,9 +175,8 @@ impl SlurmSize {
 fn find_option(argument: &str) -> Option<(SizeOption, Option<&str>)> {
     let mut options = SlurmSize::OPTIONS.iter();
     if let Some(long) = argument.strip_prefix("--") {
-        let (name, value) = long
-            .split_once('=')
-            .map_or((long, None), |(name, value)| (name, Some(value)));
+        let (name, value) =
+            long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
         // An exact match is found first, because `OPTIONS` lists `mem` before `mem-per-cpu`, and so
         // on.
         let option =
@@ -201,9 +184,7 @@ fn find_option(argument: &str) -> Option<(SizeOption, Option<&str>)> {
         return Some((*option, value));
     }
     // Skip leading short flags that take no value.
-    let letters = argument
-        .strip_prefix('-')?
-        .trim_start_matches(['H', 'O', 's', 'v']);
+    let letters = argument.strip_prefix('-')?.trim_start_matches(['H', 'O', 's', 'v']);
     options.find_map(|option| {
         let value = letters.strip_prefix(option.short?)?;
         Some((*option, (!value.is_empty()).then_some(value)))
@@ -227,11 +208,7 @@ fn parse_count(text: &str) -> Result<u32, &'static str> {
 }
 
 fn parse_gpus(text: &str) -> Result<u32, &'static str> {
-    text.rsplit(':')
-        .next()
-        .unwrap_or(text)
-        .parse()
-        .or(Err("use [TYPE:]COUNT"))
+    text.rsplit(':').next().unwrap_or(text).parse().or(Err("use [TYPE:]COUNT"))
 }
 
 fn parse_mebibytes(text: &str) -> Result<u64, &'static str> {

@@ -24,22 +24,15 @@ impl Handler for Templates {
 
     fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
         let minutes = submission.time_limit_minutes().unwrap_or(DEFAULT_MINUTES);
-        let options: Vec<String> = submission
-            .definition
-            .options
-            .iter()
-            .map(|option| quote(option))
-            .collect();
+        let options: Vec<String> =
+            submission.definition.options.iter().map(|option| quote(option)).collect();
         let values = [
             ("{name}", quote(&submission.files.name)),
             ("{script}", quote(&submission.path("script"))),
             ("{output}", quote(&submission.path("output"))),
             ("{cores}", submission.cores().to_string()),
             ("{gpus}", submission.job.shape.gpus.to_string()),
-            (
-                "{memory}",
-                submission.memory_mib().unwrap_or_default().to_string(),
-            ),
+            ("{memory}", submission.memory_mib().unwrap_or_default().to_string()),
             ("{minutes}", minutes.to_string()),
             ("{seconds}", (minutes * 60).to_string()),
             ("{options}", options.join(" ")),
@@ -60,10 +53,7 @@ impl Handler for Templates {
                 || text.contains(|letter: char| letter.is_ascii_digit())
         };
         let rank = |line: &&str| {
-            let is_about_job = line
-                .to_lowercase()
-                .split_whitespace()
-                .any(|word| word == "job");
+            let is_about_job = line.to_lowercase().split_whitespace().any(|word| word == "job");
             (line.split_whitespace().count() > 1, !is_about_job)
         };
         let line = stdout.trim().lines().filter(may_be_id).min_by_key(rank)?;
@@ -99,9 +89,7 @@ impl Handler for Templates {
             // Compare only the part before the first dot, because PBS's `qstat` truncates ids such
             // as `123.head.example.org`.
             let short = id.split('.').next().unwrap_or(id);
-            let lines = words
-                .iter()
-                .filter(move |(word, _)| word.split('.').next() == Some(short));
+            let lines = words.iter().filter(move |(word, _)| word.split('.').next() == Some(short));
             Vec::from_iter(lines.map(|(_, line)| *line))
         };
         let by_name = words.iter().filter_map(|(word, line)| {
@@ -124,17 +112,12 @@ impl Handler for Templates {
         // a line with only the id must be about another job.
         let was_listed_without_name =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
-        let by_id = jobs
-            .iter()
-            .filter(was_listed_without_name)
-            .filter_map(|(number, job)| {
-                let id = job.id.as_deref()?;
-                Some((*number, id.to_owned(), *lines_with(id).first()?))
-            });
-        let found: BTreeMap<u64, (String, &str)> = by_id
-            .chain(by_name)
-            .map(|(number, id, line)| (number, (id, line)))
-            .collect();
+        let by_id = jobs.iter().filter(was_listed_without_name).filter_map(|(number, job)| {
+            let id = job.id.as_deref()?;
+            Some((*number, id.to_owned(), *lines_with(id).first()?))
+        });
+        let found: BTreeMap<u64, (String, &str)> =
+            by_id.chain(by_name).map(|(number, id, line)| (number, (id, line))).collect();
         let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
             granted: None,
             name: definition.job_name(number),
@@ -153,9 +136,7 @@ impl Handler for Templates {
         _at_once: bool,
     ) -> Vec<CommandLine> {
         let [_, _, template] = commands(definition);
-        jobs.iter()
-            .map(|(name, job)| cancel(template, name, job))
-            .collect()
+        jobs.iter().map(|(name, job)| cancel(template, name, job)).collect()
     }
 
     /// The pool can choose the GPUs or the time limit only if the submit template has a placeholder
@@ -185,10 +166,7 @@ fn shell(command: &str) -> CommandLine {
 
 fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
     let id = job.id.clone().unwrap_or_default();
-    shell(&expand_template(
-        template,
-        &[("{id}", quote(&id)), ("{name}", quote(name))],
-    ))
+    shell(&expand_template(template, &[("{id}", quote(&id)), ("{name}", quote(name))]))
 }
 
 fn expand_template(template: &str, values: &[(&str, String)]) -> String {
@@ -212,12 +190,7 @@ const DEFAULT_MINUTES: u64 = 24 * 60;
 /// Returns the user's submit, list and cancel templates. Other batch systems have no templates, and
 /// get the shell command `false`, which always fails.
 fn commands(definition: &Definition) -> [&str; 3] {
-    if let BatchSystem::Command {
-        submit,
-        list,
-        cancel,
-    } = &definition.system
-    {
+    if let BatchSystem::Command { submit, list, cancel } = &definition.system {
         [submit, list, cancel]
     } else {
         ["false"; 3]

@@ -35,15 +35,11 @@ impl Value {
     /// Returns whether every field is within its size limit.
     pub fn is_within(&self) -> bool {
         match self {
-            Value::Project(Project {
-                addresses, version, ..
-            })
-            | Value::Site(SiteInfo {
-                addresses, version, ..
-            })
-            | Value::Foreman(SiteInfo {
-                addresses, version, ..
-            }) => are_valid_addresses(addresses) && version.len() <= NAME_BYTES_MAX,
+            Value::Project(Project { addresses, version, .. })
+            | Value::Site(SiteInfo { addresses, version, .. })
+            | Value::Foreman(SiteInfo { addresses, version, .. }) => {
+                are_valid_addresses(addresses) && version.len() <= NAME_BYTES_MAX
+            }
             Value::Token(grant) => grant.is_within(),
             Value::Revocation(reason) => reason.len() <= SETTING_BYTES_MAX,
             Value::Weight(_) => true,
@@ -88,13 +84,7 @@ impl CatalogCommand {
             CatalogCommand::Register { key, value, lease } => {
                 is_valid_pair(key, value) && is_valid_lease(*lease)
             }
-            CatalogCommand::Claim {
-                key,
-                value,
-                lease,
-                claim,
-                ..
-            } => {
+            CatalogCommand::Claim { key, value, lease, claim, .. } => {
                 key.kind == KeyKind::Project
                     && is_valid_pair(key, value)
                     && is_valid_lease(*lease)
@@ -134,10 +124,7 @@ impl Query {
         match self {
             Query::Get(key) => key.is_well_formed(),
             Query::List { filter, after, .. } => {
-                filter.is_within()
-                    && after
-                        .as_ref()
-                        .is_none_or(|name| name.len() <= TEXT_BYTES_MAX)
+                filter.is_within() && after.as_ref().is_none_or(|name| name.len() <= TEXT_BYTES_MAX)
             }
             Query::Status => true,
         }
@@ -161,7 +148,5 @@ fn are_valid_addresses(addresses: &[String]) -> bool {
 
 fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
+        && text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
 }

@@ -109,16 +109,9 @@ impl RenewalAttempts {
 
     /// Records a renewal attempt, and what the certificate still needs afterwards.
     pub fn note(&mut self, now_ms: u64, remaining_need: Need, trust_version: u64) {
-        let failures = if remaining_need == Need::Nothing {
-            0
-        } else {
-            self.failures.saturating_add(1)
-        };
-        *self = RenewalAttempts {
-            failures,
-            at_ms: now_ms,
-            trust: trust_version,
-        };
+        let failures =
+            if remaining_need == Need::Nothing { 0 } else { self.failures.saturating_add(1) };
+        *self = RenewalAttempts { failures, at_ms: now_ms, trust: trust_version };
     }
 }
 
@@ -164,15 +157,11 @@ mod tests {
         /// Attempts a renewal if one is due. `authority_ms` is the authority's clock, or `None` if
         /// the authority does not answer.
         fn step(&mut self, now_ms: u64, authority_ms: Option<u64>, trust_version: u64) -> Need {
-            if self
-                .attempts
-                .is_due(now_ms, self.held.need(now_ms), trust_version)
-            {
+            if self.attempts.is_due(now_ms, self.held.need(now_ms), trust_version) {
                 self.request_count += 1;
                 self.held =
                     authority_ms.map_or(self.held, |at_ms| issue_certificate(at_ms, self.life_ms));
-                self.attempts
-                    .note(now_ms, self.held.need(now_ms), trust_version);
+                self.attempts.note(now_ms, self.held.need(now_ms), trust_version);
             }
             self.held.need(now_ms)
         }
@@ -192,10 +181,7 @@ mod tests {
                 let now_ms = START_MS + elapsed_ms;
                 let need = holder.step(now_ms, (!is_down).then_some(now_ms), 0);
                 assert!(need.is_usable(), "seed {seed}, day {}", elapsed_ms / DAY_MS);
-                assert!(
-                    is_down || holder.held.ends_ms - now_ms >= 21 * DAY_MS,
-                    "seed {seed}"
-                );
+                assert!(is_down || holder.held.ends_ms - now_ms >= 21 * DAY_MS, "seed {seed}");
             }
         }
     }
@@ -210,11 +196,7 @@ mod tests {
                 let need = holder.step(START_MS + 400 * DAY_MS + second * 1_000, authority_ms, 0);
                 assert_eq!(need, Need::Recovery);
             }
-            assert!(
-                (120..130).contains(&holder.request_count),
-                "{}",
-                holder.request_count
-            );
+            assert!((120..130).contains(&holder.request_count), "{}", holder.request_count);
         }
     }
 
@@ -240,17 +222,10 @@ mod tests {
     #[test]
     fn revoked_or_foreign_key_is_replaced() {
         let need = |standing, now_ms| {
-            HeldCertificate {
-                standing,
-                ..issue_certificate(START_MS, DAY_MS)
-            }
-            .need(now_ms)
+            HeldCertificate { standing, ..issue_certificate(START_MS, DAY_MS) }.need(now_ms)
         };
         assert_eq!(need(Standing::Refused, START_MS), Need::Replacement);
         assert_eq!(need(Standing::OfOtherHost, START_MS), Need::NewKey);
-        assert_eq!(
-            need(Standing::OfOtherHost, START_MS + DAY_MS),
-            Need::Replacement
-        );
+        assert_eq!(need(Standing::OfOtherHost, START_MS + DAY_MS), Need::Replacement);
     }
 }

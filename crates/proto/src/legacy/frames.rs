@@ -24,9 +24,7 @@ pub(crate) fn has_schema(kind: FrameKind, schema: u16) -> bool {
 }
 
 fn last_schema(kind: FrameKind) -> u16 {
-    let last = LAST_SCHEMAS
-        .iter()
-        .find(|(listed_kind, _)| *listed_kind == kind);
+    let last = LAST_SCHEMAS.iter().find(|(listed_kind, _)| *listed_kind == kind);
     last.map_or(1, |(_, schema)| *schema)
 }
 
@@ -45,12 +43,7 @@ const LAST_SCHEMAS: [(FrameKind, u16); 8] = [
 /// Returns the schema of a frame that needs no conversion. The schema is 1, except for an `Explain`
 /// about several tasks, which schema 2 added.
 pub(crate) fn plain_schema(frame: &Frame) -> u16 {
-    let is_list = matches!(
-        frame,
-        Frame::Explain(Explain {
-            subject: ExplainSubject::Tasks(..)
-        })
-    );
+    let is_list = matches!(frame, Frame::Explain(Explain { subject: ExplainSubject::Tasks(..) }));
     if is_list { 2 } else { 1 }
 }
 
@@ -74,20 +67,11 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
     } else if let Frame::Assign(assign) = frame {
         encode_assign(assign, is_v1, bytes);
     } else if let Frame::Inventory(inventory) = frame {
-        let held = inventory
-            .held
-            .iter()
-            .map(|held| (held.attempt, held.resources));
-        append(
-            &(Vec::from_iter(held), inventory.last, inventory.settled),
-            bytes,
-        );
+        let held = inventory.held.iter().map(|held| (held.attempt, held.resources));
+        append(&(Vec::from_iter(held), inventory.last, inventory.settled), bytes);
     } else if let Frame::Submit(submit) = frame {
-        let mut tasks: Vec<TaskBody> = submit
-            .tasks
-            .iter()
-            .map(|body| to_legacy_body(body, is_v1))
-            .collect();
+        let mut tasks: Vec<TaskBody> =
+            submit.tasks.iter().map(|body| to_legacy_body(body, is_v1)).collect();
         let needs = submit.tasks.iter().map(crate::task::TaskBody::needs);
         let needs = needs.collect::<crate::Capabilities>() | submit.template.needs();
         if !is_v1 && needs.contains(crate::Capabilities::SNAPSHOTS) {
@@ -109,10 +93,7 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         frame.encode_payload(bytes);
         return (frame.kind(), plain_schema(frame));
     }
-    (
-        frame.kind(),
-        if is_v1 { 1 } else { last_schema(frame.kind()) },
-    )
+    (frame.kind(), if is_v1 { 1 } else { last_schema(frame.kind()) })
 }
 
 /// Decodes a payload of an earlier schema, from a peer of `version`.
@@ -124,21 +105,14 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
         decode_assign(payload)
     } else if kind == FrameKind::Inventory {
         let (held, last, settled): (Vec<_>, _, _) = read(payload)?;
-        let held = held
-            .into_iter()
-            .map(|(attempt, resources)| crate::wire::HeldAttempt {
-                attempt,
-                resources,
-                run_time: crate::Span::ZERO,
-                basis: crate::task::Basis::default(),
-            });
-        Ok(crate::wire::Inventory {
-            held: held.collect(),
-            last,
-            settled,
-            ..Default::default()
-        }
-        .into())
+        let held = held.into_iter().map(|(attempt, resources)| crate::wire::HeldAttempt {
+            attempt,
+            resources,
+            run_time: crate::Span::ZERO,
+            basis: crate::task::Basis::default(),
+        });
+        Ok(crate::wire::Inventory { held: held.collect(), last, settled, ..Default::default() }
+            .into())
     } else if kind == FrameKind::Submit {
         let (session, sequence, template, tasks): (_, _, Template, Vec<TaskBody>) = read(payload)?;
         let (template, tasks) = (template.into(), convert(tasks));
@@ -157,29 +131,17 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
         let ((master, mut reports), rest): ((_, Vec<AttemptReport>), _) = take(payload)?;
         let results = reports.iter_mut().filter_map(AttemptReport::result_mut);
         outcome::read_measurements(schema, rest, results)?;
-        Ok(Reports {
-            master,
-            reports: convert(reports),
-        }
-        .into())
+        Ok(Reports { master, reports: convert(reports) }.into())
     } else if kind == FrameKind::Outcomes {
         let ((mut outcomes, open), rest): ((Vec<Outcome>, _), _) = take(payload)?;
         let results = outcomes.iter_mut().filter_map(Outcome::result_mut);
         outcome::read_measurements(schema, rest, results)?;
-        Ok(Outcomes {
-            outcomes: convert(outcomes),
-            open,
-        }
-        .into())
+        Ok(Outcomes { outcomes: convert(outcomes), open }.into())
     } else if kind == FrameKind::Demand {
         decode_demand(schema, payload)
     } else if kind == FrameKind::Pools {
         let pools = read(payload)?;
-        Ok(crate::wire::Pools {
-            pools,
-            ..Default::default()
-        }
-        .into())
+        Ok(crate::wire::Pools { pools, ..Default::default() }.into())
     } else if kind == FrameKind::StatusReply {
         decode_status(schema, payload)
     } else {
@@ -201,11 +163,7 @@ fn read_since<'de, T: Default + serde::Deserialize<'de>>(
     schema: u16,
     rest: &'de [u8],
 ) -> Result<T, DecodeError> {
-    if schema >= since {
-        read(rest)
-    } else {
-        read::<()>(rest).map(|()| T::default())
-    }
+    if schema >= since { read(rest) } else { read::<()>(rest).map(|()| T::default()) }
 }
 
 /// Returns the replacement for a frame that version 8 lacks.
@@ -223,29 +181,13 @@ fn substitute_for_v8(frame: &Frame) -> Option<Frame> {
         return Some(crate::wire::Watch { ranges }.into());
     }
     if let Frame::Vacate(frame) = frame {
-        return Some(
-            Cancel {
-                master: frame.master,
-                attempts: frame.attempts.clone(),
-            }
-            .into(),
-        );
+        return Some(Cancel { master: frame.master, attempts: frame.attempts.clone() }.into());
     }
     if let Frame::Speculate(frame) = frame {
         // A version 8 parent permits no speculative copies, so send a no-op.
-        return Some(
-            Started {
-                master: frame.master,
-                attempts: Vec::new(),
-            }
-            .into(),
-        );
+        return Some(Started { master: frame.master, attempts: Vec::new() }.into());
     }
-    let Frame::Submitted(Submitted {
-        sequence,
-        result: Err(refusal),
-    }) = frame
-    else {
+    let Frame::Submitted(Submitted { sequence, result: Err(refusal) }) = frame else {
         return None;
     };
     let v8_refusal = match refusal {
@@ -255,42 +197,26 @@ fn substitute_for_v8(frame: &Frame) -> Option<Frame> {
         | SubmitRefusal::TooManyBytes(_)
         | SubmitRefusal::NoNumbers => SubmitRefusal::NoSpace,
     };
-    Some(
-        Submitted {
-            sequence: *sequence,
-            result: Err(v8_refusal),
-        }
-        .into(),
-    )
+    Some(Submitted { sequence: *sequence, result: Err(v8_refusal) }.into())
 }
 
 /// Returns the replacement for a frame that exists in version 8 but not in version 1.
-#[allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "the kinds of version 8 are frozen"
-)]
+#[allow(clippy::wildcard_enum_match_arm, reason = "the kinds of version 8 are frozen")]
 fn substitute_for_v1(frame: &Frame) -> Option<Frame> {
     Some(match frame {
-        Frame::Stop(Stop { master, attempts }) => Cancel {
-            master: *master,
-            attempts: attempts.clone(),
+        Frame::Stop(Stop { master, attempts }) => {
+            Cancel { master: *master, attempts: attempts.clone() }.into()
         }
-        .into(),
         Frame::CancelWaiting(CancelWaiting { ranges }) | Frame::StopTasks(StopTasks { ranges }) => {
-            CancelTasks {
-                ranges: ranges.clone(),
-            }
-            .into()
+            CancelTasks { ranges: ranges.clone() }.into()
         }
         Frame::Drains(frame) => noop_for_child(frame.master),
         Frame::MasterProcess(frame) => noop_for_child(frame.master),
         Frame::Recall(frame) => noop_for_child(frame.master),
         // An empty `Started` is a no-op for a parent.
-        Frame::TimeLeft(_) | Frame::PoolCapacity(_) | Frame::Pools(_) => Started {
-            master: MasterId(0),
-            attempts: Vec::new(),
+        Frame::TimeLeft(_) | Frame::PoolCapacity(_) | Frame::Pools(_) => {
+            Started { master: MasterId(0), attempts: Vec::new() }.into()
         }
-        .into(),
         // Version 1 has no `FindData`. Ask for the output of a nonexistent task instead, so that
         // the foreman replies "not found".
         Frame::FindData(find) => Frame::from(ReadOutput {
@@ -300,23 +226,16 @@ fn substitute_for_v1(frame: &Frame) -> Option<Frame> {
             source: OutputSource::Stdout,
             from: 0,
         }),
-        Frame::Explain(Explain {
-            subject: ExplainSubject::Tasks(first, _),
-        }) => Explain {
-            subject: ExplainSubject::Task(*first),
+        Frame::Explain(Explain { subject: ExplainSubject::Tasks(first, _) }) => {
+            Explain { subject: ExplainSubject::Task(*first) }.into()
         }
-        .into(),
         _ => return None,
     })
 }
 
 /// Returns a frame that a child treats as a no-op.
 pub(super) fn noop_for_child(master: MasterId) -> Frame {
-    Cancel {
-        master,
-        attempts: Vec::new(),
-    }
-    .into()
+    Cancel { master, attempts: Vec::new() }.into()
 }
 
 fn to_legacy_template(template: &crate::task::Template, is_v1: bool) -> Template {
@@ -339,9 +258,8 @@ type AssignedTasks = Vec<(TaskId, AttemptNo, TemplateId, TaskBody)>;
 
 fn encode_assign(assign: &Assign, is_v1: bool, bytes: &mut Vec<u8>) {
     let templates = assign.templates.iter();
-    let templates: Vec<_> = templates
-        .map(|(id, template)| (*id, to_legacy_template(template, is_v1)))
-        .collect();
+    let templates: Vec<_> =
+        templates.map(|(id, template)| (*id, to_legacy_template(template, is_v1))).collect();
     let task = |assigned: &Assigned| {
         (
             assigned.task,
@@ -379,18 +297,13 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
 fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
     let (master, epoch, templates, tasks): (_, _, Vec<(TemplateId, Template)>, AssignedTasks) =
         read(payload)?;
-    let templates = templates
-        .into_iter()
-        .map(|(id, old)| (id, old.into()))
-        .collect();
-    let tasks = tasks
-        .into_iter()
-        .map(|(task, attempt_no, template, body)| Assigned {
-            task,
-            attempt_no,
-            template,
-            body: body.into(),
-        });
+    let templates = templates.into_iter().map(|(id, old)| (id, old.into())).collect();
+    let tasks = tasks.into_iter().map(|(task, attempt_no, template, body)| Assigned {
+        task,
+        attempt_no,
+        template,
+        body: body.into(),
+    });
     Ok(Assign {
         scarce: Vec::new(),
         usage_elsewhere: Vec::new(),
@@ -429,17 +342,9 @@ fn encode_outcomes(frame: &Outcomes, is_v1: bool, bytes: &mut Vec<u8>) {
 
 fn encode_demand(demand: &Demand, is_v1: bool, bytes: &mut Vec<u8>) {
     // Omit tasks that need counted resources, because legacy workers have none.
-    let tasks = demand
-        .tasks
-        .iter()
-        .filter(|waiting| waiting.counted.is_empty());
+    let tasks = demand.tasks.iter().filter(|waiting| waiting.counted.is_empty());
     let (tasks, features): (Vec<_>, Vec<_>) = tasks
-        .map(|waiting| {
-            (
-                (waiting.resources, waiting.span, waiting.count),
-                &waiting.features,
-            )
-        })
+        .map(|waiting| ((waiting.resources, waiting.span, waiting.count), &waiting.features))
         .unzip();
     append(&tasks, bytes);
     if !is_v1 {
@@ -450,47 +355,25 @@ fn encode_demand(demand: &Demand, is_v1: bool, bytes: &mut Vec<u8>) {
 fn decode_demand(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     let (tasks, rest): (Vec<(Resources, Span, u64)>, _) = take(payload)?;
     // Schema 4 added `drained`, and schema 6 added the features of each group of tasks.
-    let (drained, rest) = if schema >= 4 {
-        take(rest)?
-    } else {
-        (Vec::new(), rest)
-    };
+    let (drained, rest) = if schema >= 4 { take(rest)? } else { (Vec::new(), rest) };
     let features: Vec<String> = read_since(6, schema, rest)?;
     if schema >= 6 && features.len() != tasks.len() {
         return Err(DecodeError::Malformed);
     }
     let mut features = features.into_iter();
-    let tasks = tasks
-        .into_iter()
-        .map(|(resources, span, count)| WaitingTasks {
-            resources,
-            span,
-            count,
-            features: features.next().unwrap_or_default(),
-            ..WaitingTasks::default()
-        });
-    Ok(Demand {
-        tasks: tasks.collect(),
-        drained,
-        samples: Vec::new(),
-    }
-    .into())
+    let tasks = tasks.into_iter().map(|(resources, span, count)| WaitingTasks {
+        resources,
+        span,
+        count,
+        features: features.next().unwrap_or_default(),
+        ..WaitingTasks::default()
+    });
+    Ok(Demand { tasks: tasks.collect(), drained, samples: Vec::new() }.into())
 }
 
 fn encode_status(status: &StatusReply, is_v1: bool, bytes: &mut Vec<u8>) {
-    append(
-        &(
-            status.epoch,
-            status.rss_bytes,
-            &status.tasks,
-            &status.losses,
-        ),
-        bytes,
-    );
-    append(
-        &(&status.links, &status.notes, &status.cache, &status.sites),
-        bytes,
-    );
+    append(&(status.epoch, status.rss_bytes, &status.tasks, &status.losses), bytes);
+    append(&(&status.links, &status.notes, &status.cache, &status.sites), bytes);
     if !is_v1 {
         append(&(status.failed, status.master, &status.pools), bytes);
     }
@@ -499,11 +382,8 @@ fn encode_status(status: &StatusReply, is_v1: bool, bytes: &mut Vec<u8>) {
 fn decode_status(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
     let ((epoch, rss_bytes, tasks, losses, links, notes, cache, sites), rest) = take(payload)?;
     // Schema 3 added `failed` and `master`, and schema 8 added `pools`.
-    let ((failed, master), rest) = if schema >= 3 {
-        take(rest)?
-    } else {
-        (Default::default(), rest)
-    };
+    let ((failed, master), rest) =
+        if schema >= 3 { take(rest)? } else { (Default::default(), rest) };
     let pools = read_since(8, schema, rest)?;
     Ok(StatusReply {
         epoch,

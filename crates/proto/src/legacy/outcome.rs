@@ -51,19 +51,8 @@ pub(crate) struct Measured {
 }
 
 impl From<&ResourceUsage> for Measured {
-    fn from(
-        &ResourceUsage {
-            wall,
-            cpu,
-            rss_bytes_max,
-            ..
-        }: &ResourceUsage,
-    ) -> Measured {
-        Measured {
-            wall,
-            cpu,
-            rss_bytes_max,
-        }
+    fn from(&ResourceUsage { wall, cpu, rss_bytes_max, .. }: &ResourceUsage) -> Measured {
+        Measured { wall, cpu, rss_bytes_max }
     }
 }
 
@@ -201,10 +190,9 @@ fn to_v8_failure(failure: &Failure) -> Failure {
 
 fn downgrade_failure_to_v1(failure: &mut Failure) {
     *failure = match &*failure {
-        Failure::Exhausted {
-            resource: Resource::Memory | Resource::Processes,
-            ..
-        } => Failure::Signal(SIGKILL),
+        Failure::Exhausted { resource: Resource::Memory | Resource::Processes, .. } => {
+            Failure::Signal(SIGKILL)
+        }
         Failure::OutputUnchanged(name) => Failure::OutputMissing(name.clone()),
         Failure::NoInterpreter(_) => Failure::NotFound,
         Failure::Cancelled => Failure::Signal(SIGTERM),
@@ -229,10 +217,7 @@ fn downgrade_failure_to_v1(failure: &mut Failure) {
         | Failure::OutputMissing(_)
         | Failure::TooMuchOutput
         | Failure::LostTooOften
-        | Failure::Exhausted {
-            resource: Resource::Disk | Resource::Files,
-            ..
-        }
+        | Failure::Exhausted { resource: Resource::Disk | Resource::Files, .. }
         | Failure::BadArchive { .. } => return,
     };
 }
@@ -241,12 +226,8 @@ impl From<&model::RunResult> for Box<RunResult> {
     fn from(run: &model::RunResult) -> Box<RunResult> {
         let usage = run.measured;
         // The legacy format keeps these fields in one list, together with the outputs.
-        let list = outputs::join(
-            &run.outputs,
-            &run.dropped_files,
-            &run.lower_limits,
-            &run.list_layout,
-        );
+        let list =
+            outputs::join(&run.outputs, &run.dropped_files, &run.lower_limits, &run.list_layout);
         Box::new(RunResult {
             result: run.result.as_ref().copied().map_err(to_v8_failure),
             worker: run.worker.clone(),
@@ -335,10 +316,9 @@ impl From<&model::Outcome> for Outcome {
         Outcome {
             task: outcome.task,
             kind: match &outcome.kind {
-                model::OutcomeKind::Ran {
-                    attempt_no,
-                    ran: run,
-                } => OutcomeKind::Ran(*attempt_no, (&**run).into()),
+                model::OutcomeKind::Ran { attempt_no, ran: run } => {
+                    OutcomeKind::Ran(*attempt_no, (&**run).into())
+                }
                 model::OutcomeKind::GivenUp(failure) => {
                     OutcomeKind::GivenUp(to_v8_failure(failure))
                 }
@@ -355,10 +335,9 @@ impl From<Outcome> for model::Outcome {
         model::Outcome {
             task: old.task,
             kind: match old.kind {
-                OutcomeKind::Ran(attempt_no, run) => model::OutcomeKind::Ran {
-                    attempt_no,
-                    ran: (*run).into(),
-                },
+                OutcomeKind::Ran(attempt_no, run) => {
+                    model::OutcomeKind::Ran { attempt_no, ran: (*run).into() }
+                }
                 OutcomeKind::GivenUp(failure) => model::OutcomeKind::GivenUp(failure),
                 OutcomeKind::Cancelled => model::OutcomeKind::Cancelled,
             },

@@ -103,12 +103,7 @@ pub fn join<'a>(
     limits: &'a [LowerLimit],
     layout: &'a ListLayout,
 ) -> JoinedList<'a> {
-    JoinedList {
-        files,
-        dropped,
-        limits,
-        layout,
-    }
+    JoinedList { files, dropped, limits, layout }
 }
 
 /// Splits decoded entries into returned files, dropped files and limits.
@@ -119,33 +114,22 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
     }
     let mut list = SplitList::default();
     let (mut slots, mut limit_slots) = (ThinVec::new(), Vec::new());
-    let files = entries
-        .into_iter()
-        .enumerate()
-        .filter_map(|(index, entry)| {
-            let (FileRef { digest, bytes }, executable) = (entry.file, entry.executable);
-            let slot = EntrySlot {
-                index,
-                digest,
-                executable,
-            };
-            match entry.into_item() {
-                ListItem::Returned(file) => return Some(file),
-                ListItem::Dropped(name, reason) => {
-                    list.dropped_files.push(DroppedFile {
-                        name,
-                        bytes,
-                        reason,
-                    });
-                    slots.push(slot);
-                }
-                ListItem::Limit(kind) => {
-                    list.lower_limits.push(LowerLimit { kind, value: bytes });
-                    limit_slots.push(slot);
-                }
+    let files = entries.into_iter().enumerate().filter_map(|(index, entry)| {
+        let (FileRef { digest, bytes }, executable) = (entry.file, entry.executable);
+        let slot = EntrySlot { index, digest, executable };
+        match entry.into_item() {
+            ListItem::Returned(file) => return Some(file),
+            ListItem::Dropped(name, reason) => {
+                list.dropped_files.push(DroppedFile { name, bytes, reason });
+                slots.push(slot);
             }
-            None
-        });
+            ListItem::Limit(kind) => {
+                list.lower_limits.push(LowerLimit { kind, value: bytes });
+                limit_slots.push(slot);
+            }
+        }
+        None
+    });
     list.outputs = files.collect();
     slots.extend(limit_slots);
     // Store the layout only if it differs from the default.
@@ -172,21 +156,10 @@ impl<'a> JoinedList<'a> {
         let mut others = Vec::new();
         for (offset, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
             let default_slot = EntrySlot::default_at(self.files.len() + offset);
-            let EntrySlot {
-                index,
-                digest,
-                executable,
-            } = *self.layout.0.get(offset).unwrap_or(&default_slot);
+            let EntrySlot { index, digest, executable } =
+                *self.layout.0.get(offset).unwrap_or(&default_slot);
             let file = FileRef { digest, bytes };
-            others.push((
-                index,
-                OutputEntry {
-                    name,
-                    file,
-                    executable,
-                    kind,
-                },
-            ));
+            others.push((index, OutputEntry { name, file, executable, kind }));
         }
         others.sort_by_key(|(index, _)| *index);
         let mut entries = Vec::with_capacity(self.files.len() + others.len());
@@ -235,11 +208,7 @@ impl Serialize for JoinedList<'_> {
 impl EntrySlot {
     /// Returns the slot that this release writes at `index`.
     fn default_at(index: usize) -> Self {
-        Self {
-            index,
-            digest: Digest([0; 32]),
-            executable: false,
-        }
+        Self { index, digest: Digest([0; 32]), executable: false }
     }
 }
 
@@ -282,10 +251,7 @@ impl OutputEntry {
             location,
             packing,
             attributes,
-            is_unchanged: matches!(
-                self.kind,
-                EntryKind::Unchanged(_) | EntryKind::UnchangedPack
-            ),
+            is_unchanged: matches!(self.kind, EntryKind::Unchanged(_) | EntryKind::UnchangedPack),
             direct_number: if let EntryKind::Direct(_, number) = self.kind {
                 std::num::NonZeroU64::new(number)
             } else {
@@ -312,12 +278,7 @@ impl<'a> From<&'a ReturnedFile> for OutputEntry<&'a str> {
                 }),
             (Packing::Single, Master, None) => EntryKind::Master,
         };
-        Self {
-            name: output.name.as_str(),
-            file: output.file,
-            executable: output.executable,
-            kind,
-        }
+        Self { name: output.name.as_str(), file: output.file, executable: output.executable, kind }
     }
 }
 
@@ -366,8 +327,6 @@ fn parse_limit_name(name: RelPath) -> ProcessLimit {
         ProcessLimit::LockedBytes,
         ProcessLimit::AddressSpaceBytes,
     ];
-    let found = known
-        .into_iter()
-        .find(|limit| limit_name(limit) == name.as_str());
+    let found = known.into_iter().find(|limit| limit_name(limit) == name.as_str());
     found.unwrap_or(ProcessLimit::Other(name))
 }

@@ -41,10 +41,7 @@ enum Command {
     Noop,
     Call(Argv),
     Program(ProgramSettings),
-    Extended {
-        settings: ProgramSettings,
-        options: Vec<ProgramOption>,
-    },
+    Extended { settings: ProgramSettings, options: Vec<ProgramOption> },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -76,11 +73,7 @@ enum InputKind {
     Archive,
     File(FileAttributes),
     Software,
-    After {
-        first: TaskId,
-        last: TaskId,
-        kind: DependencyKind,
-    },
+    After { first: TaskId, last: TaskId, kind: DependencyKind },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -98,8 +91,7 @@ impl Template {
         if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
             self.command = Command::Exec(settings.argv.clone());
         }
-        self.environment
-            .retain(|(name, _)| name != variables::BATCH_JOB);
+        self.environment.retain(|(name, _)| name != variables::BATCH_JOB);
         downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
     }
 }
@@ -121,10 +113,7 @@ impl TaskBody {
 }
 
 fn allow_existing_outputs(outputs: &mut [OutputFile]) {
-    for output in outputs
-        .iter_mut()
-        .filter(|output| output.need == OutputNeed::Required)
-    {
+    for output in outputs.iter_mut().filter(|output| output.need == OutputNeed::Required) {
         output.need = OutputNeed::Present;
     }
 }
@@ -133,10 +122,7 @@ fn allow_existing_outputs(outputs: &mut [OutputFile]) {
 /// on failure.
 fn to_legacy_outputs(outputs: &[OutputFile]) -> Vec<OutputFile> {
     let mut outputs = outputs.to_vec();
-    for output in outputs
-        .iter_mut()
-        .filter(|output| output.when == model::ReturnWhen::Checkpoint)
-    {
+    for output in outputs.iter_mut().filter(|output| output.when == model::ReturnWhen::Checkpoint) {
         output.when = model::ReturnWhen::Failure;
     }
     outputs
@@ -150,10 +136,7 @@ fn downgrade_files_to_v1(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
             form @ (InputKind::Data | InputKind::Program | InputKind::Archive) => form,
         };
     }
-    for output in outputs
-        .iter_mut()
-        .filter(|output| output.need == OutputNeed::Present)
-    {
+    for output in outputs.iter_mut().filter(|output| output.need == OutputNeed::Present) {
         output.need = OutputNeed::Required;
     }
 }
@@ -273,10 +256,7 @@ impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
         // The old format lists predecessors' outputs and checkpoint files as ordinary inputs.
         let mut files = body.inputs.to_vec();
-        let predecessor_outputs = body
-            .made_inputs()
-            .iter()
-            .map(|made_input| &made_input.files);
+        let predecessor_outputs = body.made_inputs().iter().map(|made_input| &made_input.files);
         for added_files in
             predecessor_outputs.chain(body.checkpoint().map(|checkpoint| &checkpoint.files))
         {
@@ -289,11 +269,7 @@ impl From<&model::TaskBody> for TaskBody {
                 .enumerate()
                 .map(|(index, dependency)| dependency_to_input(index, dependency)),
         );
-        TaskBody {
-            words: body.argv.clone(),
-            inputs,
-            outputs: to_legacy_outputs(&body.outputs),
-        }
+        TaskBody { words: body.argv.clone(), inputs, outputs: to_legacy_outputs(&body.outputs) }
     }
 }
 
@@ -322,12 +298,8 @@ fn to_legacy_inputs(
         model::InputKind::Archive => InputKind::Archive,
         model::InputKind::File(attributes) => InputKind::File(attributes),
     };
-    let inputs = inputs
-        .iter()
-        .map(|file| input(file, to_legacy_kind(file.kind)));
-    inputs
-        .chain(software.map(|file| input(file, InputKind::Software)))
-        .collect()
+    let inputs = inputs.iter().map(|file| input(file, to_legacy_kind(file.kind)));
+    inputs.chain(software.map(|file| input(file, InputKind::Software))).collect()
 }
 
 /// Encodes a dependency as an empty input file.
@@ -344,14 +316,8 @@ fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFil
         || RelPath::new(&format!(".after-{index}")).expect("the placeholder name is a valid path");
     let (first, last) = (dependency.first, dependency.last);
     InputFile {
-        name: dependency
-            .output()
-            .cloned()
-            .unwrap_or_else(placeholder_name),
-        file: FileRef {
-            digest: Digest([0; 32]),
-            bytes: 0,
-        },
+        name: dependency.output().cloned().unwrap_or_else(placeholder_name),
+        file: FileRef { digest: Digest([0; 32]), bytes: 0 },
         form: InputKind::After { first, last, kind },
     }
 }
@@ -379,8 +345,7 @@ fn body_from_legacy_inputs(inputs: Vec<InputFile>) -> model::TaskBody {
                     DependencyKind::Ended => model::DependencyKind::Ended,
                     DependencyKind::Output => model::DependencyKind::Output(name),
                 };
-                body.dependencies
-                    .push(model::Dependency { first, last, kind });
+                body.dependencies.push(model::Dependency { first, last, kind });
                 continue;
             }
         };

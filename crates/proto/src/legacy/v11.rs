@@ -26,17 +26,10 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         }
         Some(frame.into())
     } else if let Frame::Outcomes(frame) = frame
-        && frame
-            .outcomes
-            .iter()
-            .any(|outcome| outcome.kind == overlap_outcome)
+        && frame.outcomes.iter().any(|outcome| outcome.kind == overlap_outcome)
     {
         let mut frame = frame.clone();
-        for outcome in frame
-            .outcomes
-            .iter_mut()
-            .filter(|outcome| outcome.kind == overlap_outcome)
-        {
+        for outcome in frame.outcomes.iter_mut().filter(|outcome| outcome.kind == overlap_outcome) {
             outcome.kind = OutcomeKind::GivenUp(OVERLAPPED_SUBSTITUTE);
         }
         Some(frame.into())
@@ -49,20 +42,9 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
 pub(super) fn replace_unknown_frame(frame: &Frame) -> Option<Frame> {
     // Both `Revise` and `Recall` make the receiver give back attempts that have not started.
     if let Frame::Revise(frame) = frame {
-        return Some(
-            Recall {
-                master: frame.master,
-                attempts: frame.attempts.clone(),
-            }
-            .into(),
-        );
+        return Some(Recall { master: frame.master, attempts: frame.attempts.clone() }.into());
     }
     // Replace `UsageRows` with an empty `Started` frame, which is a no-op.
-    matches!(frame, Frame::UsageRows(_)).then(|| {
-        Started {
-            master: crate::MasterId(0),
-            attempts: Vec::new(),
-        }
-        .into()
-    })
+    matches!(frame, Frame::UsageRows(_))
+        .then(|| Started { master: crate::MasterId(0), attempts: Vec::new() }.into())
 }

@@ -66,14 +66,8 @@ fn replace_site_data_frame(frame: &Frame) -> Option<Frame> {
         // the foreman replies "not found".
         let (ask, master) = (write.ask, Some(write.master));
         Some(
-            ReadOutput {
-                ask,
-                master,
-                task: TaskId(0),
-                source: OutputSource::Stdout,
-                from: 0,
-            }
-            .into(),
+            ReadOutput { ask, master, task: TaskId(0), source: OutputSource::Stdout, from: 0 }
+                .into(),
         )
     } else if let Frame::DataPaths(paths) = frame {
         Some(super::frames::noop_for_child(paths.master))
@@ -104,11 +98,7 @@ pub(super) fn downgrade_failure(failure: &Failure) -> Option<Failure> {
     }
     if let Failure::OutlastsJobs(job) = failure {
         let hit_time_limit = job.cause == JobEndCause::TimeLimit;
-        return Some(if hit_time_limit {
-            Failure::TimeLimit
-        } else {
-            Failure::LostTooOften
-        });
+        return Some(if hit_time_limit { Failure::TimeLimit } else { Failure::LostTooOften });
     }
     if let Failure::NotStored(destination, _) = failure {
         return Some(Failure::OutputMissing(destination.path.clone()));

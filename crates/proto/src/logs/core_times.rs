@@ -15,17 +15,12 @@ impl CoreTimes {
     pub fn add(&mut self, submitter: Option<&str>, cores_milli: u32, wall: Span) {
         let cores_milli = if cores_milli == 0 { 1_000 } else { cores_milli };
         let time = u128::from(wall.0) * u128::from(cores_milli) / 1_000;
-        self.add_time(
-            submitter.unwrap_or(OWNER),
-            Span(time.try_into().unwrap_or(u64::MAX)),
-        );
+        self.add_time(submitter.unwrap_or(OWNER), Span(time.try_into().unwrap_or(u64::MAX)));
     }
 
     /// Adds all totals from `other`.
     pub fn merge(&mut self, other: &CoreTimes) {
-        other
-            .iter()
-            .for_each(|(name, time)| self.add_time(name, time));
+        other.iter().for_each(|(name, time)| self.add_time(name, time));
     }
 
     /// Returns each person's name and core time.

@@ -91,13 +91,8 @@ impl Event {
     /// Returns the event's time, if it has one.
     pub fn at_ms(&self) -> Option<u64> {
         match self {
-            Event::TasksSubmitted {
-                submitted_ms: at_ms,
-                ..
-            }
-            | Event::TasksRetried {
-                retried_ms: at_ms, ..
-            }
+            Event::TasksSubmitted { submitted_ms: at_ms, .. }
+            | Event::TasksRetried { retried_ms: at_ms, .. }
             | Event::AttemptRepeated { at_ms, .. }
             | Event::AttemptsOverlapped { at_ms, .. }
             | Event::CoreTimeUsed { at_ms, .. }

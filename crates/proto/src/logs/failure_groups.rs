@@ -36,13 +36,8 @@ impl FailureGroups {
         }
         let pattern = record.failure_pattern();
         if self.groups.len() == GROUPS_MAX && !self.groups.contains_key(&pattern) {
-            let smallest = self
-                .groups
-                .values()
-                .map(|group| (group.count, group.first.task))
-                .min();
-            self.groups
-                .retain(|_, group| Some((group.count, group.first.task)) != smallest);
+            let smallest = self.groups.values().map(|group| (group.count, group.first.task)).min();
+            self.groups.retain(|_, group| Some((group.count, group.first.task)) != smallest);
         }
         let group = self.groups.entry(pattern).or_insert_with(|| Group {
             count: 0,
@@ -79,20 +74,9 @@ impl FailureGroups {
             }
         }
         let mut groups = Vec::from_iter(self.groups.values().map(|group| {
-            let repaired_ranges = group
-                .tasks
-                .ranges()
-                .flat_map(|range| repaired.present_in(range));
-            let repaired = repaired_ranges
-                .map(|(first, last)| last.0 - first.0 + 1)
-                .sum();
-            (
-                group.count,
-                TaskRecord {
-                    repaired,
-                    ..group.first.clone()
-                },
-            )
+            let repaired_ranges = group.tasks.ranges().flat_map(|range| repaired.present_in(range));
+            let repaired = repaired_ranges.map(|(first, last)| last.0 - first.0 + 1).sum();
+            (group.count, TaskRecord { repaired, ..group.first.clone() })
         }));
         groups.sort_by_key(|(count, first)| (Reverse(count - first.repaired), first.task));
         groups

@@ -40,14 +40,7 @@ impl LoadSample {
             let mut sites = Vec::from_iter(std::mem::take(&mut self.run_ms));
             sites.sort_by_key(|(_, ms)| Reverse(*ms));
             for (rank, (site, ms)) in sites.iter().enumerate() {
-                self.add_run_time(
-                    if rank < SITES_MAX - 1 {
-                        site
-                    } else {
-                        OTHER_SITES
-                    },
-                    *ms,
-                );
+                self.add_run_time(if rank < SITES_MAX - 1 { site } else { OTHER_SITES }, *ms);
             }
         }
     }
@@ -134,11 +127,7 @@ mod tests {
         let seconds = (1..=4_000).map(|second| (43_200 * 60_000 + second * 1_000, 1_000));
         let mut run_ms = 0;
         for (number, (at_ms, span_ms)) in minutes.chain(seconds).enumerate() {
-            let mut sample = LoadSample {
-                at_ms,
-                span_ms,
-                ..LoadSample::default()
-            };
+            let mut sample = LoadSample { at_ms, span_ms, ..LoadSample::default() };
             // Three tasks run all the time. The 40 sites are more than `SITES_MAX`.
             sample.add_run_time(&format!("site{}", number % 40), 3 * span_ms);
             run_ms += 3 * span_ms;
@@ -150,19 +139,9 @@ mod tests {
         assert_eq!(samples[0].begin_ms(), 0);
         let kept = samples.iter().flat_map(|sample| sample.run_ms.values());
         assert_eq!(kept.sum::<u64>(), run_ms);
-        assert!(
-            samples
-                .iter()
-                .all(|sample| sample.run_ms.len() <= SITES_MAX)
-        );
+        assert!(samples.iter().all(|sample| sample.run_ms.len() <= SITES_MAX));
         // No sample spans more than two hours, and the last 60 samples are not merged.
         assert!(samples.iter().all(|sample| sample.span_ms <= 2 * 3_600_000));
-        assert!(
-            samples
-                .iter()
-                .rev()
-                .take(60)
-                .all(|sample| sample.span_ms == 1_000)
-        );
+        assert!(samples.iter().rev().take(60).all(|sample| sample.span_ms == 1_000));
     }
 }

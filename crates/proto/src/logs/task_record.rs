@@ -131,9 +131,7 @@ impl TaskState {
 
     /// Returns the state with this name.
     pub fn named(name: &str) -> Option<TaskState> {
-        TaskState::ALL
-            .into_iter()
-            .find(|state| state.as_str() == name)
+        TaskState::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
     /// Returns the name that task lists show.
@@ -158,9 +156,7 @@ impl TaskRecord {
     /// Returns the task's command, with `sh` replaced by `bash` if Bash runs it.
     pub fn shown_command(&self) -> Vec<String> {
         let mut args = self.command.clone();
-        let shell = args
-            .iter_mut()
-            .find(|arg| matches!(arg.as_str(), "sh" | "/bin/sh"));
+        let shell = args.iter_mut().find(|arg| matches!(arg.as_str(), "sh" | "/bin/sh"));
         if let Some(shell) = shell.filter(|_| self.is_in_bash) {
             "bash".clone_into(shell);
         }
@@ -266,9 +262,7 @@ impl TaskRecord {
     /// Returns the task's error message: `printed_error` if set, and otherwise the message in
     /// standard error.
     pub fn error_message(&self) -> String {
-        self.printed_error
-            .clone()
-            .unwrap_or_else(|| ErrorExcerpt::of(&self.stderr).cause)
+        self.printed_error.clone().unwrap_or_else(|| ErrorExcerpt::of(&self.stderr).cause)
     }
 
     /// Returns a key for grouping tasks that failed with the same message. Numbers are ignored,
@@ -296,19 +290,13 @@ impl TaskRecord {
 fn shorten_stderr(stderr: &[u8]) -> String {
     let last_bytes =
         |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
-    let (cause, tail) = (
-        ErrorExcerpt::of(&last_bytes(usize::MAX)).cause,
-        last_bytes(STDERR_BYTES_MAX),
-    );
+    let (cause, tail) =
+        (ErrorExcerpt::of(&last_bytes(usize::MAX)).cause, last_bytes(STDERR_BYTES_MAX));
     let short_tail = last_bytes(STDERR_BYTES_MAX / 2);
-    match short_tail
-        .split_once('\n')
-        .filter(|(_, lines)| !lines.is_empty())
-    {
+    match short_tail.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
         Some((_, lines)) if ErrorExcerpt::of(&tail).cause != cause => {
-            let cause_prefix = cause
-                .char_indices()
-                .take_while(|(offset, _)| *offset < STDERR_BYTES_MAX / 3);
+            let cause_prefix =
+                cause.char_indices().take_while(|(offset, _)| *offset < STDERR_BYTES_MAX / 3);
             format!(
                 "{}\n  ... lines left out\n{lines}",
                 String::from_iter(cause_prefix.map(|(_, letter)| letter))

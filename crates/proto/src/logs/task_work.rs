@@ -73,24 +73,18 @@ impl TaskWork {
             .map(|input| to_logged_file(input.file));
         // Direct inputs bypass the master's file store, and have a number instead of a digest. Hash
         // that number to get a 48-bit id like that of other files.
-        let direct = body
-            .direct_inputs
-            .iter()
-            .map(|input| LoggedFile(mix(input.number) >> 16, input.bytes));
+        let direct =
+            body.direct_inputs.iter().map(|input| LoggedFile(mix(input.number) >> 16, input.bytes));
         let mut inputs = keep_largest(
             template.files().map(|input| to_logged_file(input.file)),
             SHARED_FILES_MAX,
         );
         inputs.extend(keep_largest(task_inputs.chain(direct), LISTED_MAX));
         let outputs = || result.iter().flat_map(|result| &result.outputs);
-        let direct = outputs()
-            .filter(|output| output.direct_number.is_some())
-            .map(|output| output.file);
+        let direct =
+            outputs().filter(|output| output.direct_number.is_some()).map(|output| output.file);
         // The user gets the files that travel through the master, and those that bypass it.
-        let returned = result
-            .iter()
-            .flat_map(|result| result.travelling())
-            .chain(direct);
+        let returned = result.iter().flat_map(|result| result.travelling()).chain(direct);
         let site_outputs = outputs().filter(|output| output.location.is_at_site());
         let settings = LoggedSettings {
             policy: template.policy.clone(),
@@ -122,9 +116,8 @@ impl TaskWork {
 /// Returns a task's predecessors as at most `LISTED_MAX` ranges, highest first.
 fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
     let satisfied = body.progress.iter().flat_map(|progress| &progress.met);
-    let dependencies = satisfied
-        .chain(&body.dependencies)
-        .map(|dependency| (dependency.first, dependency.last));
+    let dependencies =
+        satisfied.chain(&body.dependencies).map(|dependency| (dependency.first, dependency.last));
     let producers = body
         .made_inputs()
         .iter()
@@ -136,9 +129,7 @@ fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
 /// Identifies a file by 48 bits of its digest. Every JSON parser represents a number of that size
 /// exactly.
 fn to_logged_file(file: FileRef) -> LoggedFile {
-    let id = file.digest.0[..6]
-        .iter()
-        .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let id = file.digest.0[..6].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     LoggedFile(id, file.bytes)
 }
 

@@ -78,10 +78,7 @@ impl ReturnedFile {
     /// Describes an archive of output files.
     pub fn archive(name: RelPath, file: FileRef) -> Self {
         let packing = Packing::Archive;
-        Self {
-            packing,
-            ..Self::new(name, file, OutputLocation::Master)
-        }
+        Self { packing, ..Self::new(name, file, OutputLocation::Master) }
     }
 
     /// Sets the permissions and modification time of a single file.
@@ -120,21 +117,13 @@ impl ReturnedFile {
             Packing::Archive => RelPath::new(HERE).expect("the task's directory has a name"),
             Packing::Single => self.name.clone(),
         };
-        InputFile {
-            name,
-            file: self.file,
-            kind,
-        }
+        InputFile { name, file: self.file, kind }
     }
 }
 
 impl DroppedFile {
     /// Describes a dropped socket, pipe, device, or symbolic link that is not followed.
     pub fn special(name: RelPath) -> Self {
-        Self {
-            name,
-            bytes: 0,
-            reason: DropReason::Special,
-        }
+        Self { name, bytes: 0, reason: DropReason::Special }
     }
 }

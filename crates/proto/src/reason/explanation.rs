@@ -22,35 +22,20 @@ pub enum Explanation {
     State { task: TaskId, state: CurrentState },
     /// An `event` in the task's history. The `Peer` is the worker or foreman involved, if it is
     /// still known.
-    Event {
-        age: Span,
-        event: TaskEvent<Option<Peer>>,
-    },
+    Event { age: Span, event: TaskEvent<Option<Peer>> },
     /// The first `count` events were dropped from the history.
     EarlierEvents { count: u64 },
     /// The task was submitted by `name`, who is not the project's owner.
     Submitter { name: String },
     /// The task's position among the tasks that were submitted together. For example, if tasks 101
     /// to 150 were submitted together, task 103 has `row` 3, `tasks` 50 and `first` 101.
-    Submit {
-        row: u64,
-        tasks: u64,
-        first: TaskId,
-        age: Span,
-    },
+    Submit { row: u64, tasks: u64, first: TaskId, age: Span },
     /// The task gets different `resources` than it requested. If `is_raised`, an earlier attempt
     /// needed more. Otherwise the amount is based on what other tasks in its category used.
-    Allocation {
-        resources: Resources,
-        is_raised: bool,
-    },
+    Allocation { resources: Resources, is_raised: bool },
     /// The task's checkpoint. `empty_stops` counts how often the task was stopped to save a
     /// checkpoint, but saved nothing.
-    Checkpoint {
-        run_time: Span,
-        files: u64,
-        empty_stops: u8,
-    },
+    Checkpoint { run_time: Span, files: u64, empty_stops: u8 },
     /// The task has produced or read an output that was lost, and then recomputed with different
     /// contents.
     MixedInput(MixedInput),
@@ -59,10 +44,7 @@ pub enum Explanation {
     FileAtMaster { references: u64, keeper: FileKeeper },
     /// A file at `foreman`, or at the sender if `foreman` is `None`. `cached` is `None` if the
     /// cache does not know the file.
-    FileAtForeman {
-        foreman: Option<Peer>,
-        cached: Option<FileInCache>,
-    },
+    FileAtForeman { foreman: Option<Peer>, cached: Option<FileInCache> },
     /// A status note, for example that a foreman has not answered.
     Note(Note),
 }
@@ -79,22 +61,12 @@ pub enum CurrentState {
     /// starts it without involving the master.
     LeasedAhead { wait: Wait, child: Option<Peer> },
     /// `child` runs the task, or holds it until a slot is free.
-    Leased {
-        attempt_no: AttemptNo,
-        child: Option<Peer>,
-    },
+    Leased { attempt_no: AttemptNo, child: Option<Peer> },
     /// The task was leased ahead and has run at `child`. It depends on `predecessor`, so the master
     /// must accept the predecessor's result first.
-    Unconfirmed {
-        child: Option<Peer>,
-        predecessor: TaskId,
-    },
+    Unconfirmed { child: Option<Peer>, predecessor: TaskId },
     /// The task has run at `child`, and the master has yet to download `files` result files.
-    Arriving {
-        child: Option<Peer>,
-        files: u64,
-        is_disk_full: bool,
-    },
+    Arriving { child: Option<Peer>, files: u64, is_disk_full: bool },
     /// The task has an outcome that no user has collected.
     Undelivered(TaskEnd),
     /// A user has collected the outcome.
@@ -222,9 +194,7 @@ impl Sentence<Explanation> {
     #[must_use]
     pub fn relayed_from(mut self, foreman: &Peer) -> Sentence<Explanation> {
         if let Sentence::Typed(line) = &mut self
-            && let Explanation::FileAtForeman {
-                foreman: origin, ..
-            }
+            && let Explanation::FileAtForeman { foreman: origin, .. }
             | Explanation::Note(Note { origin, .. }) = &mut **line
         {
             origin.get_or_insert_with(|| foreman.clone());
@@ -235,11 +205,7 @@ impl Sentence<Explanation> {
 
     /// Returns the task and its reason, if this line says that a task waits in the master's queue.
     pub fn wait(&self) -> Option<(TaskId, &Wait)> {
-        let Explanation::State {
-            task,
-            state: CurrentState::Waiting(wait),
-        } = self.typed()?
-        else {
+        let Explanation::State { task, state: CurrentState::Waiting(wait) } = self.typed()? else {
             return None;
         };
         Some((*task, wait))
@@ -282,11 +248,7 @@ impl Sentence<Explanation> {
         if let Sentence::Text(text) = self {
             return sentences::loss_in(text);
         }
-        let Explanation::Event {
-            event: TaskEvent::Lost(_, loss),
-            ..
-        } = self.typed()?
-        else {
+        let Explanation::Event { event: TaskEvent::Lost(_, loss), .. } = self.typed()? else {
             return None;
         };
         Some(describe_loss(*loss))
@@ -376,10 +338,7 @@ impl TaskEnd {
     pub fn of(outcome: &Outcome) -> TaskEnd {
         match &outcome.kind {
             OutcomeKind::Ran { ran, .. } => match &ran.result {
-                Ok(()) => TaskEnd::Done {
-                    worker: ran.worker.to_string(),
-                    wall: ran.measured.wall,
-                },
+                Ok(()) => TaskEnd::Done { worker: ran.worker.to_string(), wall: ran.measured.wall },
                 Err(Failure::Cancelled) => TaskEnd::Cancelled,
                 Err(failure) => TaskEnd::Failed(failure.clone()),
             },

@@ -35,11 +35,7 @@ pub enum NoteKind {
     /// The link to `child` is lost. Its `tasks` are reassigned after `wait`.
     ChildSilent { child: Peer, tasks: u32, wait: Span },
     /// `child` is quarantined, and receives no tasks until `wait` has passed.
-    Quarantined {
-        child: Peer,
-        wait: Span,
-        cause: QuarantineCause,
-    },
+    Quarantined { child: Peer, wait: Span, cause: QuarantineCause },
     /// A list was truncated by `count` items.
     Omitted { count: u64, items: OmittedItems },
     /// `foreman` has not answered the request in time.
@@ -73,29 +69,18 @@ pub enum NoteKind {
     /// Files wait for space on a foreman's disk.
     ForemanDiskFull,
     /// The disk of the store in `dir` is nearly full.
-    DiskShort {
-        dir: String,
-        free_bytes: u64,
-        total_bytes: u64,
-    },
+    DiskShort { dir: String, free_bytes: u64, total_bytes: u64 },
     /// A write to the store in `dir` has exceeded a quota.
     QuotaExceeded { dir: String },
     /// The journal cannot be written; `error` is the system's text.
     JournalFailed { error: String },
     /// The operator has stopped the site, and given this `reason`.
-    SiteStopped {
-        reason: String,
-        contact: Option<String>,
-    },
+    SiteStopped { reason: String, contact: Option<String> },
     /// The site is outside its opening hours.
     SiteClosed { contact: Option<String> },
     /// The share of a site that `project` uses, and the share that is due to it. `project` is
     /// `None` if the site does not know the name.
-    Share {
-        project: Option<String>,
-        used_percent: u64,
-        due_percent: u64,
-    },
+    Share { project: Option<String>, used_percent: u64, due_percent: u64 },
     /// `host` asked to become the standby master, but its `key` has not been allowed.
     StandbyRefused { host: String, key: String },
     /// A certificate expires soon. `failure` says why it is not renewed.
@@ -110,45 +95,24 @@ pub enum NoteKind {
     HostFails(HostFailure),
     /// `task` ran for an entire batch `job` without saving a new checkpoint. If that happens again,
     /// the task fails. In-place tasks are exempt from this rule.
-    OutlastsJob {
-        task: TaskId,
-        job: JobEnd,
-        is_in_place: bool,
-    },
+    OutlastsJob { task: TaskId, job: JobEnd, is_in_place: bool },
     /// The number of workers whose slots keep copies of input files, and the size of those copies.
     SlotCopies { workers: u64, bytes: u64 },
     /// Registered `sites` have not connected to the master at `addresses`. If the master is behind
     /// NAT, `translated` is the address that the catalog sees.
-    NotReached {
-        sites: Vec<String>,
-        addresses: Vec<String>,
-        translated: Option<String>,
-    },
+    NotReached { sites: Vec<String>, addresses: Vec<String>, translated: Option<String> },
     /// A site has lost its link to the master.
     SiteLost { site: String },
     /// The rules at these `sites` exclude the project. `has_other_sites` says whether the master
     /// has any other child.
-    ExcludedBySites {
-        sites: Vec<String>,
-        has_other_sites: bool,
-    },
+    ExcludedBySites { sites: Vec<String>, has_other_sites: bool },
     /// The primary cannot reach its standby on `host` at these `addresses`.
-    StandbyUnreachable {
-        host: String,
-        addresses: Vec<String>,
-    },
+    StandbyUnreachable { host: String, addresses: Vec<String> },
     /// The ssh tunnel to `site` is down, and `reason` is ssh's message. The client creates this
     /// note.
-    TunnelDown {
-        site: String,
-        reason: String,
-        needs_login: bool,
-    },
+    TunnelDown { site: String, reason: String, needs_login: bool },
     /// A `disk` is not responding. It belongs to `worker`, or to the sender if `worker` is `None`.
-    DiskStalled {
-        worker: Option<Peer>,
-        disk: crate::space::StalledDisk,
-    },
+    DiskStalled { worker: Option<Peer>, disk: crate::space::StalledDisk },
     /// These in-place `tasks` succeeded while an earlier attempt was still running in the same
     /// directory, so their files may be corrupt.
     AttemptsOverlapped { tasks: Vec<TaskId> },
@@ -159,11 +123,7 @@ pub enum NoteKind {
     /// The master's standby does not answer.
     StandbySilent(crate::wire::StandbyStatus),
     /// Tasks have `used` at least 90 % of one of the site's budgets.
-    BudgetLow {
-        budget: crate::usage::Budget,
-        used: Span,
-        contact: Option<String>,
-    },
+    BudgetLow { budget: crate::usage::Budget, used: Span, contact: Option<String> },
     /// A deadlock: every slot is held by a task that waits for its own subtasks, so the subtasks
     /// cannot start. `tasks` is the number of waiting parent tasks, and `first` is one of them.
     SubtasksStarved { tasks: u64, first: TaskId },
@@ -309,10 +269,7 @@ impl Sentence<Note> {
     }
 }
 
-#[allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "each method picks a few of many kinds"
-)]
+#[allow(clippy::wildcard_enum_match_arm, reason = "each method picks a few of many kinds")]
 impl NoteKind {
     /// Returns an `Omitted` note, or `None` if `count` is 0.
     pub fn omitted(count: usize, items: OmittedItems) -> Option<NoteKind> {
@@ -332,10 +289,7 @@ impl NoteKind {
                 | NoteKind::SubmitterExcluded { .. }
                 | NoteKind::ProjectHasTooFew { .. }
                 | NoteKind::MasterDiskFull
-                | NoteKind::ExcludedBySites {
-                    has_other_sites: false,
-                    ..
-                }
+                | NoteKind::ExcludedBySites { has_other_sites: false, .. }
                 | NoteKind::OutlastsJob { .. }
         )
     }
@@ -367,17 +321,12 @@ impl NoteKind {
             }
             (
                 NoteKind::DiskStalled { disk, .. },
-                NoteKind::DiskStalled {
-                    disk: other_disk, ..
-                },
+                NoteKind::DiskStalled { disk: other_disk, .. },
             ) => disk.dir == other_disk.dir && self.peer() == other.peer(),
             (NoteKind::JobsPending(this), NoteKind::JobsPending(other)) => this.pool == other.pool,
             (
                 NoteKind::BudgetLow { budget, .. },
-                NoteKind::BudgetLow {
-                    budget: other_budget,
-                    ..
-                },
+                NoteKind::BudgetLow { budget: other_budget, .. },
             ) => budget == other_budget && self.problem() == other.problem(),
             // One process can report several notes of these kinds, for example one per lost site.
             // Only their fields tell these notes apart.

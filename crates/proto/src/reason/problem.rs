@@ -28,9 +28,7 @@ pub struct ProblemKind {
 impl fmt::Display for Problem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.note.fmt(f)?;
-        self.kind
-            .remedy
-            .map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+        self.kind.remedy.map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
     }
 }
 
@@ -54,15 +52,9 @@ impl StatusReply {
                         | NoteKind::SubtasksStarved { .. }
                 )
         };
-        let is_halted = self
-            .standby
-            .as_ref()
-            .is_some_and(|standby| standby.state == StandbyState::Blocking)
-            || self
-                .notes
-                .iter()
-                .filter_map(Sentence::typed)
-                .any(halts_master);
+        let is_halted =
+            self.standby.as_ref().is_some_and(|standby| standby.state == StandbyState::Blocking)
+                || self.notes.iter().filter_map(Sentence::typed).any(halts_master);
         let phases = self.phases();
         // Progress needs a running task, or a task leased to a site or worker that is reachable.
         !is_halted && (phases.running > 0 || self.tasks.leased > phases.unreachable)
@@ -72,16 +64,12 @@ impl StatusReply {
 impl Sentence<Note> {
     /// Returns this note as a problem, or `None` if it is only informational.
     pub fn problem(&self) -> Option<Problem<'_>> {
-        Some(Problem {
-            kind: self.typed()?.kind.problem()?,
-            note: self,
-        })
+        Some(Problem { kind: self.typed()?.kind.problem()?, note: self })
     }
 
     /// Returns the note's text, followed by the remedy if the note is a problem.
     pub fn with_remedy(&self) -> String {
-        self.problem()
-            .map_or_else(|| self.to_string(), |problem| problem.to_string())
+        self.problem().map_or_else(|| self.to_string(), |problem| problem.to_string())
     }
 }
 
@@ -155,26 +143,16 @@ impl NoteKind {
 
 impl ProblemKind {
     fn remedy(self, remedy: &'static str) -> ProblemKind {
-        ProblemKind {
-            remedy: Some(remedy),
-            ..self
-        }
+        ProblemKind { remedy: Some(remedy), ..self }
     }
 }
 
 fn warning(name: &'static str) -> ProblemKind {
-    ProblemKind {
-        name,
-        is_fault: false,
-        remedy: None,
-    }
+    ProblemKind { name, is_fault: false, remedy: None }
 }
 
 fn fault(name: &'static str) -> ProblemKind {
-    ProblemKind {
-        is_fault: true,
-        ..warning(name)
-    }
+    ProblemKind { is_fault: true, ..warning(name) }
 }
 
 const RAISE_BUDGET: &str = "the site's operator can raise it (`muster site rules` there)";

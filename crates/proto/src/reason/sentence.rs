@@ -150,9 +150,7 @@ impl Kinds {
     /// Encodes the typed values of a list. Sentences beyond [`KINDS_BYTES_MAX`] are sent as text
     /// only.
     pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
-        let encoded_values = list
-            .iter()
-            .map(|element| element.sentence().encode_typed_value());
+        let encoded_values = list.iter().map(|element| element.sentence().encode_typed_value());
         let mut encoded_values: Vec<Vec<u8>> = take_within_byte_limit(encoded_values).collect();
         while encoded_values.last().is_some_and(Vec::is_empty) {
             encoded_values.pop();
@@ -163,10 +161,7 @@ impl Kinds {
     /// Restores the typed values of a received list. Sentences whose value cannot be decoded stay
     /// text.
     pub fn apply_to<E: HasSentence>(self, list: &mut [E]) {
-        for (element, bytes) in list
-            .iter_mut()
-            .zip(take_within_byte_limit(self.0.into_iter()))
-        {
+        for (element, bytes) in list.iter_mut().zip(take_within_byte_limit(self.0.into_iter())) {
             if bytes.len() <= KIND_BYTES_MAX
                 && let Ok(value) = tagged::read(&bytes)
             {

@@ -45,31 +45,21 @@ pub enum WaitCause {
     NoSlots,
     /// No worker is large enough for `request`. `nearest` is the worker that falls short in the
     /// fewest resources.
-    NothingFits {
-        request: Resources,
-        nearest: Option<Resources>,
-    },
+    NothingFits { request: Resources, nearest: Option<Resources> },
     /// No worker that is large enough has the `needed` counted resources, which are named
     /// quantities such as licences.
     NoCountedResources { needed: Counted },
     /// The project has fewer counted resources than are `needed`.
     ProjectHasTooFew { needed: Counted, total: Counted },
     /// The `needed` project-wide resources are in use, or go to other tasks first.
-    ProjectResourcesInUse {
-        needed: Counted,
-        used: Counted,
-        total: Counted,
-    },
+    ProjectResourcesInUse { needed: Counted, used: Counted, total: Counted },
     /// Every child that is large enough runs an older release without the `missing` capabilities.
     EarlierRelease { missing: Capabilities },
     /// No worker can access the directory in which the task runs.
     NoDirectory,
     /// No worker that the task fits has all `features`. If the task is a function call
     /// (`is_call`), the workers may instead be unable to run the program that executes calls.
-    NoFeatures {
-        features: Vec<String>,
-        is_call: bool,
-    },
+    NoFeatures { features: Vec<String>, is_call: bool },
     /// The sites that the task fits refuse to serve it. `is_call` is as in `NoFeatures`.
     NotServed { is_call: bool },
     /// The workers that the task fits are quarantined, which means that they get no tasks for a
@@ -121,9 +111,7 @@ pub struct TasksAhead {
 impl From<TasksAhead> for WaitCause {
     fn from(ahead: TasksAhead) -> WaitCause {
         if ahead.higher_priority == 0 && ahead.of_other_people == 0 {
-            WaitCause::Behind {
-                tasks: ahead.earlier,
-            }
+            WaitCause::Behind { tasks: ahead.earlier }
         } else {
             WaitCause::BehindOthers { ahead }
         }
@@ -132,10 +120,7 @@ impl From<TasksAhead> for WaitCause {
 
 impl From<WaitCause> for Wait {
     fn from(cause: WaitCause) -> Wait {
-        Wait {
-            cause,
-            pool_notes: Vec::new(),
-        }
+        Wait { cause, pool_notes: Vec::new() }
     }
 }
 

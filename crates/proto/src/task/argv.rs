@@ -53,9 +53,7 @@ impl Argv {
         }
         // Leave four bytes for the NUL separator and the `...`.
         let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
-        let end = ends
-            .find(|offset| self.0.is_char_boundary(*offset))
-            .unwrap_or(0);
+        let end = ends.find(|offset| self.0.is_char_boundary(*offset)).unwrap_or(0);
         Self(format!("{}\0...", &self.0[..end]).into())
     }
 

@@ -60,9 +60,7 @@ pub struct FailureLimit {
 impl TaskChanges {
     /// Returns all changeable options of a template.
     pub fn of(template: &Template) -> TaskChanges {
-        let Template {
-            resources, policy, ..
-        } = template;
+        let Template { resources, policy, .. } = template;
         TaskChanges {
             cores_milli: Some(resources.cores_milli),
             memory_bytes: Some(resources.memory_bytes),
@@ -83,9 +81,7 @@ impl TaskChanges {
     pub fn update(&self, template: &Template) -> Template {
         let mut changed = self.applied_to(template);
         if changed != *template {
-            changed
-                .submitted_options
-                .get_or_insert_with(|| Box::new(TaskChanges::of(template)));
+            changed.submitted_options.get_or_insert_with(|| Box::new(TaskChanges::of(template)));
         }
         changed
     }
@@ -107,9 +103,8 @@ impl TaskChanges {
         if differences != TaskChanges::default() {
             // Remember this command's options for the next comparison. Options that it does not set
             // keep their values from the previous command.
-            changed.submitted_options = Some(Box::new(TaskChanges::of(
-                &self.applied_to(&previous.applied_to(template)),
-            )));
+            changed.submitted_options =
+                Some(Box::new(TaskChanges::of(&self.applied_to(&previous.applied_to(template)))));
         }
         changed
     }
@@ -135,9 +130,8 @@ impl TaskChanges {
         resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);
         resources.memory_bytes = self.memory_bytes.unwrap_or(resources.memory_bytes);
         resources.disk_bytes = self.disk_bytes.unwrap_or(resources.disk_bytes);
-        (resources.gpus, changed.gpu_share_milli) = self
-            .gpus
-            .unwrap_or((resources.gpus, changed.gpu_share_milli));
+        (resources.gpus, changed.gpu_share_milli) =
+            self.gpus.unwrap_or((resources.gpus, changed.gpu_share_milli));
         policy.wall_max = self.time_limit.unwrap_or(policy.wall_max);
         policy.priority = self.priority.unwrap_or(policy.priority);
         policy.retries = self.retries.unwrap_or(policy.retries);

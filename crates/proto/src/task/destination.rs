@@ -25,11 +25,7 @@ impl DataPlace {
 
     /// Parses the place of an input. A directory may end in `/` or `/*`.
     pub fn parse_input(text: &str) -> Option<DataPlace> {
-        DataPlace::parse(
-            text.strip_suffix("/*")
-                .unwrap_or(text)
-                .trim_end_matches('/'),
-        )
+        DataPlace::parse(text.strip_suffix("/*").unwrap_or(text).trim_end_matches('/'))
     }
 
     /// Parses `SITE:NAME/PATH`. Returns `None` if the text is not a valid storage path.
@@ -46,18 +42,13 @@ impl DataPlace {
             && is_name(self.storage())
             && path.contains(&b'/')
             && self.path.parts().all(|part| part != HERE)
-            && path
-                .split(|byte| *byte == b'/')
-                .all(|part| !matches!(part, b"" | b"." | b".."))
+            && path.split(|byte| *byte == b'/').all(|part| !matches!(part, b"" | b"." | b".."))
     }
 
     /// Appends `/*` to a directory. The resulting place stands for an archive of all its files.
     pub fn all_below(&self) -> Option<DataPlace> {
         let path = RelPath::new(&format!("{}/{}", self.path.as_str(), Self::ALL_BELOW)).ok()?;
-        Some(DataPlace {
-            site: self.site.clone(),
-            path,
-        })
+        Some(DataPlace { site: self.site.clone(), path })
     }
 
     /// Returns the `NAME` part, which names the site's directory or bucket.
@@ -90,15 +81,9 @@ impl SiteDestination {
     ) -> impl Iterator<Item = (&'a ReturnedFile, Option<DataPlace>)> {
         let files = result.outputs.iter().filter(|output| self.covers(output));
         files.map(|file| {
-            let (site, path) = (
-                self.place.site.clone(),
-                file.name.moved(&self.name, &self.place.path),
-            );
-            (
-                file,
-                path.map(|path| DataPlace { site, path })
-                    .filter(DataPlace::is_valid),
-            )
+            let (site, path) =
+                (self.place.site.clone(), file.name.moved(&self.name, &self.place.path));
+            (file, path.map(|path| DataPlace { site, path }).filter(DataPlace::is_valid))
         })
     }
 
@@ -114,28 +99,20 @@ impl SiteDestination {
                 + destination.place.site.len()
                 + destination.place.path.as_str().len()
         };
-        destinations
-            .iter()
-            .map(|destination| name_bytes(destination) + 16)
-            .sum()
+        destinations.iter().map(|destination| name_bytes(destination) + 16).sum()
     }
 
     /// Whether all destinations are valid, and the list is within its size limit.
     pub(crate) fn are_valid(destinations: &[SiteDestination]) -> bool {
         Self::weight_of(destinations) <= DESTINATIONS_BYTES_MAX
-            && destinations
-                .iter()
-                .all(|destination| destination.place.is_valid())
+            && destinations.iter().all(|destination| destination.place.is_valid())
     }
 }
 
 impl RunResult {
     /// Returns the outputs that were written to site storage, each with its place.
     pub fn stored(&self) -> impl Iterator<Item = (&ReturnedFile, DataPlace)> {
-        let files = self
-            .stored_at
-            .iter()
-            .flat_map(|destination| destination.files_of(self));
+        let files = self.stored_at.iter().flat_map(|destination| destination.files_of(self));
         files.filter_map(|(file, place)| Some((file, place?)))
     }
 }

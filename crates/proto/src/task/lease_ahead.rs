@@ -51,9 +51,7 @@ impl LeaseAhead {
 fn checksum(attempt_no: AttemptNo, result: &RunResult) -> u64 {
     let hash_bytes = |sum: u64, bytes: &[u8]| {
         let start = mix(sum ^ bytes.len() as u64);
-        bytes
-            .iter()
-            .fold(start, |sum, byte| mix(sum ^ u64::from(*byte)))
+        bytes.iter().fold(start, |sum, byte| mix(sum ^ u64::from(*byte)))
     };
     let attempt = u64::from(attempt_no.epoch.0) << 32 | u64::from(attempt_no.n);
     let attempt_hash = hash_bytes(mix(attempt) ^ result.basis.0, result.worker.as_bytes());

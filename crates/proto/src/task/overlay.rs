@@ -74,10 +74,7 @@ impl Overlay {
             } else if is_included && output.name.levels_up() == 0 {
                 let too_long = || Failure::InputMissing(output.name.clone());
                 let name = self.staged_name(&output.name).ok_or_else(too_long)?;
-                files.push(InputFile {
-                    name,
-                    ..output.to_input()
-                });
+                files.push(InputFile { name, ..output.to_input() });
             }
         }
         inputs.push(make_input(files, None));

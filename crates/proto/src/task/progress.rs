@@ -159,27 +159,20 @@ impl MadeInput {
         // written for releases without renaming keep their meaning.
         let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let literal_name = literal_name.filter(|literal_name| {
-            output != name
-                && outputs
-                    .iter()
-                    .any(|file| file.name.below(literal_name).is_some())
+            output != name && outputs.iter().any(|file| file.name.below(literal_name).is_some())
         });
         let (output, name) = literal_name
             .as_ref()
             .map_or((output, name), |literal_name| (literal_name, literal_name));
         let separate_files = outputs.iter().filter(|file| !file.is_archive());
-        let separate_files: Vec<&ReturnedFile> = separate_files
-            .filter(|file| file.name.below(output).is_some())
-            .collect();
+        let separate_files: Vec<&ReturnedFile> =
+            separate_files.filter(|file| file.name.below(output).is_some()).collect();
         // If the output is one separately returned file, no archive can hold a part of it.
         let is_file = separate_files.iter().any(|file| file.name == *output);
         let mut archives = outputs.iter().filter(|file| file.is_archive() && !is_file);
         let archive = archives.next();
         let to_renamed_input = |file: &&ReturnedFile| {
-            Some(InputFile {
-                name: file.name.moved(output, name)?,
-                ..file.to_input()
-            })
+            Some(InputFile { name: file.name.moved(output, name)?, ..file.to_input() })
         };
         let files: Option<Vec<InputFile>> = separate_files.iter().map(to_renamed_input).collect();
         let files = files.filter(|files| !files.is_empty() || archive.is_some());
@@ -226,19 +219,14 @@ impl MadeInput {
 impl Checkpoint {
     /// Returns the checkpoint's files, layout and streams.
     pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
-        self.files
-            .iter()
-            .chain(&self.layout)
-            .chain(&self.stdout)
-            .chain(&self.stderr)
+        self.files.iter().chain(&self.layout).chain(&self.stdout).chain(&self.stderr)
     }
 
     /// Adds files, replacing any with the same name. Needed for wire version 8 workers, which
     /// return only the changed files.
     pub fn merge(&mut self, saved: &[InputFile]) {
         super::replace_inputs(&mut self.files, saved);
-        self.files
-            .dedup_by(|one, other| one.kind == InputKind::Archive && one == other);
+        self.files.dedup_by(|one, other| one.kind == InputKind::Archive && one == other);
     }
 
     /// Returns whether an attempt that started from this checkpoint was stopped because `interval`
@@ -256,11 +244,7 @@ impl Checkpoint {
         match run.checkpoint().filter(|new| new.run_time > self.run_time) {
             Some(new) => Checkpoint {
                 charged_time: self.charged_time
-                    + if is_periodic {
-                        run.measured.wall
-                    } else {
-                        Span::ZERO
-                    },
+                    + if is_periodic { run.measured.wall } else { Span::ZERO },
                 empty_stops: 0,
                 ..new.clone()
             },

@@ -25,20 +25,10 @@ impl Template {
     pub fn variables(&self) -> Vec<(String, String)> {
         let is_fixed = self.allocation == AllocationMode::Fixed;
         let settings = [
-            (
-                KEEP_FAILED,
-                self.keep_failed
-                    .map(|time| time.0.div_ceil(1_000_000).to_string()),
-            ),
+            (KEEP_FAILED, self.keep_failed.map(|time| time.0.div_ceil(1_000_000).to_string())),
             (SPECULATION, self.speculation.then(|| "1".to_owned())),
-            (
-                ALLOCATION,
-                (!is_fixed).then(|| self.allocation.name().to_owned()),
-            ),
-            (
-                FEATURES,
-                (!self.features.is_empty()).then(|| self.features.join(" ")),
-            ),
+            (ALLOCATION, (!is_fixed).then(|| self.allocation.name().to_owned())),
+            (FEATURES, (!self.features.is_empty()).then(|| self.features.join(" "))),
             (
                 GPU_SHARE,
                 (self.gpu_share_milli > 0)

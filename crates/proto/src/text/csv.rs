@@ -13,9 +13,7 @@ pub fn file<S: AsRef<str>>(rows: impl IntoIterator<Item = Vec<S>>) -> String {
 /// Formats `records` as CSV, with their field names as the header row.
 pub fn records(records: &[impl Serialize]) -> String {
     write(&mut csv::WriterBuilder::new(), |writer| {
-        records
-            .iter()
-            .try_for_each(|record| writer.serialize(record))
+        records.iter().try_for_each(|record| writer.serialize(record))
     })
 }
 
@@ -28,21 +26,15 @@ pub fn rows(mut records: impl Iterator<Item = impl Serialize>) -> String {
 
 /// Escapes a cell so that a spreadsheet treats it as text instead of a formula.
 pub fn text_cell(text: String) -> String {
-    if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
-        format!("'{text}")
-    } else {
-        text
-    }
+    if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { format!("'{text}") } else { text }
 }
 
 fn write(
     builder: &mut csv::WriterBuilder,
     write_rows: impl FnOnce(&mut csv::Writer<Vec<u8>>) -> csv::Result<()>,
 ) -> String {
-    let mut writer = builder
-        .terminator(csv::Terminator::CRLF)
-        .flexible(true)
-        .from_writer(Vec::new());
+    let mut writer =
+        builder.terminator(csv::Terminator::CRLF).flexible(true).from_writer(Vec::new());
     write_rows(&mut writer).expect("writing CSV records to a Vec cannot fail");
     let bytes = writer.into_inner().expect("flushing to a Vec cannot fail");
     String::from_utf8(bytes).expect("all fields are valid UTF-8")
@@ -54,14 +46,7 @@ mod tests {
 
     #[test]
     fn fields_are_quoted_where_they_must_be() {
-        let file = file([
-            vec!["a", "b c"],
-            vec!["x,y", "say \"no\""],
-            vec!["two\nlines", ""],
-        ]);
-        assert_eq!(
-            file,
-            "a,b c\r\n\"x,y\",\"say \"\"no\"\"\"\r\n\"two\nlines\",\r\n"
-        );
+        let file = file([vec!["a", "b c"], vec!["x,y", "say \"no\""], vec!["two\nlines", ""]]);
+        assert_eq!(file, "a,b c\r\n\"x,y\",\"say \"\"no\"\"\"\r\n\"two\nlines\",\r\n");
     }
 }

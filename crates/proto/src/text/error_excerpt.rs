@@ -53,9 +53,7 @@ impl ErrorExcerpt<'_> {
 /// Returns the index of the exception line in the last Python traceback, regardless of the
 /// exception's class name.
 fn end_of_traceback(lines: &[&str]) -> Option<usize> {
-    let frame = lines
-        .iter()
-        .rposition(|line| line.starts_with("  File \""))?;
+    let frame = lines.iter().rposition(|line| line.starts_with("  File \""))?;
     (frame..lines.len()).find(|index| !lines[*index].starts_with(' '))
 }
 
@@ -81,10 +79,7 @@ fn is_boilerplate(line: &str) -> bool {
     let stop_code = text.trim_start_matches("ERROR ").strip_prefix("STOP");
     STARTS.iter().any(|start| text.starts_with(start))
         || text.starts_with('#')
-            && text
-                .split_whitespace()
-                .nth(1)
-                .is_some_and(|word| word.starts_with("0x"))
+            && text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("0x"))
         || is_indented && (text.starts_with("at ") || text.starts_with("... "))
         || stop_code.is_some_and(|code| code.trim().chars().all(|digit| digit.is_ascii_digit()))
 }
@@ -124,10 +119,7 @@ mod tests {
         for (stderr, cause) in [
             ("", ""),
             ("Execution halted\n", "Execution halted"),
-            (
-                "L2 error: 0.03\nthe solver has diverged\n",
-                "the solver has diverged",
-            ),
+            ("L2 error: 0.03\nthe solver has diverged\n", "the solver has diverged"),
             (
                 "dt is too large\nERROR STOP 3\n\nError termination. Backtrace:\n#0  0x7f in ???\n",
                 "dt is too large",

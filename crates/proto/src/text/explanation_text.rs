@@ -23,40 +23,23 @@ impl Display for Explanation {
             Explanation::Event { age, event } => write!(f, "{age} ago: {event}"),
             Explanation::EarlierEvents { count } => f.write_str(&counted(count, "earlier event")),
             Explanation::Submitter { name } => write!(f, "submitted by {name}"),
-            Explanation::Submit {
-                row,
-                tasks,
-                first,
-                age,
-            } => write!(
+            Explanation::Submit { row, tasks, first, age } => write!(
                 f,
                 "is number {row} of a submit of {} from {first} on, made {age} ago",
                 counted(tasks, "task")
             ),
-            Explanation::Allocation {
-                resources,
-                is_raised: true,
-            } => write!(
-                f,
-                "gets {resources}, because an earlier attempt needed more"
-            ),
-            Explanation::Allocation { resources, .. } => write!(
-                f,
-                "gets {resources}, as much as other tasks of its category have used"
-            ),
-            Explanation::Checkpoint {
-                run_time,
-                files,
-                empty_stops,
-            } => {
+            Explanation::Allocation { resources, is_raised: true } => {
+                write!(f, "gets {resources}, because an earlier attempt needed more")
+            }
+            Explanation::Allocation { resources, .. } => {
+                write!(f, "gets {resources}, as much as other tasks of its category have used")
+            }
+            Explanation::Checkpoint { run_time, files, empty_stops } => {
                 let files = counted(files, "file");
                 write!(f, "its checkpoint holds {run_time} of run time in {files}")?;
                 if *empty_stops > 0 {
                     let stops = counted(empty_stops, "periodic stop");
-                    write!(
-                        f,
-                        "; {stops} saved nothing, and each has doubled the interval"
-                    )?;
+                    write!(f, "; {stops} saved nothing, and each has doubled the interval")?;
                 }
                 Ok(())
             }
@@ -98,21 +81,13 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
         CurrentState::Storing(destination, Some(error)) => {
             format!("{task} has run; its output waits to be written to {destination}: {error}")
         }
-        CurrentState::Arriving {
-            child,
-            files,
-            is_disk_full,
-        } => {
+        CurrentState::Arriving { child, files, is_disk_full } => {
             let state = format!(
                 "{task} has run at {}; the master is receiving {} of its result",
                 child_name(child),
                 counted(files, "file")
             );
-            if *is_disk_full {
-                format!("{state}; {}", NoteKind::MasterDiskFull)
-            } else {
-                state
-            }
+            if *is_disk_full { format!("{state}; {}", NoteKind::MasterDiskFull) } else { state }
         }
         CurrentState::Undelivered(end) => {
             format!("{task} has ended, result not yet delivered: {end}")
@@ -202,10 +177,9 @@ impl Display for TaskEvent<Option<Peer>> {
                 job.time
             ),
             Self::Cancelled => f.write_str("cancelled"),
-            Self::CancelRefused(name) => write!(
-                f,
-                "{name} may not cancel the task, because another person has submitted it"
-            ),
+            Self::CancelRefused(name) => {
+                write!(f, "{name} may not cancel the task, because another person has submitted it")
+            }
         }
     }
 }

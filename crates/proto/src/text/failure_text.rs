@@ -114,11 +114,9 @@ pub fn describe_cause(failure: &Failure) -> String {
              {FILES_PER_TASK_MAX} files that stay at a site or are missing",
             binary_bytes(OUTPUT_BYTES_MAX)
         ),
-        Failure::Exhausted {
-            resource,
-            measured,
-            limit,
-        } => describe_limit(*resource, *measured, *limit),
+        Failure::Exhausted { resource, measured, limit } => {
+            describe_limit(*resource, *measured, *limit)
+        }
         Failure::BadArchive { name, fault } => format!(
             "could not start: {} cannot be unpacked; {}",
             display_path(name),
@@ -185,10 +183,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
 /// Describes which batch job limit, memory or time, a task has exhausted.
 pub(super) fn describe_used_job(job: &JobEnd) -> String {
     if job.cause == JobEndCause::Memory {
-        format!(
-            "the memory of a whole job ({})",
-            binary_bytes(job.memory_bytes)
-        )
+        format!("the memory of a whole job ({})", binary_bytes(job.memory_bytes))
     } else {
         format!("the time limit of a whole job ({} for tasks)", job.time)
     }
@@ -274,10 +269,7 @@ mod tests {
         };
         let cause = "used 300 MiB of memory, more than its limit of 256 MiB";
         assert_eq!(describe_cause(&failure), cause);
-        assert_eq!(
-            describe_failure(&failure),
-            format!("{cause}; raise --memory")
-        );
+        assert_eq!(describe_failure(&failure), format!("{cause}; raise --memory"));
     }
 
     #[test]
@@ -291,13 +283,9 @@ mod tests {
 
     #[test]
     fn binary_bytes_have_at_least_two_digits() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (9, "9 B"),
-            (10_239, "10239 B"),
-            (10_240, "10 KiB"),
-            (50 << 30, "50 GiB"),
-        ] {
+        for (bytes, text) in
+            [(0, "0 B"), (9, "9 B"), (10_239, "10239 B"), (10_240, "10 KiB"), (50 << 30, "50 GiB")]
+        {
             assert_eq!(binary_bytes(bytes), text);
         }
     }

@@ -104,11 +104,7 @@ mod tests {
     #[test]
     fn file_name_patterns_follow_shell_rules() {
         for (pattern, matching, non_matching) in [
-            (
-                "*.dat",
-                &["a.dat", "a.b.dat"][..],
-                &["a.dat2", ".dat", ".x.dat", "dat"][..],
-            ),
+            ("*.dat", &["a.dat", "a.b.dat"][..], &["a.dat2", ".dat", ".x.dat", "dat"][..]),
             (".*", &[".x"], &["x"]),
             ("a?c", &["abc", "aéc"], &["ac", "abbc"]),
             ("run[0-9]*", &["run1", "run12x"], &["run", "runx"]),
@@ -122,16 +118,10 @@ mod tests {
             ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
         ] {
             for name in matching {
-                assert!(
-                    matches_file_name(pattern, name),
-                    "{pattern} should match {name}"
-                );
+                assert!(matches_file_name(pattern, name), "{pattern} should match {name}");
             }
             for name in non_matching {
-                assert!(
-                    !matches_file_name(pattern, name),
-                    "{pattern} should not match {name}"
-                );
+                assert!(!matches_file_name(pattern, name), "{pattern} should not match {name}");
             }
         }
     }

@@ -20,11 +20,7 @@ impl MissingPart {
         // The quotes are optional, because `python -m` prints the name without them.
         let module = text.rsplit_once(": No module named ");
         let module = module.and_then(|(_, rest)| {
-            to_name(
-                rest.split_whitespace()
-                    .next()?
-                    .trim_matches(['\'', ';', ')']),
-            )
+            to_name(rest.split_whitespace().next()?.trim_matches(['\'', ';', ')']))
         });
         let library = || {
             // The dynamic loader prints this when a program starts, and when `dlopen` fails in
@@ -32,9 +28,7 @@ impl MissingPart {
             let (before, _) = text.split_once(": cannot open shared object file")?;
             before.split_whitespace().next_back().and_then(to_name)
         };
-        let is_file_missing = MISSING_FILE_MESSAGES
-            .iter()
-            .any(|message| text.contains(message));
+        let is_file_missing = MISSING_FILE_MESSAGES.iter().any(|message| text.contains(message));
         module
             .map(MissingPart::Module)
             .or_else(|| library().map(MissingPart::Library))

@@ -225,17 +225,8 @@ impl Display for NoteKind {
 }
 
 fn write_pending_jobs(f: &mut Formatter<'_>, pending: &PendingJobs) -> fmt::Result {
-    let PendingJobs {
-        pool,
-        jobs,
-        age,
-        reason,
-    } = pending;
-    let reason = if reason.is_empty() {
-        "no reason given"
-    } else {
-        reason
-    };
+    let PendingJobs { pool, jobs, age, reason } = pending;
+    let reason = if reason.is_empty() { "no reason given" } else { reason };
     write!(
         f,
         "pool {pool} has {}, the oldest for {age}: {reason}",
@@ -258,18 +249,12 @@ fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Resu
     // Convert to hours, rounded to four decimals (0.0001 h is 0.36 s).
     let [used, limit] =
         [used, budget.core_time].map(|time| (time.as_secs_f64() / 0.36).round() / 1e4);
-    write!(
-        f,
-        "the budget of {holder} is {state} ({used} of {limit} core-hours)"
-    )
+    write!(f, "the budget of {holder} is {state} ({used} of {limit} core-hours)")
 }
 
 fn write_lost_site(f: &mut Formatter<'_>, site: &str) -> fmt::Result {
     let site = escape_control(site);
-    write!(
-        f,
-        "site {site} is lost; if it is gone for good, run `muster site forget {site}`"
-    )
+    write!(f, "site {site} is lost; if it is gone for good, run `muster site forget {site}`")
 }
 
 fn write_stalled_disk(
@@ -277,9 +262,8 @@ fn write_stalled_disk(
     worker: Option<&crate::Peer>,
     disk: &crate::space::StalledDisk,
 ) -> fmt::Result {
-    let worker_suffix = worker
-        .map(|worker| format!(" at worker {}", worker.name))
-        .unwrap_or_default();
+    let worker_suffix =
+        worker.map(|worker| format!(" at worker {}", worker.name)).unwrap_or_default();
     write!(
         f,
         "the disk of {}{worker_suffix} is stalled: it has not answered for {} s. Running tasks continue, \
@@ -307,10 +291,7 @@ fn write_not_reached(
 ) -> fmt::Result {
     let [sites, addresses] = [sites, addresses].map(|list| list.join(", "));
     let [sites, addresses] = [&sites, &addresses].map(|text| escape_control(text));
-    write!(
-        f,
-        "site {sites} is in the catalog and does not reach this master at {addresses}; "
-    )?;
+    write!(f, "site {sites} is in the catalog and does not reach this master at {addresses}; ")?;
     match nat_address.map(escape_control) {
         Some(ip) => write!(
             f,
@@ -358,10 +339,9 @@ impl Display for QuarantineCause {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             QuarantineCause::Loss(loss) => f.write_str(describe_loss(*loss)),
-            QuarantineCause::Failures(count) => write!(
-                f,
-                "its last {count} tasks failed, while such tasks succeed on other hosts"
-            ),
+            QuarantineCause::Failures(count) => {
+                write!(f, "its last {count} tasks failed, while such tasks succeed on other hosts")
+            }
         }
     }
 }
@@ -375,30 +355,22 @@ pub(super) fn describe_project_resources(used: &Counted, total: &Counted) -> Str
 
 fn describe_omitted(count: u64, items: OmittedItems) -> String {
     let (singular, plural) = match items {
-        OmittedItems::SilentChildren => (
-            "worker or foreman is silent",
-            "workers or foremen are silent",
-        ),
+        OmittedItems::SilentChildren => {
+            ("worker or foreman is silent", "workers or foremen are silent")
+        }
         OmittedItems::QuarantinedChildren => (
             "worker or foreman gets few tasks after failures",
             "workers or foremen get few tasks after failures",
         ),
         OmittedItems::SilentForemen => ("foreman has not answered", "foremen have not answered"),
-        OmittedItems::SiteNotes => (
-            "note of a site is not shown",
-            "notes of sites are not shown",
-        ),
-        OmittedItems::LinkNotes => (
-            "note about a link is not shown",
-            "notes about links are not shown",
-        ),
+        OmittedItems::SiteNotes => ("note of a site is not shown", "notes of sites are not shown"),
+        OmittedItems::LinkNotes => {
+            ("note about a link is not shown", "notes about links are not shown")
+        }
         OmittedItems::Sites => ("site is not listed", "sites are not listed"),
         OmittedItems::Links => ("link is not listed", "links are not listed"),
     };
-    format!(
-        "{count} more {}",
-        if count == 1 { singular } else { plural }
-    )
+    format!("{count} more {}", if count == 1 { singular } else { plural })
 }
 
 fn describe_expiry(time_left: Span) -> String {

@@ -59,10 +59,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
 /// Fails if the text is not a size, or the size is too large.
 pub fn parse_memory(text: &str) -> Result<u64, InvalidValue> {
     const MIB: f64 = (1 << 20) as f64;
-    parse_bytes_with(
-        text,
-        |number| if number < MIB { number * MIB } else { number },
-    )
+    parse_bytes_with(text, |number| if number < MIB { number * MIB } else { number })
 }
 
 /// Parses a time: `90` or `90s`, `2m`, `1h30m`, `1d`, `250ms`. As in Slurm, `1:30` is minutes and
@@ -179,9 +176,7 @@ fn parse_slurm_time(text: &str) -> Option<u64> {
     let is_digits = |part: &&str| {
         !part.is_empty() && part.len() <= 6 && part.bytes().all(|byte| byte.is_ascii_digit())
     };
-    let parts = clock
-        .split(':')
-        .map(|part| Some(part).filter(is_digits)?.parse::<u64>().ok());
+    let parts = clock.split(':').map(|part| Some(part).filter(is_digits)?.parse::<u64>().ok());
     let parts: Vec<u64> = parts.collect::<Option<_>>()?;
     let seconds = match (days, &parts[..]) {
         (None, [minutes, seconds]) => minutes * 60 + seconds,
@@ -191,9 +186,7 @@ fn parse_slurm_time(text: &str) -> Option<u64> {
         (Some(_), [hours, minutes, seconds]) => hours * 3_600 + minutes * 60 + seconds,
         _ => return None,
     };
-    let days = days.map_or(Some(0), |days| {
-        Some(days).filter(is_digits)?.parse::<u64>().ok()
-    })?;
+    let days = days.map_or(Some(0), |days| Some(days).filter(is_digits)?.parse::<u64>().ok())?;
     Some(days * 86_400 + seconds)
 }
 
@@ -273,10 +266,7 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
-        assert_eq!(
-            parse_size("1.5"),
-            Err(QuantityError::NoUnit { number: 1.5 })
-        );
+        assert_eq!(parse_size("1.5"), Err(QuantityError::NoUnit { number: 1.5 }));
         for invalid in ["", "-1B", "B", "1iB", "1X", "1e9"] {
             assert!(parse_size(invalid).is_err(), "{invalid:?}");
         }
@@ -312,9 +302,7 @@ mod tests {
     fn cores_may_be_fractional_but_not_zero() {
         assert_eq!(parse_cores("4"), Ok(4_000));
         assert_eq!(parse_cores("0.5"), Ok(500));
-        for invalid in [
-            "", "0", "-1", "0.0001", "1e3", "inf", "NaN", "four", "9999999",
-        ] {
+        for invalid in ["", "0", "-1", "0.0001", "1e3", "inf", "NaN", "four", "9999999"] {
             assert!(parse_cores(invalid).is_err(), "{invalid:?}");
         }
     }

@@ -153,16 +153,12 @@ impl fmt::Display for TasksAhead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut groups_ahead = Vec::new();
         if self.higher_priority > 0 {
-            groups_ahead.push(format!(
-                "{} with a higher priority",
-                counted(self.higher_priority, "task")
-            ));
+            groups_ahead
+                .push(format!("{} with a higher priority", counted(self.higher_priority, "task")));
         }
         if self.earlier > 0 {
-            groups_ahead.push(format!(
-                "{} of the same person",
-                counted(self.earlier, "earlier task")
-            ));
+            groups_ahead
+                .push(format!("{} of the same person", counted(self.earlier, "earlier task")));
         }
         let mut parts = Vec::new();
         if !groups_ahead.is_empty() {

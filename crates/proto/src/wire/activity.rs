@@ -196,10 +196,7 @@ impl Activity {
         match self {
             Activity::Worker(worker) => {
                 worker.tasks.len().max(worker.costs.len()) <= ACTIVE_TASKS_MAX
-                    && worker
-                        .costs
-                        .iter()
-                        .all(|(_, cost)| is_line(&cost.person, NAME_BYTES_MAX))
+                    && worker.costs.iter().all(|(_, cost)| is_line(&cost.person, NAME_BYTES_MAX))
                     && is_line(&worker.batch_job, NAME_BYTES_MAX)
                     && is_line(&worker.release, NAME_BYTES_MAX)
                     && worker.stalled_disks.len() <= crate::limits::STALLED_DISKS_MAX

@@ -69,9 +69,7 @@ impl Backlog {
 
     /// Returns the templates whose tasks cannot use the free shapes.
     pub fn unfit_templates(&self) -> impl Iterator<Item = TemplateId> {
-        self.startable
-            .iter()
-            .flat_map(|startable| startable.unfit.iter().copied())
+        self.startable.iter().flat_map(|startable| startable.unfit.iter().copied())
     }
 
     /// Whether a received report is within the protocol's limits.

@@ -53,10 +53,7 @@ impl Bounded for Frame {
                 frame.ranges.len() <= RANGES_MAX
                     && frame.changes.update(&Template::default()).within()
             }
-            Frame::Updated(frame) => frame
-                .unreached
-                .iter()
-                .all(|site| crate::peer::is_name(site)),
+            Frame::Updated(frame) => frame.unreached.iter().all(|site| crate::peer::is_name(site)),
             Frame::UsageRows(frame) => frame
                 .rows
                 .iter()
@@ -164,11 +161,7 @@ impl<T: std::fmt::Display> Bounded for Sentence<T> {
 
 impl Bounded for StatusReply {
     fn within(&self) -> bool {
-        let texts = self
-            .losses
-            .iter()
-            .map(|(name, _)| name)
-            .chain(self.pool_notes.iter());
+        let texts = self.losses.iter().map(|(name, _)| name).chain(self.pool_notes.iter());
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
         let are_peers_valid = links.chain(sites).all(Bounded::within);
@@ -182,15 +175,9 @@ impl Bounded for StatusReply {
             && self.notes.iter().all(Bounded::within)
             && pools::summaries_are_valid(&self.pools)
             && self.reserves.iter().all(|reserve| is_name(&reserve.site))
-            && self
-                .activity
-                .iter()
-                .all(|summary| activity::sites_are_within_limits(&summary.sites))
+            && self.activity.iter().all(|summary| activity::sites_are_within_limits(&summary.sites))
             && self.owner.as_deref().is_none_or(is_name)
-            && self
-                .standby
-                .as_ref()
-                .is_none_or(|standby| is_name(&standby.host))
+            && self.standby.as_ref().is_none_or(|standby| is_name(&standby.host))
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
     }
@@ -233,10 +220,7 @@ impl Bounded for Assign {
             && fits_batch(&self.templates)
             && fits_batch(&self.scarce)
             && self.usage_elsewhere.len() <= SHARING_PEOPLE_MAX
-            && self
-                .usage_elsewhere
-                .iter()
-                .all(|(name, _)| name.len() <= NAME_BYTES_MAX)
+            && self.usage_elsewhere.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX)
             && self.tasks.iter().all(|task| task.body.within())
             && self.templates.iter().all(|(_, template)| template.within())
     }
@@ -262,10 +246,7 @@ impl Bounded for Submit {
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_valid_row_range)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
-            && self
-                .begins
-                .iter()
-                .all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
+            && self.begins.iter().all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
             && (self.groups.is_empty() || self.tasks.is_empty() && self.begins.is_none())
             && self.groups.iter().all(is_valid_group)
             && tasks.clone().count() <= BATCH_MAX
@@ -378,9 +359,7 @@ impl Bounded for TaskBody {
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && files_within(self.submitted_files(), &self.outputs)
             && self.progress.as_ref().is_none_or(|progress| {
-                progress
-                    .files()
-                    .all(|input| input.file.bytes <= FILE_BYTES_MAX)
+                progress.files().all(|input| input.file.bytes <= FILE_BYTES_MAX)
             })
     }
 }

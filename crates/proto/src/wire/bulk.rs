@@ -236,10 +236,7 @@ pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
 /// # Panics
 /// Panics if the proof is longer than [`PROOF_BYTES_MAX`].
 pub fn encode_proof(proof: &[u8]) -> Vec<u8> {
-    assert!(
-        proof.len() <= PROOF_BYTES_MAX,
-        "the proof exceeds PROOF_BYTES_MAX"
-    );
+    assert!(proof.len() <= PROOF_BYTES_MAX, "the proof exceeds PROOF_BYTES_MAX");
     with_length_prefix(proof)
 }
 

@@ -82,11 +82,7 @@ impl Header {
         }
         match FrameKind::of(kind) {
             Some(kind) if schema == TAGGED_SCHEMA || legacy::frames::has_schema(kind, schema) => {
-                Ok(Header {
-                    bytes: length,
-                    kind,
-                    schema,
-                })
+                Ok(Header { bytes: length, kind, schema })
             }
             Some(_) | None => Err(WireError::Unknown { kind, schema }),
         }
@@ -234,11 +230,7 @@ struct Trailer {
     startable: Option<Startable>,
 }
 
-tagged_fields!(Trailer {
-    fixed: [],
-    required: [],
-    ignorable: [kinds, person, startable],
-});
+tagged_fields!(Trailer { fixed: [], required: [], ignorable: [kinds, person, startable] });
 
 impl Trailer {
     /// Returns the trailer for `frame`, or `None` if it needs none.
@@ -252,24 +244,15 @@ impl Trailer {
         } else if let Frame::FindData(find) = frame
             && find.person.is_some()
         {
-            return Some(Trailer {
-                person: find.person.clone(),
-                ..Trailer::default()
-            });
+            return Some(Trailer { person: find.person.clone(), ..Trailer::default() });
         } else if let Frame::Backlog(backlog) = frame
             && backlog.startable.is_some()
         {
-            return Some(Trailer {
-                startable: backlog.startable.clone(),
-                ..Trailer::default()
-            });
+            return Some(Trailer { startable: backlog.startable.clone(), ..Trailer::default() });
         } else {
             return None;
         };
-        (kinds != Kinds::default()).then_some(Trailer {
-            kinds,
-            ..Trailer::default()
-        })
+        (kinds != Kinds::default()).then_some(Trailer { kinds, ..Trailer::default() })
     }
 
     fn apply_to(self, frame: &mut Frame) {

@@ -151,9 +151,6 @@ impl WriteData {
     pub(super) fn is_within_limits(&self) -> bool {
         self.place.is_valid()
             && self.person.as_deref().is_none_or(is_name)
-            && self
-                .write
-                .as_ref()
-                .is_none_or(|write| write.version.file.bytes <= FILE_BYTES_MAX)
+            && self.write.as_ref().is_none_or(|write| write.version.file.bytes <= FILE_BYTES_MAX)
     }
 }

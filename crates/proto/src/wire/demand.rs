@@ -33,11 +33,7 @@ pub struct Demand {
     pub samples: Vec<(String, WorkerLimits)>,
 }
 
-tagged_fields!(Demand {
-    fixed: [tasks, drained],
-    required: [],
-    ignorable: [samples],
-});
+tagged_fields!(Demand { fixed: [tasks, drained], required: [], ignorable: [samples] });
 
 /// Tasks with equal requirements that wait for a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -138,9 +134,6 @@ impl Demand {
             && self.drained.iter().all(is_valid_host)
             && self.tasks.iter().all(WaitingTasks::is_within_limits)
             && self.samples.len() <= WORKER_SAMPLES_MAX
-            && self
-                .samples
-                .iter()
-                .all(|(_, worker)| worker.counted.is_within())
+            && self.samples.iter().all(|(_, worker)| worker.counted.is_within())
     }
 }

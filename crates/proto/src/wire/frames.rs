@@ -387,11 +387,7 @@ pub struct Reports {
     pub reports: Vec<AttemptReport>,
 }
 
-tagged_fields!(Reports {
-    fixed: [master, reports],
-    required: [],
-    ignorable: [],
-});
+tagged_fields!(Reports { fixed: [master, reports], required: [], ignorable: [] });
 
 /// Reports the parent has made durable; the child may forget them and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -581,21 +577,14 @@ pub struct TaskGroup {
 impl Submit {
     /// Iterates over the submit's templates, each with its tasks.
     pub fn templates(&self) -> impl Iterator<Item = (&Template, &[TaskBody])> + Clone {
-        let groups = self
-            .groups
-            .iter()
-            .map(|group| (&*group.template, &group.tasks[..]));
-        [(&*self.template, &self.tasks[..])]
-            .into_iter()
-            .chain(groups)
+        let groups = self.groups.iter().map(|group| (&*group.template, &group.tasks[..]));
+        [(&*self.template, &self.tasks[..])].into_iter().chain(groups)
     }
 
     /// Iterates over the files that the submit's tasks need.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
         self.templates().flat_map(|(template, tasks)| {
-            template
-                .files()
-                .chain(tasks.iter().flat_map(TaskBody::files))
+            template.files().chain(tasks.iter().flat_map(TaskBody::files))
         })
     }
 
@@ -661,11 +650,7 @@ pub struct Outcomes {
     pub open: u64,
 }
 
-tagged_fields!(Outcomes {
-    fixed: [outcomes, open],
-    required: [],
-    ignorable: [],
-});
+tagged_fields!(Outcomes { fixed: [outcomes, open], required: [], ignorable: [] });
 
 /// Confirms that the watcher has received outcomes and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -756,8 +741,6 @@ impl ExplainReply {
         last: Vec<Sentence<Explanation>>,
     ) -> ExplainReply {
         let lines_max = EXPLAINED_MAX.saturating_sub(last.len());
-        ExplainReply {
-            lines: lines.into_iter().take(lines_max).chain(last).collect(),
-        }
+        ExplainReply { lines: lines.into_iter().take(lines_max).chain(last).collect() }
     }
 }

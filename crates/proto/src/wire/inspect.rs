@@ -201,10 +201,9 @@ impl Bounded for Answer {
         let is_text = |text: &str| is_line(text, TEXT_BYTES_MAX);
         match self {
             Answer::Unavailable => true,
-            Answer::Usage(sums) => sums
-                .iter()
-                .flat_map(|(account, _)| account.names())
-                .all(|name| is_text(name)),
+            Answer::Usage(sums) => {
+                sums.iter().flat_map(|(account, _)| account.names()).all(|name| is_text(name))
+            }
             Answer::Overview(overview) => {
                 let is_within = |submit: &SubmitProgress| {
                     is_line(&submit.person, NAME_BYTES_MAX) && submit.ranges.len() <= RANGES_MAX

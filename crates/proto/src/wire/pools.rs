@@ -81,10 +81,7 @@ impl HasSentence for PoolNote {
 impl PoolNote {
     /// Creates a note about tasks like `tasks`, or about all tasks if it is `None`.
     pub fn new(tasks: Option<&WaitingTasks>, kind: NoteKind) -> PoolNote {
-        PoolNote {
-            tasks: tasks.map(WaitingTasks::kind),
-            note: kind.into(),
-        }
+        PoolNote { tasks: tasks.map(WaitingTasks::kind), note: kind.into() }
     }
 
     /// Whether this note is about these tasks.
@@ -107,12 +104,7 @@ impl Pools {
             && self.ended.len() <= BATCH_MAX
             && self.retiring.len() <= BATCH_MAX
             && self.growable.len() <= POOLS_MAX
-            && self
-                .limits
-                .len()
-                .max(self.paid.len())
-                .max(self.pending.len())
-                <= POOLS_MAX
+            && self.limits.len().max(self.paid.len()).max(self.pending.len()) <= POOLS_MAX
             && self.paid.iter().all(|(pool, _)| is_name(pool))
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)
@@ -175,9 +167,7 @@ impl PoolSummary {
 
 /// Returns the job name for a worker name. In a multi-node job, workers are named `JOB.NODE`.
 pub fn job_of_worker(name: &str) -> &str {
-    let split = name
-        .rsplit_once('.')
-        .filter(|(_, node)| node.parse::<u32>().is_ok());
+    let split = name.rsplit_once('.').filter(|(_, node)| node.parse::<u32>().is_ok());
     split.map_or(name, |(job, _)| job)
 }
 

@@ -139,9 +139,7 @@ impl PoolLimit {
     pub fn slots(&self, request: &Request, default_slots: u32) -> u64 {
         let task = request.resources;
         let shape = Resources {
-            cores_milli: self
-                .cores_milli
-                .unwrap_or(task.cores_milli.saturating_mul(default_slots)),
+            cores_milli: self.cores_milli.unwrap_or(task.cores_milli.saturating_mul(default_slots)),
             memory_bytes: self.memory_bytes.unwrap_or(u64::MAX),
             gpus: self.gpus.unwrap_or(task.gpus.saturating_mul(default_slots)),
             disk_bytes: u64::MAX,
@@ -207,11 +205,7 @@ impl fmt::Display for ReserveStatus {
 
 impl ReserveStatus {
     fn describe_held(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "can run {} without the master",
-            counted(self.ready_tasks, "more task")
-        )?;
+        write!(f, "can run {} without the master", counted(self.ready_tasks, "more task"))?;
         match self.span.map(Span::as_secs_f64) {
             None => f.write_str(", of unknown run time")?,
             Some(seconds @ ..120.0) => write!(f, ", about {seconds:.0} s")?,

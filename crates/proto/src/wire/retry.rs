@@ -22,11 +22,7 @@ pub struct RetryChanged {
 
 impl From<RetryTasks> for RetryChanged {
     fn from(frame: RetryTasks) -> RetryChanged {
-        RetryChanged {
-            tasks: frame.tasks,
-            changed: Vec::new(),
-            changes: OptionChanges::default(),
-        }
+        RetryChanged { tasks: frame.tasks, changed: Vec::new(), changes: OptionChanges::default() }
     }
 }
 
@@ -51,15 +47,7 @@ pub struct OptionChanges {
 
 tagged_fields!(OptionChanges {
     fixed: [],
-    required: [
-        cores_milli,
-        memory_bytes,
-        disk_bytes,
-        time_limit,
-        retries,
-        priority,
-        continues
-    ],
+    required: [cores_milli, memory_bytes, disk_bytes, time_limit, retries, priority, continues],
     ignorable: [],
 });
 

@@ -113,10 +113,7 @@ impl StatusReply {
         }
         let (tasks, child_links) = (&self.tasks, self.links.iter().filter(|link| link.is_below));
         let running = child_links.map(|link| u64::from(link.leased.min(link.slots)));
-        let load = Load {
-            running: running.sum(),
-            ..Load::default()
-        };
+        let load = Load { running: running.sum(), ..Load::default() };
         PhaseCounts {
             failed: self.failed,
             // The reply does not say whether the other finished tasks succeeded or were cancelled.
@@ -167,26 +164,16 @@ impl StatusReply {
     #[must_use]
     pub fn cut(mut self) -> StatusReply {
         let pools = self.pools.iter();
-        let mut bytes: usize = pools
-            .map(|pool| pool.site.len() + pool.name.len() + 64)
-            .sum();
+        let mut bytes: usize = pools.map(|pool| pool.site.len() + pool.name.len() + 64).sum();
         self.people.truncate(PEOPLE_LISTED_MAX);
-        bytes += self
-            .people
-            .iter()
-            .map(|person| person.name.len() + 32)
-            .sum::<usize>();
+        bytes += self.people.iter().map(|person| person.name.len() + 32).sum::<usize>();
         bytes += self
             .idle_pools
             .iter()
             .map(|(site, pool)| site.len() + pool.name.len() + pool.reason.len() + 8)
             .sum::<usize>();
         self.reserves.truncate(crate::limits::SITES_LISTED_MAX);
-        bytes += self
-            .reserves
-            .iter()
-            .map(|reserve| reserve.site.len() + 40)
-            .sum::<usize>();
+        bytes += self.reserves.iter().map(|reserve| reserve.site.len() + 40).sum::<usize>();
         // Count the notes twice, because a version 9 peer also gets some of them in `pool_notes`.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|summary| &summary.sites);
@@ -199,11 +186,7 @@ impl StatusReply {
             bytes += 64 * site.cache.busiest.len();
             bytes <= BODY_BYTES_MAX / 2
         };
-        let kept_count = self
-            .sites
-            .iter()
-            .take_while(|site| add_and_check_size(site))
-            .count();
+        let kept_count = self.sites.iter().take_while(|site| add_and_check_size(site)).count();
         let omitted = NoteKind::omitted(self.sites.len() - kept_count, OmittedItems::Sites);
         self.notes.extend(omitted.map(Sentence::from));
         self.sites.truncate(kept_count);
@@ -211,11 +194,7 @@ impl StatusReply {
             bytes += link.weight();
             bytes <= BODY_BYTES_MAX
         };
-        let kept_count = self
-            .links
-            .iter()
-            .take_while(|link| add_and_check_size(link))
-            .count();
+        let kept_count = self.links.iter().take_while(|link| add_and_check_size(link)).count();
         let omitted = NoteKind::omitted(self.links.len() - kept_count, OmittedItems::Links);
         self.notes.extend(omitted.map(Sentence::from));
         self.links.truncate(kept_count);
@@ -286,11 +265,8 @@ impl StandbyState {
 impl StandbyStatus {
     /// Returns a human-readable description of the state.
     pub fn describe(&self) -> String {
-        let lag = format!(
-            "{} and {} ms behind",
-            counted(self.lag_records, "record"),
-            self.lag.0 / 1_000
-        );
+        let lag =
+            format!("{} and {} ms behind", counted(self.lag_records, "record"), self.lag.0 / 1_000);
         let state = match self.state {
             StandbyState::CatchingUp => format!("catching up, {lag}"),
             StandbyState::InSync => format!("in sync, {lag}"),

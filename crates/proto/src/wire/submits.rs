@@ -37,11 +37,7 @@ pub struct SubmitRecord {
     pub runs: Vec<RowRun>,
 }
 
-tagged_fields!(SubmitRecord {
-    fixed: [key, at_ms, note, runs],
-    required: [],
-    ignorable: [],
-});
+tagged_fields!(SubmitRecord { fixed: [key, at_ms, note, runs], required: [], ignorable: [] });
 
 /// Tells the master that the client is itself running inside a task. That task occupies a slot
 /// while the client waits for results.

@@ -37,10 +37,7 @@ pub struct QueueSize {
 
 impl QueueSize {
     /// A master's default limit.
-    pub const DEFAULT_MAX: QueueSize = QueueSize {
-        tasks: OPEN_TASKS_MAX,
-        bytes: OPEN_BYTES_MAX,
-    };
+    pub const DEFAULT_MAX: QueueSize = QueueSize { tasks: OPEN_TASKS_MAX, bytes: OPEN_BYTES_MAX };
 
     /// Returns the size of `tasks` tasks whose descriptions total `weight` bytes.
     pub fn of(tasks: u64, weight: u64) -> QueueSize {

@@ -105,14 +105,8 @@ impl WorkerInfo {
     /// Returns an upper bound on the encoded size in bytes.
     fn weight(&self) -> usize {
         let key = &self.key;
-        let texts = [
-            &key.site,
-            &key.name,
-            &key.foreman,
-            &self.host,
-            &self.batch_job,
-            &self.release,
-        ];
+        let texts =
+            [&key.site, &key.name, &key.foreman, &self.host, &self.batch_job, &self.release];
         texts.map(String::len).iter().sum::<usize>() + 128 + 24 * self.tasks.len()
     }
 }
@@ -138,9 +132,7 @@ impl WorkerPage {
     /// Otherwise the next page would start too late, and miss that site's `w6`.
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
         let cut_pages = pages.iter().filter(|page| page.is_cut);
-        let end = cut_pages
-            .filter_map(|page| Some(page.workers.last()?.key.clone()))
-            .min();
+        let end = cut_pages.filter_map(|page| Some(page.workers.last()?.key.clone())).min();
         let (mut workers, mut tasks_at_sites, mut notes) = (Vec::new(), Vec::new(), Vec::new());
         for page in pages {
             workers.extend(page.workers);
@@ -198,9 +190,7 @@ mod tests {
             let pages = ["f0", "f1", "f2"].map(|foreman| {
                 let foreman_workers = all.iter().filter(|info| info.key.foreman == foreman);
                 WorkerPage::of(
-                    foreman_workers
-                        .filter(|info| Some(&info.key) > after.as_ref())
-                        .cloned(),
+                    foreman_workers.filter(|info| Some(&info.key) > after.as_ref()).cloned(),
                 )
             });
             let page = WorkerPage::merge(pages.into());

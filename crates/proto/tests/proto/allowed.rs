@@ -85,11 +85,7 @@ fn permissions_match_the_table() {
         for (role, cell) in Role::ALL.into_iter().zip(senders(kind).chars()) {
             assert_eq!(allowed(role, kind), cell != ' ', "{role} sends {kind:?}");
         }
-        assert_eq!(
-            senders(kind).len(),
-            Role::ALL.len(),
-            "{kind:?} has a cell for each role"
-        );
+        assert_eq!(senders(kind).len(), Role::ALL.len(), "{kind:?} has a cell for each role");
     }
 }
 
@@ -97,10 +93,7 @@ fn permissions_match_the_table() {
 fn frame_kind_numbers_are_unique() {
     for number in 0..=u16::MAX {
         let kind = FrameKind::of(number);
-        assert_eq!(
-            kind.map(|kind| kind as u16),
-            kind.is_some().then_some(number)
-        );
+        assert_eq!(kind.map(|kind| kind as u16), kind.is_some().then_some(number));
     }
     let numbers: Vec<u16> = FrameKind::ALL.iter().map(|kind| *kind as u16).collect();
     assert!(
@@ -114,34 +107,25 @@ fn read_doc_table_rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let page = std::fs::read_to_string(path).expect("the docs page is readable");
     let tables = page.lines().filter_map(|line| line.strip_prefix("| "));
-    let cells = tables.map(|row| {
-        row.split(" | ")
-            .map(|cell| cell.trim_matches(['`', ' ', '|']).to_owned())
-    });
+    let cells = tables
+        .map(|row| row.split(" | ").map(|cell| cell.trim_matches(['`', ' ', '|']).to_owned()));
     let rows = cells.map(Iterator::collect::<Vec<String>>);
-    rows.filter(|row| row.len() > 2 && is_wanted(&row[0]))
-        .collect()
+    rows.filter(|row| row.len() > 2 && is_wanted(&row[0])).collect()
 }
 
 #[test]
 fn wire_docs_list_every_kind_with_its_number_and_senders() {
     let listed = read_doc_table_rows("internals/wire.md", |cell| {
-        cell.parse::<u16>()
-            .is_ok_and(|number| FrameKind::of(number).is_some())
+        cell.parse::<u16>().is_ok_and(|number| FrameKind::of(number).is_some())
     });
     // The table of frames has five columns, which begin with number, name and senders.
     let kinds = listed.iter().filter(|row| row.len() == 5);
-    let documented: Vec<[String; 3]> = kinds
-        .map(|row| [row[0].clone(), row[1].clone(), row[2].replace(' ', "")])
-        .collect();
+    let documented: Vec<[String; 3]> =
+        kinds.map(|row| [row[0].clone(), row[1].clone(), row[2].replace(' ', "")]).collect();
     let expected: Vec<[String; 3]> = FrameKind::ALL
         .iter()
         .map(|kind| {
-            [
-                (*kind as u16).to_string(),
-                format!("{kind:?}"),
-                senders(*kind).replace(' ', ""),
-            ]
+            [(*kind as u16).to_string(), format!("{kind:?}"), senders(*kind).replace(' ', "")]
         })
         .collect();
     assert_eq!(documented, expected);
@@ -164,19 +148,15 @@ fn documented_limits_match_the_constants() {
     let listed = read_doc_table_rows("reference/limits.md", |cell| {
         values.iter().any(|(name, _)| *name == cell)
     });
-    let documented: Vec<(&str, u64)> = listed
-        .iter()
-        .map(|row| (row[0].as_str(), parse_documented_value(&row[1])))
-        .collect();
+    let documented: Vec<(&str, u64)> =
+        listed.iter().map(|row| (row[0].as_str(), parse_documented_value(&row[1]))).collect();
     assert_eq!(documented, values);
 }
 
 /// Parses a number with spaces between groups of digits and an optional unit.
 fn parse_documented_value(text: &str) -> u64 {
-    let (digits, unit): (Vec<char>, Vec<char>) = text
-        .chars()
-        .filter(|c| *c != ' ')
-        .partition(char::is_ascii_digit);
+    let (digits, unit): (Vec<char>, Vec<char>) =
+        text.chars().filter(|c| *c != ' ').partition(char::is_ascii_digit);
     let digits: String = digits.into_iter().collect();
     let shift = match unit.into_iter().collect::<String>().as_str() {
         "KiB" => 10,

@@ -15,11 +15,7 @@ fn key(kind: KeyKind, name: &str) -> Key {
 }
 
 fn peer(role: Role, name: &str) -> Peer {
-    Peer {
-        role,
-        site: "home".to_owned(),
-        name: name.to_owned(),
-    }
+    Peer { role, site: "home".to_owned(), name: name.to_owned() }
 }
 
 fn project() -> Value {
@@ -48,25 +44,15 @@ fn member() -> Member {
 fn commands() -> [CatalogCommand; 8] {
     let lease = Span::secs(30);
     [
-        CatalogCommand::Register {
-            key: key(KeyKind::Project, "fold"),
-            value: project(),
-            lease,
-        },
+        CatalogCommand::Register { key: key(KeyKind::Project, "fold"), value: project(), lease },
         CatalogCommand::Renew {
             key: key(KeyKind::Foreman, "east/f1"),
             value: Some(Value::Foreman(SiteInfo::default())),
         },
-        CatalogCommand::Remove {
-            key: key(KeyKind::Project, "fold"),
-        },
+        CatalogCommand::Remove { key: key(KeyKind::Project, "fold") },
         CatalogCommand::Invite {
             hash: [7; 32],
-            grant: Grant {
-                role: Role::Worker,
-                site: "east".to_owned(),
-                name: None,
-            },
+            grant: Grant { role: Role::Worker, site: "east".to_owned(), name: None },
             lease,
         },
         CatalogCommand::Redeem { hash: [7; 32] },
@@ -75,36 +61,21 @@ fn commands() -> [CatalogCommand; 8] {
             value: Value::Setting(vec![0, 255]),
             expect: Precondition::Version(4),
         },
-        CatalogCommand::Delete {
-            key: key(KeyKind::Weight, "fold"),
-            expect: Precondition::Any,
-        },
+        CatalogCommand::Delete { key: key(KeyKind::Weight, "fold"), expect: Precondition::Any },
         CatalogCommand::SetCommandVersion { version: 1 },
     ]
 }
 
 /// Returns a request for each sample command, query and membership change.
 pub fn requests() -> Vec<Frame> {
-    let command_id = Some(CommandId {
-        session: 7,
-        seq: 300,
-    });
-    let filter = |names| Filter {
-        kind: KeyKind::Site,
-        names,
-    };
-    let list = |names| Query::List {
-        filter: filter(names),
-        after: Some("a".to_owned()),
-        limit: 100,
-    };
+    let command_id = Some(CommandId { session: 7, seq: 300 });
+    let filter = |names| Filter { kind: KeyKind::Site, names };
+    let list =
+        |names| Query::List { filter: filter(names), after: Some("a".to_owned()), limit: 100 };
     let mut operations = vec![CatalogOperation::Command(None, CatalogCommand::OpenSession)];
     operations.extend(commands().map(|command| CatalogOperation::Command(command_id, command)));
     operations.extend([
-        CatalogOperation::Query(
-            Query::Get(key(KeyKind::Revocation, "x")),
-            Freshness::Linearizable,
-        ),
+        CatalogOperation::Query(Query::Get(key(KeyKind::Revocation, "x")), Freshness::Linearizable),
         CatalogOperation::Query(list(Pattern::All), Freshness::Stale),
         CatalogOperation::Query(list(Pattern::Prefix("e".to_owned())), Freshness::Stale),
         CatalogOperation::Query(Query::Status, Freshness::Stale),
@@ -119,11 +90,7 @@ pub fn requests() -> Vec<Frame> {
     ]);
     let request = |(id, operation)| {
         let timeout = Span::secs(1);
-        Frame::from(CatalogRequest {
-            id,
-            timeout,
-            operation,
-        })
+        Frame::from(CatalogRequest { id, timeout, operation })
     };
     (1..).zip(operations).map(request).collect()
 }
@@ -141,19 +108,14 @@ fn item() -> Item {
 }
 
 fn request_errors() -> Vec<RequestError> {
-    let hint = LeaderHint {
-        node: NodeId(3),
-        addresses: vec!["c3:9097".to_owned()],
-    };
+    let hint = LeaderHint { node: NodeId(3), addresses: vec!["c3:9097".to_owned()] };
     vec![
         RequestError::NotLeader { hint: None },
         RequestError::NotLeader { hint: Some(hint) },
         RequestError::NoQuorum,
         RequestError::OutcomeUnknown,
         RequestError::Busy,
-        RequestError::Compacted {
-            oldest: Revision(8),
-        },
+        RequestError::Compacted { oldest: Revision(8) },
         RequestError::InvalidChange,
     ]
 }
@@ -170,16 +132,9 @@ fn replies() -> Vec<CommandReply> {
         Refusal::UnknownSession,
         Refusal::AlreadySuperseded,
     ];
-    let done = CommandReply::Done {
-        revision: Revision(7),
-        version: 2,
-    };
+    let done = CommandReply::Done { revision: Revision(7), version: 2 };
     let granted = CommandReply::Granted {
-        grant: Grant {
-            role: Role::Foreman,
-            site: "east".to_owned(),
-            name: Some("f1".to_owned()),
-        },
+        grant: Grant { role: Role::Foreman, site: "east".to_owned(), name: Some("f1".to_owned()) },
     };
     let mut all = vec![CommandReply::SessionOpened { session: 9 }, done, granted];
     all.extend(refusals.map(CommandReply::Refused));
@@ -189,16 +144,9 @@ fn replies() -> Vec<CommandReply> {
 /// Returns a response for each sample reply and error.
 pub fn answers() -> Vec<Frame> {
     let project_key = key(KeyKind::Project, "fold");
-    let change = |item| Change {
-        revision: Revision(5),
-        key: project_key.clone(),
-        item,
-    };
+    let change = |item| Change { revision: Revision(5), key: project_key.clone(), item };
     let page = ItemPage {
-        items: vec![NamedItem {
-            key: project_key.clone(),
-            item: item(),
-        }],
+        items: vec![NamedItem { key: project_key.clone(), item: item() }],
         next: Some("fold".to_owned()),
         revision: Revision(5),
         age: Span::millis(3),
@@ -237,10 +185,7 @@ pub fn raft_message() -> Frame {
         from: NodeId(1),
         to: NodeId(2),
         term: 300,
-        body: MessageBody::Heartbeat {
-            commit: 70_000,
-            context: vec![1, 2],
-        },
+        body: MessageBody::Heartbeat { commit: 70_000, context: vec![1, 2] },
     };
     Frame::from(RaftMessage { message })
 }

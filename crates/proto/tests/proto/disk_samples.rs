@@ -11,11 +11,7 @@ use crate::samples::{attempt_no, digest, run_result};
 /// Builds a frame that reports two failed attempts and one lost attempt.
 fn reports(lost_attempt: AttemptEnd, failures: [Failure; 2]) -> Frame {
     let ends = failures.map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
-    let report = |end| AttemptReport {
-        task: TaskId(300),
-        attempt_no: attempt_no(1),
-        end,
-    };
+    let report = |end| AttemptReport { task: TaskId(300), attempt_no: attempt_no(1), end };
     Frame::from(Reports {
         master: MasterId::default(),
         reports: ends.into_iter().chain([lost_attempt]).map(report).collect(),
@@ -23,10 +19,7 @@ fn reports(lost_attempt: AttemptEnd, failures: [Failure; 2]) -> Frame {
 }
 
 fn disk_full_reports() -> Frame {
-    reports(
-        AttemptEnd::TooLarge(1 << 40),
-        [Failure::NoRoom(1 << 40), Failure::DirectoryFull],
-    )
+    reports(AttemptEnd::TooLarge(1 << 40), [Failure::NoRoom(1 << 40), Failure::DirectoryFull])
 }
 
 #[test]
@@ -53,8 +46,5 @@ fn disk_full_reports_are_downgraded_for_version_9() {
         // Both failures become errno 28, `ENOSPC`.
         [28, 28].map(Failure::CannotStart),
     );
-    assert_eq!(
-        decoded(&encoded_for(9, &disk_full_reports())),
-        Some(downgraded)
-    );
+    assert_eq!(decoded(&encoded_for(9, &disk_full_reports())), Some(downgraded));
 }

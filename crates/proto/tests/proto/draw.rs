@@ -71,23 +71,13 @@ impl Draw {
 
     /// Draws a list that is usually short, and occasionally has up to `max_len` elements.
     fn list_of<T>(&mut self, max_len: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
-        let max_len = if self.below(16) == 0 {
-            max_len
-        } else {
-            max_len.min(4)
-        };
+        let max_len = if self.below(16) == 0 { max_len } else { max_len.min(4) };
         (0..self.below(max_len + 1)).map(|_| draw(self)).collect()
     }
 
     fn text(&mut self, max_len: usize) -> String {
-        let characters = [
-            'a', 'Z', '7', ' ', '.', '-', '_', 'ö', '日', '\'', '"', '$', '\\',
-        ];
-        let length = if self.below(16) == 0 {
-            max_len
-        } else {
-            max_len.min(12)
-        };
+        let characters = ['a', 'Z', '7', ' ', '.', '-', '_', 'ö', '日', '\'', '"', '$', '\\'];
+        let length = if self.below(16) == 0 { max_len } else { max_len.min(12) };
         let mut text = String::new();
         for _ in 0..self.below(length + 1) {
             let next = self.pick(&characters);
@@ -100,16 +90,13 @@ impl Draw {
     }
 
     fn name(&mut self) -> String {
-        let rest = (0..self.below(63))
-            .map(|_| self.pick(b"aZ09._-") as char)
-            .collect::<String>();
+        let rest = (0..self.below(63)).map(|_| self.pick(b"aZ09._-") as char).collect::<String>();
         format!("n{rest}")
     }
 
     fn path(&mut self) -> RelPath {
-        let parts: Vec<String> = (0..=self.below(3))
-            .map(|_| format!("p{}", self.text(40).replace('/', "_")))
-            .collect();
+        let parts: Vec<String> =
+            (0..=self.below(3)).map(|_| format!("p{}", self.text(40).replace('/', "_"))).collect();
         RelPath::new(&parts.join("/")).expect("a valid path")
     }
 
@@ -125,36 +112,23 @@ impl Draw {
     }
 
     fn file(&mut self) -> FileRef {
-        FileRef {
-            digest: self.digest(),
-            bytes: self.number().min(FILE_BYTES_MAX),
-        }
+        FileRef { digest: self.digest(), bytes: self.number().min(FILE_BYTES_MAX) }
     }
 
     fn input(&mut self) -> InputFile {
-        let attributes = FileAttributes {
-            mode: self.any_u32() as u16,
-            modified_ns: self.next().cast_signed(),
-        };
+        let attributes =
+            FileAttributes { mode: self.any_u32() as u16, modified_ns: self.next().cast_signed() };
         let kind = self.pick(&[
             InputKind::Data,
             InputKind::Program,
             InputKind::Archive,
             InputKind::File(attributes),
         ]);
-        InputFile {
-            name: self.path(),
-            file: self.file(),
-            kind,
-        }
+        InputFile { name: self.path(), file: self.file(), kind }
     }
 
     fn output(&mut self) -> OutputFile {
-        let need = self.pick(&[
-            OutputNeed::Required,
-            OutputNeed::Optional,
-            OutputNeed::Present,
-        ]);
+        let need = self.pick(&[OutputNeed::Required, OutputNeed::Optional, OutputNeed::Present]);
         let when = self.pick(&[ReturnWhen::Always, ReturnWhen::Success, ReturnWhen::Failure]);
         OutputFile {
             name: self.path(),
@@ -175,10 +149,8 @@ impl Draw {
     }
 
     fn entry_kind(&mut self) -> EntryKind {
-        let attributes = FileAttributes {
-            mode: self.any_u32() as u16,
-            modified_ns: self.next().cast_signed(),
-        };
+        let attributes =
+            FileAttributes { mode: self.any_u32() as u16, modified_ns: self.next().cast_signed() };
         self.pick(&[
             EntryKind::Master,
             EntryKind::Site,
@@ -285,11 +257,7 @@ impl Draw {
             DependencyKind::Output(self.path()),
             DependencyKind::of_output(self.path(), self.path()),
         ];
-        Dependency {
-            first: self.task(),
-            last: self.task(),
-            kind: self.pick(&kinds),
-        }
+        Dependency { first: self.task(), last: self.task(), kind: self.pick(&kinds) }
     }
 
     fn in_place(&mut self) -> InPlace {
@@ -298,9 +266,7 @@ impl Draw {
             inode: self.number(),
             marker: format!("/{}", self.path()),
             umask: self.any_u32() as u16,
-            limits: self.list_of(32, |draw| {
-                (draw.any_u32() as u8, draw.number(), draw.number())
-            }),
+            limits: self.list_of(32, |draw| (draw.any_u32() as u8, draw.number(), draw.number())),
         }
     }
 
@@ -387,15 +353,8 @@ impl Draw {
             Failure::OutputMissing(name),
             Failure::TooMuchOutput,
             Failure::LostTooOften,
-            Failure::Exhausted {
-                resource: Resource::Disk,
-                measured: u64::MAX,
-                limit: 1,
-            },
-            Failure::BadArchive {
-                name: archive,
-                fault: ArchiveFault::LeadsOut,
-            },
+            Failure::Exhausted { resource: Resource::Disk, measured: u64::MAX, limit: 1 },
+            Failure::BadArchive { name: archive, fault: ArchiveFault::LeadsOut },
         ])
     }
 
@@ -408,11 +367,7 @@ impl Draw {
     }
 
     pub fn run_result(&mut self) -> Arc<RunResult> {
-        let result = if self.flag() {
-            Ok(())
-        } else {
-            Err(self.failure())
-        };
+        let result = if self.flag() { Ok(()) } else { Err(self.failure()) };
         let list = split(self.output_entries());
         Arc::new(RunResult {
             ran_in_bash: self.number().is_multiple_of(2),
@@ -443,19 +398,14 @@ impl Draw {
             lower_limits: list.lower_limits,
             list_layout: list.list_layout,
             interruption: self.optional(|draw| {
-                Box::new(Interruption {
-                    checkpoint: draw.optional(Self::checkpoint),
-                })
+                Box::new(Interruption { checkpoint: draw.optional(Self::checkpoint) })
             }),
             site: None,
         })
     }
 
     fn attempt_no(&mut self) -> AttemptNo {
-        AttemptNo {
-            epoch: Epoch(self.any_u32()),
-            n: self.any_u32(),
-        }
+        AttemptNo { epoch: Epoch(self.any_u32()), n: self.any_u32() }
     }
 
     fn task(&mut self) -> TaskId {
@@ -468,27 +418,16 @@ impl Draw {
         } else {
             AttemptEnd::Lost(self.pick(&Loss::ALL).0)
         };
-        AttemptReport {
-            task: self.task(),
-            attempt_no: self.attempt_no(),
-            end,
-        }
+        AttemptReport { task: self.task(), attempt_no: self.attempt_no(), end }
     }
 
     pub fn outcome(&mut self) -> Outcome {
         let kind = match self.below(3) {
-            0 => OutcomeKind::Ran {
-                attempt_no: self.attempt_no(),
-                ran: self.run_result(),
-            },
+            0 => OutcomeKind::Ran { attempt_no: self.attempt_no(), ran: self.run_result() },
             1 => OutcomeKind::GivenUp(self.failure()),
             _ => OutcomeKind::Cancelled,
         };
-        let site = if self.flag() {
-            String::new()
-        } else {
-            self.name()
-        };
+        let site = if self.flag() { String::new() } else { self.name() };
         Outcome {
             task: self.task(),
             kind,
@@ -496,10 +435,7 @@ impl Draw {
             site: site.into(),
             output_dir: self.optional(Self::output_dir),
             mixed_input: self.optional(|draw| {
-                Box::new(MixedInput {
-                    producer: draw.task(),
-                    earlier_reader: draw.task(),
-                })
+                Box::new(MixedInput { producer: draw.task(), earlier_reader: draw.task() })
             }),
         }
     }

@@ -5,18 +5,11 @@ use muster_proto::outcome::{ArchiveFault, Failure, Resource};
 use crate::samples::path;
 
 fn bad_archive(fault: ArchiveFault) -> Failure {
-    Failure::BadArchive {
-        name: path("data"),
-        fault,
-    }
+    Failure::BadArchive { name: path("data"), fault }
 }
 
 pub fn exhausted(resource: Resource) -> Failure {
-    Failure::Exhausted {
-        resource,
-        measured: 1 << 30,
-        limit: 1 << 20,
-    }
+    Failure::Exhausted { resource, measured: 1 << 30, limit: 1 << 20 }
 }
 
 /// Returns a sample of every failure that the first wire format (schema 1) has.
@@ -35,24 +28,17 @@ pub fn failures() -> Vec<Failure> {
         Failure::OutputMissing(_) => Some(Failure::TooMuchOutput),
         Failure::TooMuchOutput => Some(Failure::LostTooOften),
         Failure::LostTooOften => Some(exhausted(Resource::Disk)),
-        Failure::Exhausted {
-            resource: Resource::Disk,
-            ..
-        } => Some(exhausted(Resource::Files)),
-        Failure::Exhausted {
-            resource: Resource::Files,
-            ..
-        } => Some(bad_archive(ArchiveFault::Malformed)),
+        Failure::Exhausted { resource: Resource::Disk, .. } => Some(exhausted(Resource::Files)),
+        Failure::Exhausted { resource: Resource::Files, .. } => {
+            Some(bad_archive(ArchiveFault::Malformed))
+        }
         Failure::BadArchive { fault, .. } => match fault {
             ArchiveFault::Malformed => Some(bad_archive(ArchiveFault::LeadsOut)),
             ArchiveFault::LeadsOut => Some(bad_archive(ArchiveFault::Irregular)),
             ArchiveFault::Irregular => None,
         },
         // Later schemas added these failures.
-        Failure::Exhausted {
-            resource: Resource::Memory | Resource::Processes,
-            ..
-        }
+        Failure::Exhausted { resource: Resource::Memory | Resource::Processes, .. }
         | Failure::OutputUnchanged(_)
         | Failure::NoInterpreter(_)
         | Failure::Cancelled

@@ -43,13 +43,8 @@ pub fn decoded(bytes: &[u8]) -> Option<Frame> {
 
 /// Asserts that `lines` match the golden file `name`. `advice` is printed on a mismatch.
 pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
-    let hex = |bytes: &Vec<u8>| {
-        bytes
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
-            + "\n"
-    };
+    let hex =
+        |bytes: &Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
     let actual: String = lines.iter().map(hex).collect();
     let path = golden_dir().join(name);
     if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {
@@ -58,10 +53,7 @@ pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     let expected = fs::read_to_string(&path);
     let expected = expected
         .unwrap_or_else(|_| panic!("tests/golden/{name} is missing; MUSTER_GOLDEN=write makes it"));
-    assert_eq!(
-        actual, expected,
-        "the bytes of tests/golden/{name} have changed: {advice}"
-    );
+    assert_eq!(actual, expected, "the bytes of tests/golden/{name} have changed: {advice}");
 }
 
 pub fn file_name(kind: FrameKind, schema: u16) -> String {
@@ -109,27 +101,14 @@ fn every_frame_kind_matches_its_golden_file() {
             // This kind has only one format, so the newest version will do.
             VERSIONS.1
         };
-        let bytes: Vec<Vec<u8>> = frames
-            .iter()
-            .map(|frame| encoded_for(version, frame))
-            .collect();
+        let bytes: Vec<Vec<u8>> = frames.iter().map(|frame| encoded_for(version, frame)).collect();
         golden(&file_name(kind, 1), &bytes, advice);
-        assert_eq!(
-            Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))),
-            frames
-        );
+        assert_eq!(Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))), frames);
         // A kind that can be extended with tagged (named) fields also has a file for schema 9.
         if kind.has_tagged_fields() {
-            frames.extend(
-                schema_9_samples()
-                    .into_iter()
-                    .filter(|frame| frame.kind() == kind),
-            );
-            frames = Vec::from_iter(
-                frames
-                    .into_iter()
-                    .map(crate::waste_samples::with_v9_capabilities),
-            );
+            frames.extend(schema_9_samples().into_iter().filter(|frame| frame.kind() == kind));
+            frames =
+                Vec::from_iter(frames.into_iter().map(crate::waste_samples::with_v9_capabilities));
             let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
             golden(&file_name(kind, 9), &bytes, advice);
             assert_eq!(
@@ -149,10 +128,7 @@ fn legacy_schemas_decode_and_reencode_for_version_8() {
         assert_eq!(decoded(&new).as_ref(), Some(&frame), "schema {schema}");
         // Skip the sample with dependencies, because their placeholder input names may differ.
         if (frame.kind(), schema) != (FrameKind::Submit, 4) {
-            assert!(
-                new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]),
-                "{frame:?}"
-            );
+            assert!(new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]), "{frame:?}");
         }
     }
 }
@@ -166,32 +142,18 @@ fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
     // hand, they must be dropped and not become settings.
     let environment = submit.template.variables();
     assert_eq!(environment.len(), submit.template.environment.len() + 6);
-    let template = Arc::new(Template {
-        environment,
-        ..Template::default()
-    });
-    let spoofed = Frame::from(Submit {
-        template,
-        ..Submit::default()
-    });
+    let template = Arc::new(Template { environment, ..Template::default() });
+    let spoofed = Frame::from(Submit { template, ..Submit::default() });
     let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &spoofed)) else {
         panic!("expected a Submit frame");
     };
     let environment = submit.template.environment.clone();
-    assert_eq!(
-        *read.template,
-        Template {
-            environment,
-            ..Template::default()
-        }
-    );
+    assert_eq!(*read.template, Template { environment, ..Template::default() });
 }
 
 #[test]
 fn frames_are_downgraded_for_version_1() {
-    let newer_frames = earlier_samples()
-        .map(|(_, frame)| frame)
-        .chain(schema_9_samples());
+    let newer_frames = earlier_samples().map(|(_, frame)| frame).chain(schema_9_samples());
     for frame in newer_frames {
         let bytes = encoded_for(1, &frame);
         let reduced = decoded(&bytes).expect("a valid frame");
@@ -214,10 +176,7 @@ fn frames_are_downgraded_for_version_1() {
     ] {
         let received_kind =
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!(
-            [received_kind(1), received_kind(8)],
-            [Some(substitute), Some(kind)]
-        );
+        assert_eq!([received_kind(1), received_kind(8)], [Some(substitute), Some(kind)]);
     }
     assert_eq!(
         // Versions 2 to 7 fall back to 1, and a future version to the newest known version.
@@ -228,16 +187,12 @@ fn frames_are_downgraded_for_version_1() {
 
 #[test]
 fn vacate_and_speculate_are_replaced_for_legacy_versions() {
-    for (kind, substitute) in [
-        (FrameKind::Vacate, FrameKind::Cancel),
-        (FrameKind::Speculate, FrameKind::Started),
-    ] {
+    for (kind, substitute) in
+        [(FrameKind::Vacate, FrameKind::Cancel), (FrameKind::Speculate, FrameKind::Started)]
+    {
         let received_kind =
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!(
-            [1, 8, 9].map(received_kind),
-            [substitute, substitute, kind].map(Some)
-        );
+        assert_eq!([1, 8, 9].map(received_kind), [substitute, substitute, kind].map(Some));
     }
 }
 
@@ -263,11 +218,7 @@ fn unknown_trailing_field_is_skipped_unless_required() {
     let read = |is_required: bool| {
         let mut payload = encoded(&frame).split_off(HEADER_BYTES);
         tagged::append(&vec![("site", is_required, vec![1_u8])], &mut payload);
-        let header = Header {
-            bytes: payload.len() as u32,
-            kind: frame.kind(),
-            schema: 9,
-        };
+        let header = Header { bytes: payload.len() as u32, kind: frame.kind(), schema: 9 };
         Frame::decode(header, &payload)
     };
     assert_eq!(read(false).as_ref(), Ok(&frame));
@@ -323,9 +274,8 @@ fn every_golden_file_is_used() {
     expected.extend(["018-Pools-jobs.10.hex", "035-Outcomes-jobs.10.hex"].map(str::to_owned));
     expected.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
-    let mut actual: Vec<String> = entries
-        .map(|entry| entry.file_name().display().to_string())
-        .collect();
+    let mut actual: Vec<String> =
+        entries.map(|entry| entry.file_name().display().to_string()).collect();
     actual.sort();
     assert_eq!(actual, expected);
 }
@@ -348,16 +298,7 @@ fn bulk_requests_keep_their_encoding() {
         BulkRequest::Have(Vec::new()),
         BulkRequest::Parts {
             digest: digest(4),
-            groups: vec![
-                Groups {
-                    first: 0,
-                    count: 300,
-                },
-                Groups {
-                    first: 70_000,
-                    count: 1,
-                },
-            ],
+            groups: vec![Groups { first: 0, count: 300 }, Groups { first: 70_000, count: 1 }],
         },
     ];
     let bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
@@ -373,42 +314,27 @@ fn bulk_requests_keep_their_encoding() {
 
 #[test]
 fn site_peer_messages_keep_their_encoding() {
-    let request = BulkRequest::SitePeers {
-        digest: digest(5),
-        port: 40_000,
-    };
+    let request = BulkRequest::SitePeers { digest: digest(5), port: 40_000 };
     let site_peer = |name: &str, address: &str| SitePeer {
         name: name.to_owned(),
         address: address.parse().expect("an address"),
     };
-    let peers = [
-        site_peer("w1", "192.0.2.7:40001"),
-        site_peer("w2", "[2001:db8::1]:9"),
-    ];
-    let bytes = vec![
-        request.encode(),
-        SitePeer::encode(&peers),
-        SitePeer::encode(&[]),
-    ];
+    let peers = [site_peer("w1", "192.0.2.7:40001"), site_peer("w2", "[2001:db8::1]:9")];
+    let bytes = vec![request.encode(), SitePeer::encode(&peers), SitePeer::encode(&[])];
     golden(
         "siblings.2.hex",
         &bytes,
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as siblings.3.hex",
     );
     assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(request));
-    assert_eq!(
-        SitePeer::decode(&bytes[1][4..]).as_deref(),
-        Some(&peers[..])
-    );
+    assert_eq!(SitePeer::decode(&bytes[1][4..]).as_deref(), Some(&peers[..]));
 }
 
 #[test]
 fn source_url_messages_keep_their_encoding() {
     let origin = SourceUrl::new("https://data.example/genome?v=2").expect("a URL");
-    let requests = [
-        BulkRequest::SourceUrl(digest(6)),
-        BulkRequest::PutSourceUrl(digest(7), origin.clone()),
-    ];
+    let requests =
+        [BulkRequest::SourceUrl(digest(6)), BulkRequest::PutSourceUrl(digest(7), origin.clone())];
     let mut bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
     bytes.extend([encode_source_url(Some(&origin)), encode_source_url(None)]);
     golden(
@@ -425,18 +351,9 @@ fn source_url_messages_keep_their_encoding() {
 
 #[test]
 fn proof_messages_keep_their_encoding() {
-    let proof = |count| BulkRequest::Proof {
-        digest: digest(8),
-        groups: Groups {
-            first: 70_000,
-            count,
-        },
-    };
-    let bytes = [
-        proof(300).encode(),
-        encode_proof(&[9; 64]),
-        encode_proof(&[]),
-    ];
+    let proof =
+        |count| BulkRequest::Proof { digest: digest(8), groups: Groups { first: 70_000, count } };
+    let bytes = [proof(300).encode(), encode_proof(&[9; 64]), encode_proof(&[])];
     golden(
         "proofs.2.hex",
         &bytes,

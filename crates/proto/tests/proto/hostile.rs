@@ -40,9 +40,7 @@ fn check_decoding(kind: FrameKind, payload: &[u8]) {
         (1..=9).map(|schema| Header::read(header_bytes(payload.len() as u32, kind as u16, schema)));
     let mut headers: Vec<Header> = headers.flatten().collect();
     headers.drain(1..headers.len().saturating_sub(2).max(1));
-    headers
-        .into_iter()
-        .for_each(|header| check_decoding_with_header(header, payload));
+    headers.into_iter().for_each(|header| check_decoding_with_header(header, payload));
 }
 
 /// Checks that decoding stays within its allocation allowance, and that a decoded frame
@@ -83,11 +81,7 @@ fn round_trip(frame: impl Into<Frame>) -> Result<Frame, WireError> {
 fn assert_exceeds_limit(frame: impl Into<Frame>, description: &str) {
     let frame = frame.into();
     let kind = frame.kind() as u16;
-    assert_eq!(
-        round_trip(frame),
-        Err(WireError::Beyond { kind }),
-        "{description}"
-    );
+    assert_eq!(round_trip(frame), Err(WireError::Beyond { kind }), "{description}");
 }
 
 proptest! {
@@ -176,11 +170,7 @@ fn truncated_and_bit_flipped_frames_decode_safely() {
         let (payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
         for length in 0..payload.len() {
             let bytes = u32::try_from(length).expect("samples are short");
-            let header = Header {
-                bytes,
-                kind: frame.kind(),
-                schema,
-            };
+            let header = Header { bytes, kind: frame.kind(), schema };
             assert!(
                 Frame::decode(header, &payload[..length]).is_err(),
                 "{frame:?} cut at {length}"
@@ -207,18 +197,9 @@ fn bytes_after_a_frame_are_refused() {
         let mut header = encoded(&frame);
         let (mut payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
         payload.push(0);
-        let (bytes, kind) = (
-            u32::try_from(payload.len()).expect("samples are short"),
-            frame.kind(),
-        );
-        let found = Frame::decode(
-            Header {
-                bytes,
-                kind,
-                schema,
-            },
-            &payload,
-        );
+        let (bytes, kind) =
+            (u32::try_from(payload.len()).expect("samples are short"), frame.kind());
+        let found = Frame::decode(Header { bytes, kind, schema }, &payload);
         assert_eq!(found, Err(WireError::Malformed { kind: kind as u16 }));
     }
     let request = BulkRequest::Get(vec![digest(1)]).encode();
@@ -228,21 +209,14 @@ fn bytes_after_a_frame_are_refused() {
 #[test]
 fn invalid_header_is_refused_without_its_payload() {
     let long = u32::try_from(FRAME_BYTES_MAX).expect("the limit fits") + 1;
-    assert_eq!(
-        Header::read(header_bytes(long, 1, 1)),
-        Err(WireError::Long { bytes: long })
-    );
+    assert_eq!(Header::read(header_bytes(long, 1, 1)), Err(WireError::Long { bytes: long }));
     assert_eq!(
         Header::read(header_bytes(u32::MAX, 1, 1)),
         Err(WireError::Long { bytes: u32::MAX })
     );
     assert_eq!(
         Header::read(header_bytes(long - 1, 1, 1)),
-        Ok(Header {
-            bytes: long - 1,
-            kind: FrameKind::Hello,
-            schema: 1,
-        })
+        Ok(Header { bytes: long - 1, kind: FrameKind::Hello, schema: 1 })
     );
     for (kind, schema) in [
         // Unassigned kinds.
@@ -275,9 +249,7 @@ fn huge_declared_length_is_not_preallocated() {
     for prefix in length_prefixes {
         for filler in [0, 1, 2] {
             let payload = [prefix, &[filler; 4_000]].concat();
-            FrameKind::ALL
-                .iter()
-                .for_each(|kind| check_decoding(*kind, &payload));
+            FrameKind::ALL.iter().for_each(|kind| check_decoding(*kind, &payload));
         }
     }
 }
@@ -285,35 +257,13 @@ fn huge_declared_length_is_not_preallocated() {
 #[test]
 fn sequences_beyond_their_limit_are_refused() {
     let tasks = |count: usize| (0..count as u64).map(TaskId).collect();
-    assert!(
-        round_trip(Delivered {
-            tasks: tasks(BATCH_MAX)
-        })
-        .is_ok()
-    );
-    assert_exceeds_limit(
-        Delivered {
-            tasks: tasks(BATCH_MAX + 1),
-        },
-        "a batch too long",
-    );
+    assert!(round_trip(Delivered { tasks: tasks(BATCH_MAX) }).is_ok());
+    assert_exceeds_limit(Delivered { tasks: tasks(BATCH_MAX + 1) }, "a batch too long");
     let ranges = |count: usize| vec![(TaskId(1), TaskId(2)); count];
-    assert!(
-        round_trip(Watch {
-            ranges: ranges(RANGES_MAX)
-        })
-        .is_ok()
-    );
+    assert!(round_trip(Watch { ranges: ranges(RANGES_MAX) }).is_ok());
+    assert_exceeds_limit(Watch { ranges: ranges(RANGES_MAX + 1) }, "too many ranges");
     assert_exceeds_limit(
-        Watch {
-            ranges: ranges(RANGES_MAX + 1),
-        },
-        "too many ranges",
-    );
-    assert_exceeds_limit(
-        ExplainReply {
-            lines: vec![Sentence::Text(String::new()); BATCH_MAX + 1],
-        },
+        ExplainReply { lines: vec![Sentence::Text(String::new()); BATCH_MAX + 1] },
         "too many sentences",
     );
     let long_argv = "a\0".repeat(WORDS_BYTES_MAX / 2) + "b";
@@ -373,64 +323,27 @@ fn invalid_offers_are_refused() {
 }
 
 /// Strings with control characters that could manipulate a terminal or a log.
-const CONTROL_STRINGS: [&str; 5] = [
-    "\u{1b}]0;owned\u{7}",
-    "two\nlines",
-    "nul\0",
-    "\r",
-    "\u{9b}2J",
-];
+const CONTROL_STRINGS: [&str; 5] = ["\u{1b}]0;owned\u{7}", "two\nlines", "nul\0", "\r", "\u{9b}2J"];
 
 #[test]
 fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
     for hostile in CONTROL_STRINGS {
         let text = || hostile.to_owned();
+        assert_exceeds_limit(Hello { oldest: 1, newest: 1, release: text() }, hostile);
+        assert_exceeds_limit(ExplainReply { lines: vec![Sentence::Text(text())] }, hostile);
         assert_exceeds_limit(
-            Hello {
-                oldest: 1,
-                newest: 1,
-                release: text(),
-            },
+            StatusReply { notes: vec![Sentence::Text(text())], ..StatusReply::default() },
             hostile,
         );
         assert_exceeds_limit(
-            ExplainReply {
-                lines: vec![Sentence::Text(text())],
-            },
+            StatusReply { losses: vec![(text(), 1)], ..StatusReply::default() },
             hostile,
         );
-        assert_exceeds_limit(
-            StatusReply {
-                notes: vec![Sentence::Text(text())],
-                ..StatusReply::default()
-            },
-            hostile,
-        );
-        assert_exceeds_limit(
-            StatusReply {
-                losses: vec![(text(), 1)],
-                ..StatusReply::default()
-            },
-            hostile,
-        );
-        let outcome = Outcome {
-            site: text().into(),
-            ..every_outcome().remove(2)
-        };
-        assert_exceeds_limit(
-            Outcomes {
-                outcomes: vec![outcome],
-                open: 0,
-            },
-            hostile,
-        );
+        let outcome = Outcome { site: text().into(), ..every_outcome().remove(2) };
+        assert_exceeds_limit(Outcomes { outcomes: vec![outcome], open: 0 }, hostile);
     }
     assert_exceeds_limit(
-        Hello {
-            oldest: 2,
-            newest: 1,
-            release: String::new(),
-        },
+        Hello { oldest: 2, newest: 1, release: String::new() },
         "versions that end before they begin",
     );
 }
@@ -461,23 +374,9 @@ fn names_in_templates_hold_no_control_characters() {
 #[test]
 fn invalid_peer_names_are_refused() {
     let long = "n".repeat(65);
-    for hostile in [
-        "",
-        "-rf",
-        ".hidden",
-        "a/b",
-        "a b",
-        "a\nb",
-        "größe",
-        "..",
-        long.as_str(),
-    ] {
+    for hostile in ["", "-rf", ".hidden", "a/b", "a b", "a\nb", "größe", "..", long.as_str()] {
         let link = |site: &str, name: &str| LinkStatus {
-            peer: Peer {
-                role: Role::Worker,
-                site: site.to_owned(),
-                name: name.to_owned(),
-            },
+            peer: Peer { role: Role::Worker, site: site.to_owned(), name: name.to_owned() },
             is_below: true,
             slots: 0,
             leased: 0,
@@ -487,37 +386,22 @@ fn invalid_peer_names_are_refused() {
         };
         for link in [link(hostile, "w1"), link("campus", hostile)] {
             assert_exceeds_limit(
-                StatusReply {
-                    links: vec![link],
-                    ..StatusReply::default()
-                },
+                StatusReply { links: vec![link], ..StatusReply::default() },
                 hostile,
             );
         }
         let mut ran = run_result(Ok(()));
         Arc::make_mut(&mut ran).worker = hostile.to_owned();
         let outcome = |ran| Outcome {
-            kind: OutcomeKind::Ran {
-                attempt_no: first_attempt(),
-                ran,
-            },
+            kind: OutcomeKind::Ran { attempt_no: first_attempt(), ran },
             ..every_outcome().remove(0)
         };
-        assert_exceeds_limit(
-            Outcomes {
-                outcomes: vec![outcome(ran)],
-                open: 0,
-            },
-            hostile,
-        );
+        assert_exceeds_limit(Outcomes { outcomes: vec![outcome(ran)], open: 0 }, hostile);
     }
 }
 
 fn first_attempt() -> muster_proto::AttemptNo {
-    muster_proto::AttemptNo {
-        epoch: muster_proto::Epoch(1),
-        n: 1,
-    }
+    muster_proto::AttemptNo { epoch: muster_proto::Epoch(1), n: 1 }
 }
 
 #[test]
@@ -526,26 +410,11 @@ fn oversized_file_lengths_are_refused() {
         let outcomes = |change: &dyn Fn(&mut muster_proto::outcome::RunResult)| {
             let mut ran = run_result(Ok(()));
             change(Arc::make_mut(&mut ran));
-            let kind = OutcomeKind::Ran {
-                attempt_no: first_attempt(),
-                ran,
-            };
-            Outcomes {
-                outcomes: vec![Outcome {
-                    kind,
-                    ..every_outcome().remove(0)
-                }],
-                open: 0,
-            }
+            let kind = OutcomeKind::Ran { attempt_no: first_attempt(), ran };
+            Outcomes { outcomes: vec![Outcome { kind, ..every_outcome().remove(0) }], open: 0 }
         };
-        assert_exceeds_limit(
-            outcomes(&|ran| ran.outputs[0].file.bytes = bytes),
-            "an output",
-        );
-        assert_exceeds_limit(
-            outcomes(&|ran| ran.stderr.bytes = bytes),
-            "a stream that is a file",
-        );
+        assert_exceeds_limit(outcomes(&|ran| ran.outputs[0].file.bytes = bytes), "an output");
+        assert_exceeds_limit(outcomes(&|ran| ran.stderr.bytes = bytes), "a stream that is a file");
         assert_exceeds_limit(
             outcomes(&|ran| ran.stdout.tail = vec![0; TAIL_BYTES_MAX + 1]),
             "a tail",
@@ -561,10 +430,7 @@ fn oversized_file_lengths_are_refused() {
             tasks,
             ..Submit::default()
         };
-        assert_exceeds_limit(
-            submit(task_template, Vec::new()),
-            "an input of the template",
-        );
+        assert_exceeds_limit(submit(task_template, Vec::new()), "an input of the template");
         assert_exceeds_limit(
             submit(template(Algorithm::FirstCome), vec![task]),
             "an input of the task",

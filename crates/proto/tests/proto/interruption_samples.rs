@@ -18,10 +18,7 @@ use muster_proto::{AttemptId, AttemptNo, Epoch, MasterId, Resources, Span, TaskI
 use crate::samples::{body, path, run_result};
 
 const MASTER: MasterId = MasterId(9);
-const ATTEMPT_NO: AttemptNo = AttemptNo {
-    epoch: Epoch(2),
-    n: 300,
-};
+const ATTEMPT_NO: AttemptNo = AttemptNo { epoch: Epoch(2), n: 300 };
 
 /// Returns frames that together use every field for checkpoints, predecessors' outputs and amended
 /// retries.
@@ -52,12 +49,8 @@ pub fn samples() -> Vec<Frame> {
         resources: shape,
         run_time: Span::secs(3_600),
     };
-    let inventory = Inventory {
-        held: vec![held_attempt],
-        last: true,
-        settled: true,
-        ..Default::default()
-    };
+    let inventory =
+        Inventory { held: vec![held_attempt], last: true, settled: true, ..Default::default() };
     vec![
         offer.into(),
         inventory.into(),
@@ -70,9 +63,7 @@ pub fn samples() -> Vec<Frame> {
 
 fn template() -> Arc<Template> {
     let mut outputs = body().outputs.to_vec();
-    outputs
-        .iter_mut()
-        .for_each(|output| output.when = ReturnWhen::Checkpoint);
+    outputs.iter_mut().for_each(|output| output.when = ReturnWhen::Checkpoint);
     Arc::new(Template {
         outputs,
         checkpoint: true,
@@ -82,11 +73,7 @@ fn template() -> Arc<Template> {
 }
 
 fn dependency(kind: DependencyKind) -> Dependency {
-    Dependency {
-        first: TaskId(7),
-        last: TaskId(7),
-        kind,
-    }
+    Dependency { first: TaskId(7), last: TaskId(7), kind }
 }
 
 fn checkpoint() -> Checkpoint {
@@ -108,10 +95,7 @@ fn amendment() -> Submit {
     let renamed_output = dependency(DependencyKind::of_output(path("r"), path("r1")));
     Submit {
         template: template(),
-        tasks: vec![TaskBody {
-            dependencies: [renamed_output].into(),
-            ..body()
-        }],
+        tasks: vec![TaskBody { dependencies: [renamed_output].into(), ..body() }],
         amends: vec![TaskId(300)],
         ..Submit::default()
     }
@@ -132,10 +116,7 @@ fn assignment() -> Assign {
         is_awaited: true,
         moves: 0,
         lease_ahead: Some(muster_proto::task::LeaseAhead {
-            attempt_no: muster_proto::AttemptNo {
-                epoch: muster_proto::Epoch(2),
-                n: 1,
-            },
+            attempt_no: muster_proto::AttemptNo { epoch: muster_proto::Epoch(2), n: 1 },
             awaited: vec![TaskId(4)],
             basis: muster_proto::task::Basis(0x1234_5678_9abc),
         }),
@@ -150,10 +131,7 @@ fn assignment() -> Assign {
         task: TaskId(300),
         attempt_no: ATTEMPT_NO,
         template: TemplateId(1),
-        body: TaskBody {
-            progress: Some(Box::new(progress)),
-            ..body()
-        },
+        body: TaskBody { progress: Some(Box::new(progress)), ..body() },
     };
     Assign {
         scarce: Vec::new(),
@@ -169,36 +147,21 @@ fn reports() -> Reports {
     let reports = [Some(checkpoint()), None].map(|checkpoint| {
         let mut result = run_result(Err(Failure::Cancelled));
         Arc::make_mut(&mut result).interruption = Some(Box::new(Interruption { checkpoint }));
-        AttemptReport {
-            task: TaskId(300),
-            attempt_no: ATTEMPT_NO,
-            end: AttemptEnd::Ran(result),
-        }
+        AttemptReport { task: TaskId(300), attempt_no: ATTEMPT_NO, end: AttemptEnd::Ran(result) }
     });
-    Reports {
-        master: MASTER,
-        reports: reports.into(),
-    }
+    Reports { master: MASTER, reports: reports.into() }
 }
 
 fn outcomes() -> Outcomes {
-    let failures = [
-        Failure::NoCheckpoint(path("state")),
-        Failure::OutputGone(TaskId(7), path("r")),
-    ];
+    let failures =
+        [Failure::NoCheckpoint(path("state")), Failure::OutputGone(TaskId(7), path("r"))];
     let outcomes = failures.map(|failure| Outcome {
         task: TaskId(300),
         kind: OutcomeKind::GivenUp(failure),
         attempts: 6,
         site: "campus".into(),
         output_dir: None,
-        mixed_input: Some(Box::new(MixedInput {
-            producer: TaskId(7),
-            earlier_reader: TaskId(8),
-        })),
+        mixed_input: Some(Box::new(MixedInput { producer: TaskId(7), earlier_reader: TaskId(8) })),
     });
-    Outcomes {
-        outcomes: outcomes.into(),
-        open: 0,
-    }
+    Outcomes { outcomes: outcomes.into(), open: 0 }
 }

@@ -42,9 +42,7 @@ fn json_payloads_match_golden_files() {
             .map(|frame| json(&frame).to_string() + "\n")
             .collect();
         let name = format!("{:03}.jsonl", kind as u16);
-        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/json")
-            .join(&name);
+        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/json").join(&name);
         if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {
             fs::write(&path, &lines).expect("the golden file is written");
         }

@@ -24,25 +24,11 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
         continues: true,
     };
     let mut frames: Vec<Frame> = vec![
-        KeyedTasks {
-            sequence: 7,
-            tasks: tasks.clone(),
-        }
-        .into(),
-        ReleaseKeys {
-            tasks: tasks.clone(),
-            includes_delivered: true,
-        }
-        .into(),
+        KeyedTasks { sequence: 7, tasks: tasks.clone() }.into(),
+        ReleaseKeys { tasks: tasks.clone(), includes_delivered: true }.into(),
         KeysReleased {}.into(),
-        RetryTasks {
-            tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))],
-        }
-        .into(),
-        Retried {
-            tasks: vec![(TaskId(1), TaskId(300))],
-        }
-        .into(),
+        RetryTasks { tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))] }.into(),
+        Retried { tasks: vec![(TaskId(1), TaskId(300))] }.into(),
         RetryChanged {
             tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(301)))],
             changed: tasks,
@@ -57,20 +43,13 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
 /// Builds a `Submit` with a group of two tasks for each entry of `key_counts`. The entry is the
 /// number of keys in that group.
 fn submit(key_counts: &[usize]) -> Frame {
-    let key = WorkKey {
-        name: [7; 16],
-        identity: 300,
-        options: 1,
-    };
+    let key = WorkKey { name: [7; 16], identity: 300, options: 1 };
     let group = |key_count: &usize| TaskGroup {
         template: Arc::default(),
         tasks: vec![TaskBody::default(); 2],
         keys: vec![key; *key_count],
     };
-    Frame::from(Submit {
-        groups: key_counts.iter().map(group).collect(),
-        ..Submit::default()
-    })
+    Frame::from(Submit { groups: key_counts.iter().map(group).collect(), ..Submit::default() })
 }
 
 #[test]

@@ -48,10 +48,7 @@ pub fn schema_7_samples() -> Vec<Frame> {
         processor_level: 3,
         ..result.measured
     };
-    let attempt_no = AttemptNo {
-        epoch: Epoch(1),
-        n: 1,
-    };
+    let attempt_no = AttemptNo { epoch: Epoch(1), n: 1 };
     let reports = Reports {
         master: MasterId(9),
         reports: vec![AttemptReport {
@@ -71,10 +68,7 @@ pub fn schema_7_samples() -> Vec<Frame> {
     let outcomes = Outcomes {
         outcomes: vec![
             outcome(OutcomeKind::Cancelled),
-            outcome(OutcomeKind::Ran {
-                attempt_no,
-                ran: result,
-            }),
+            outcome(OutcomeKind::Ran { attempt_no, ran: result }),
             outcome(OutcomeKind::GivenUp(exhausted(Resource::Processes))),
         ],
         open: 0,
@@ -107,23 +101,11 @@ pub fn pools() -> Pools {
     let pool = PoolSummary {
         site: "campus".to_owned(),
         name: "gpu".to_owned(),
-        size: PoolSize {
-            workers: 300,
-            hosts: 20,
-            slots: 2_400,
-        },
+        size: PoolSize { workers: 300, hosts: 20, slots: 2_400 },
         queued_jobs: 7,
-        time: PoolTime {
-            queued_s: 1,
-            used_s: 1 << 40,
-            idle_s: 3,
-            lost_s: 4,
-        },
+        time: PoolTime { queued_s: 1, used_s: 1 << 40, idle_s: 3, lost_s: 4 },
     };
-    Pools {
-        pools: vec![pool],
-        ..Pools::default()
-    }
+    Pools { pools: vec![pool], ..Pools::default() }
 }
 
 const KEY: SubmitKey = SubmitKey([7; 16]);
@@ -144,38 +126,18 @@ pub fn submit_with_settings() -> Submit {
         ..template_in_place()
     };
     let kinds = [DependencyKind::Ended, DependencyKind::Output(path("made"))];
-    let dependencies = kinds.map(|kind| Dependency {
-        first: TaskId(1),
-        last: TaskId(300),
-        kind,
-    });
-    let task = TaskBody {
-        dependencies: dependencies.into(),
-        software,
-        ..body()
-    };
-    Submit {
-        template: Arc::new(template),
-        tasks: vec![task],
-        ..Submit::default()
-    }
+    let dependencies = kinds.map(|kind| Dependency { first: TaskId(1), last: TaskId(300), kind });
+    let task = TaskBody { dependencies: dependencies.into(), software, ..body() };
+    Submit { template: Arc::new(template), tasks: vec![task], ..Submit::default() }
 }
 
 /// Returns frames that together use the tagged fields of schema 9.
 pub fn schema_9_samples() -> Vec<Frame> {
     let (base, path, signature) = ("/data".to_owned(), "out".to_owned(), Signature([8; 16]));
-    let output_dir = Some(Arc::new(OutputDir {
-        base,
-        path,
-        signature,
-    }));
+    let output_dir = Some(Arc::new(OutputDir { base, path, signature }));
     let mut submit = Submit {
         begins: Some(vec![1]),
-        rows: vec![Rows {
-            row: 300,
-            count: 1,
-            digest: 7,
-        }],
+        rows: vec![Rows { row: 300, count: 1, digest: 7 }],
         ..submit_with_settings()
     };
     submit.tasks[0].output_dir.clone_from(&output_dir);
@@ -190,27 +152,16 @@ pub fn schema_9_samples() -> Vec<Frame> {
         output_dir,
         mixed_input: None,
     };
-    vec![
-        submit.into(),
-        Outcomes {
-            outcomes: vec![outcome],
-            open: 0,
-        }
-        .into(),
-    ]
-    .into_iter()
-    .chain(crate::interruption_samples::samples())
-    .chain(protection_samples())
-    .collect()
+    vec![submit.into(), Outcomes { outcomes: vec![outcome], open: 0 }.into()]
+        .into_iter()
+        .chain(crate::interruption_samples::samples())
+        .chain(protection_samples())
+        .collect()
 }
 
 fn protection_samples() -> [Frame; 2] {
-    let protection = [
-        Protection::None,
-        Protection::Landlock,
-        Protection::Namespace,
-        Protection::Confined,
-    ];
+    let protection =
+        [Protection::None, Protection::Landlock, Protection::Namespace, Protection::Confined];
     let protection = Vec::from_iter(protection.into_iter().zip(300..));
     let offer = Offer {
         sites: vec!["lower".to_owned()],
@@ -249,19 +200,9 @@ pub fn master_state_samples(kind: FrameKind) -> Vec<Frame> {
         is_own: true,
     };
     let ranges = states.map(with_state).into();
-    let runs = vec![RowRun {
-        first: TaskId(2),
-        row: 0,
-        count: 299,
-        digest: 7,
-    }];
+    let runs = vec![RowRun { first: TaskId(2), row: 0, count: 299, digest: 7 }];
     let mut frames: Vec<Frame> = vec![
-        CopyStarted {
-            master,
-            epoch,
-            take_over_age: Some(Span::secs(2)),
-        }
-        .into(),
+        CopyStarted { master, epoch, take_over_age: Some(Span::secs(2)) }.into(),
         RaiseEpoch { epoch }.into(),
         ProjectInfo {
             master,
@@ -280,20 +221,9 @@ pub fn master_state_samples(kind: FrameKind) -> Vec<Frame> {
         }
         .into(),
         QueryStates { range }.into(),
-        QuerySubmit {
-            key: Some(KEY),
-            range,
-        }
-        .into(),
-        SubmitInfo {
-            record: Some(SubmitRecord {
-                key: KEY,
-                at_ms: 1 << 40,
-                note: vec![1],
-                runs,
-            }),
-        }
-        .into(),
+        QuerySubmit { key: Some(KEY), range }.into(),
+        SubmitInfo { record: Some(SubmitRecord { key: KEY, at_ms: 1 << 40, note: vec![1], runs }) }
+            .into(),
         TaskStates { ranges }.into(),
     ];
     frames.retain(|frame| frame.kind() == kind);

@@ -69,19 +69,13 @@ fn limits_are_listed_under_the_names_that_earlier_releases_show() {
         (ProcessLimit::OpenFiles, "open files"),
         (ProcessLimit::LockedBytes, "bytes of locked memory"),
         (ProcessLimit::AddressSpaceBytes, "bytes of address space"),
-        (
-            ProcessLimit::Other(path("pending signals")),
-            "pending signals",
-        ),
+        (ProcessLimit::Other(path("pending signals")), "pending signals"),
     ];
     for (kind, name) in names {
         let limits = [LowerLimit { kind, value: 1_024 }];
         let entry = OutputEntry {
             name: path(name),
-            file: FileRef {
-                digest: Digest([0; 32]),
-                bytes: 1_024,
-            },
+            file: FileRef { digest: Digest([0; 32]), bytes: 1_024 },
             executable: false,
             kind: EntryKind::LowerLimit,
         };
@@ -96,9 +90,7 @@ fn declared_output_accepts_only_location_entry_kinds() {
     let encode_declaration =
         |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
     let location = |kind| {
-        tagged::read::<OutputFile>(&encode_declaration(kind))
-            .map(|output| output.location)
-            .ok()
+        tagged::read::<OutputFile>(&encode_declaration(kind)).map(|output| output.location).ok()
     };
     assert_eq!(location(EntryKind::Master), Some(OutputLocation::Master));
     assert_eq!(location(EntryKind::Site), Some(OutputLocation::Site));
@@ -120,10 +112,7 @@ fn drop_reason(kind: EntryKind) -> Option<DropReason> {
 fn returned_file(entry: &OutputEntry) -> ReturnedFile {
     let file_at = |location| ReturnedFile::new(entry.name.clone(), entry.file, location);
     let archive = ReturnedFile::archive(entry.name.clone(), entry.file);
-    let unchanged = |file| ReturnedFile {
-        is_unchanged: true,
-        ..file
-    };
+    let unchanged = |file| ReturnedFile { is_unchanged: true, ..file };
     let file = match entry.kind {
         EntryKind::Master => file_at(OutputLocation::Master),
         EntryKind::Site => file_at(OutputLocation::Site),
@@ -146,10 +135,7 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
             panic!("not a returned file")
         }
     };
-    ReturnedFile {
-        executable: entry.executable,
-        ..file
-    }
+    ReturnedFile { executable: entry.executable, ..file }
 }
 
 fn path(name: &str) -> RelPath {

@@ -14,22 +14,12 @@ use muster_proto::{AttemptNo, Capabilities, Epoch, Peer, RelPath, Resources, Rol
 
 use crate::waste_samples::job_end;
 
-const ATTEMPT: AttemptNo = AttemptNo {
-    epoch: Epoch(2),
-    n: 1,
-};
+const ATTEMPT: AttemptNo = AttemptNo { epoch: Epoch(2), n: 1 };
 const TIME: Span = Span::secs(3);
-const MIXED: MixedInput = MixedInput {
-    producer: TaskId(1),
-    earlier_reader: TaskId(2),
-};
+const MIXED: MixedInput = MixedInput { producer: TaskId(1), earlier_reader: TaskId(2) };
 
 pub fn foreman() -> Peer {
-    Peer {
-        role: Role::Foreman,
-        site: text("campus"),
-        name: text("head"),
-    }
+    Peer { role: Role::Foreman, site: text("campus"), name: text("head") }
 }
 
 #[rustfmt::skip]
@@ -143,10 +133,7 @@ pub fn explanations() -> Vec<Explanation> {
 }
 
 pub fn state_of_t7(state: CurrentState) -> Explanation {
-    Explanation::State {
-        task: TaskId(7),
-        state,
-    }
+    Explanation::State { task: TaskId(7), state }
 }
 
 #[rustfmt::skip]
@@ -195,11 +182,7 @@ fn events() -> Vec<TaskEvent<Option<Peer>>> {
 }
 
 fn restart() -> Restart {
-    Restart {
-        first: Some(foreman()),
-        others: 1,
-        wait: TIME,
-    }
+    Restart { first: Some(foreman()), others: 1, wait: TIME }
 }
 
 fn licences(amount: u32) -> Counted {

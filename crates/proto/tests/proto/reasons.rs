@@ -27,10 +27,7 @@ fn each_reason_has_a_distinct_message() {
         assert_eq!(BTreeSet::from_iter(&texts).len(), texts.len());
         for text in texts {
             assert!(!text.is_empty() && !text.contains("(s)"), "{text}");
-            assert!(
-                !text.contains("1 tasks") && !text.contains("1 files"),
-                "{text}"
-            );
+            assert!(!text.contains("1 tasks") && !text.contains("1 files"), "{text}");
         }
     }
 }
@@ -52,11 +49,7 @@ fn samples_cover_every_note_and_wait_variant() {
 
 #[test]
 fn newest_wait_causes_format_and_round_trip() {
-    let ahead = TasksAhead {
-        higher_priority: 1,
-        earlier: 2,
-        of_other_people: 3,
-    };
+    let ahead = TasksAhead { higher_priority: 1, earlier: 2, of_other_people: 3 };
     assert_eq!(
         ahead.to_string(),
         "it is queued behind 1 task with a higher priority and 2 earlier tasks of the same person, \
@@ -64,11 +57,7 @@ fn newest_wait_causes_format_and_round_trip() {
     );
     let line = |cause: WaitCause| state_of_t7(CurrentState::Waiting(cause.into())).into();
     let frame = Frame::from(ExplainReply {
-        lines: vec![
-            line(ahead.into()),
-            line(WaitCause::FasterSite),
-            line(WaitCause::Held),
-        ],
+        lines: vec![line(ahead.into()), line(WaitCause::FasterSite), line(WaitCause::Held)],
     });
     assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }
@@ -83,17 +72,11 @@ fn each_reason_round_trips() {
 /// Decodes the golden frames instead of comparing bytes, because the fallback text may be reworded.
 #[test]
 fn version_10_golden_frames_decode_to_the_same_values() {
-    for kind in [
-        FrameKind::Pools,
-        FrameKind::StatusReply,
-        FrameKind::ExplainReply,
-        FrameKind::InspectReply,
-    ] {
-        let frames = Vec::from_iter(
-            golden_frames()
-                .into_iter()
-                .filter(|frame| frame.kind() == kind),
-        );
+    for kind in
+        [FrameKind::Pools, FrameKind::StatusReply, FrameKind::ExplainReply, FrameKind::InspectReply]
+    {
+        let frames =
+            Vec::from_iter(golden_frames().into_iter().filter(|frame| frame.kind() == kind));
         let name = file_name(kind, 10);
         let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
         if !std::fs::exists(&path).expect("a folder") {
@@ -133,16 +116,9 @@ fn old_peers_get_only_text() {
 fn note_text_keeps_the_phrases_that_old_peers_match() {
     let classify = |note: &Sentence<Note>| {
         let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
-        (
-            note.site().map(str::to_owned),
-            note.is_share(),
-            note.is_silent_link(),
-            pools,
-        )
+        (note.site().map(str::to_owned), note.is_share(), note.is_silent_link(), pools)
     };
-    let relayed = notes()
-        .into_iter()
-        .map(|note| note.relayed_from(&foreman()));
+    let relayed = notes().into_iter().map(|note| note.relayed_from(&foreman()));
     let status = StatusReply {
         notes: notes().into_iter().chain(relayed).collect(),
         ..StatusReply::default()
@@ -164,11 +140,7 @@ fn note_text_keeps_the_phrases_that_old_peers_match() {
     let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));
     assert_eq!(received.pool_notes[..], obstacles[..]);
     assert_eq!(received.obstacles().count(), obstacles.len());
-    assert!(
-        obstacles
-            .iter()
-            .any(|obstacle| obstacle.starts_with("the disk is full"))
-    );
+    assert!(obstacles.iter().any(|obstacle| obstacle.starts_with("the disk is full")));
 }
 
 #[test]
@@ -188,13 +160,7 @@ fn explanation_text_keeps_the_phrases_that_old_peers_match() {
 #[test]
 fn unknown_typed_value_falls_back_to_text() {
     let mut known_kind = Vec::new();
-    tagged::append(
-        &Note {
-            origin: None,
-            kind: NoteKind::MasterDiskFull,
-        },
-        &mut known_kind,
-    );
+    tagged::append(&Note { origin: None, kind: NoteKind::MasterDiskFull }, &mut known_kind);
     // A later release may add a field to a known variant.
     let with_further_field = [known_kind.clone(), vec![1]].concat();
     let mut field = Vec::new();
@@ -205,14 +171,9 @@ fn unknown_typed_value_falls_back_to_text() {
     );
     let mut notes = ["a new kind", "a new field", "a known kind"].map(Sentence::<Note>::cut_text);
 
-    tagged::read::<Kinds>(&field)
-        .expect("a list")
-        .apply_to(&mut notes);
+    tagged::read::<Kinds>(&field).expect("a list").apply_to(&mut notes);
 
-    assert_eq!(
-        notes[..2],
-        ["a new kind", "a new field"].map(Sentence::cut_text)
-    );
+    assert_eq!(notes[..2], ["a new kind", "a new field"].map(Sentence::cut_text));
     assert_eq!(notes[2], NoteKind::MasterDiskFull.into());
 }
 
@@ -235,21 +196,13 @@ fn oversized_or_unprintable_typed_value_is_sent_as_short_text() {
 #[test]
 fn typed_value_with_control_character_is_refused() {
     let status = StatusReply {
-        notes: vec![
-            NoteKind::Drained {
-                name: "n~".to_owned(),
-            }
-            .into(),
-        ],
+        notes: vec![NoteKind::Drained { name: "n~".to_owned() }.into()],
         ..StatusReply::default()
     };
     let mut bytes = encoded(&status.into());
     // The name is sent twice: in the text, then in the typed value. Replace only the second `~`
     // with the escape character.
-    let typed_name_offset = bytes
-        .iter()
-        .rposition(|byte| *byte == b'~')
-        .expect("the name");
+    let typed_name_offset = bytes.iter().rposition(|byte| *byte == b'~').expect("the name");
     bytes[typed_name_offset] = 0x1b;
     assert_eq!(decoded(&bytes), None);
 }
@@ -267,12 +220,7 @@ fn the_longest_explanation_fits_a_frame() {
 fn notes_are_alike_if_only_their_numbers_differ() {
     let share = |project: &str, used_percent| -> Sentence<Note> {
         let project = Some(project.to_owned());
-        NoteKind::Share {
-            project,
-            used_percent,
-            due_percent: 50,
-        }
-        .into()
+        NoteKind::Share { project, used_percent, due_percent: 50 }.into()
     };
     let as_text = |note: Sentence<Note>| Sentence::Text(note.to_sent_text());
     for convert in [std::convert::identity, as_text] {
@@ -295,21 +243,14 @@ fn frames() -> Vec<Frame> {
 fn golden_frames() -> Vec<Frame> {
     let is_in_golden_files = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
     frames_with(
-        note_kinds()
-            .into_iter()
-            .take_while(is_in_golden_files)
-            .map(Sentence::from)
-            .collect(),
+        note_kinds().into_iter().take_while(is_in_golden_files).map(Sentence::from).collect(),
     )
 }
 
 fn frames_with(notes: Vec<Sentence<Note>>) -> Vec<Frame> {
     let relayed = Sentence::<Note>::from(NoteKind::ForemanDiskFull).relayed_from(&foreman());
     let short_list = vec![Sentence::cut_text("of an earlier release"), relayed];
-    let status = |notes| StatusReply {
-        notes,
-        ..StatusReply::default()
-    };
+    let status = |notes| StatusReply { notes, ..StatusReply::default() };
     let overview = Overview {
         status: status(short_list.clone()),
         queues: vec![WaitingQueue {
@@ -320,27 +261,12 @@ fn frames_with(notes: Vec<Sentence<Note>>) -> Vec<Frame> {
         }],
         ..Overview::default()
     };
-    let page = WorkerPage {
-        notes: short_list,
-        ..WorkerPage::default()
-    };
-    let excluded = NoteKind::SubmitterExcluded {
-        foreman: "head".to_owned(),
-    };
-    let pools = Pools {
-        notes: vec![PoolNote::new(None, excluded)],
-        ..Pools::default()
-    };
+    let page = WorkerPage { notes: short_list, ..WorkerPage::default() };
+    let excluded = NoteKind::SubmitterExcluded { foreman: "head".to_owned() };
+    let pools = Pools { notes: vec![PoolNote::new(None, excluded)], ..Pools::default() };
     let lines = explanations().into_iter().map(Sentence::from).collect();
-    let answers = [
-        Answer::Overview(Box::new(overview)),
-        Answer::Workers(Box::new(page)),
-    ];
-    let mut frames = vec![
-        pools.into(),
-        status(notes).into(),
-        ExplainReply { lines }.into(),
-    ];
+    let answers = [Answer::Overview(Box::new(overview)), Answer::Workers(Box::new(page))];
+    let mut frames = vec![pools.into(), status(notes).into(), ExplainReply { lines }.into()];
     frames.extend(answers.map(|answer| Frame::from(InspectReply { ask: 3, answer })));
     frames
 }

@@ -49,20 +49,12 @@ fn reserve_fields_match_golden_file() {
             ..Inventory::default()
         }
         .into(),
-        StatusReply {
-            reserves: [status].into(),
-            ..StatusReply::default()
-        }
-        .into(),
+        StatusReply { reserves: [status].into(), ..StatusReply::default() }.into(),
     ];
 
     let bytes = frames.each_ref().map(encoded);
 
-    golden(
-        "reserve-fields.12.hex",
-        &bytes,
-        "a released field is frozen",
-    );
+    golden("reserve-fields.12.hex", &bytes, "a released field is frozen");
     assert_eq!(bytes.map(|bytes| decoded(&bytes)), frames.map(Some));
 }
 

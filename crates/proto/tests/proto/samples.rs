@@ -88,11 +88,7 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
     };
     let drained = drained.iter().map(|name| (*name).to_owned()).collect();
     let tasks = vec![waiting];
-    Frame::from(Demand {
-        tasks,
-        drained,
-        samples: Vec::new(),
-    })
+    Frame::from(Demand { tasks, drained, samples: Vec::new() })
 }
 
 /// Returns frames of this kind that together use every variant of its payload. The exhaustive match
@@ -183,10 +179,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
 }
 
 fn replica_hello() -> Frame {
-    Frame::from(ReplicaHello {
-        from: NodeId(u64::MAX),
-        to: NodeId(1),
-    })
+    Frame::from(ReplicaHello { from: NodeId(u64::MAX), to: NodeId(1) })
 }
 
 fn explain() -> Vec<Frame> {
@@ -221,21 +214,12 @@ pub fn schema_2_samples() -> Vec<Frame> {
         Failure::NoInterpreter("/bin/sh\\r".to_owned()),
         Failure::Cancelled,
     ];
-    let ends = failures
-        .clone()
-        .map(|failure| AttemptEnd::Ran(schema_2_result(failure)));
+    let ends = failures.clone().map(|failure| AttemptEnd::Ran(schema_2_result(failure)));
     let ends = ends.into_iter().chain([AttemptEnd::Lost(Loss::NotServed)]);
-    let reports = ends.map(|end| AttemptReport {
-        task: TaskId(1),
-        attempt_no: attempt_no(1),
-        end,
-    });
+    let reports = ends.map(|end| AttemptReport { task: TaskId(1), attempt_no: attempt_no(1), end });
     let outcomes = failures.map(|failure| Outcome {
         task: TaskId(1),
-        kind: OutcomeKind::Ran {
-            attempt_no: attempt_no(1),
-            ran: schema_2_result(failure),
-        },
+        kind: OutcomeKind::Ran { attempt_no: attempt_no(1), ran: schema_2_result(failure) },
         attempts: 1,
         site: "site-a".into(),
         output_dir: None,
@@ -250,10 +234,7 @@ pub fn schema_2_samples() -> Vec<Frame> {
             templates: vec![(TemplateId(1), Arc::clone(&template))],
             tasks: vec![assigned],
         }),
-        Frame::from(Reports {
-            master: MASTER,
-            reports: reports.collect(),
-        }),
+        Frame::from(Reports { master: MASTER, reports: reports.collect() }),
         Frame::from(Submit {
             session: 1,
             sequence: 1,
@@ -261,13 +242,8 @@ pub fn schema_2_samples() -> Vec<Frame> {
             tasks: vec![task],
             ..Submit::default()
         }),
-        Frame::from(Outcomes {
-            outcomes: outcomes.to_vec(),
-            open: 0,
-        }),
-        Frame::from(Explain {
-            subject: ExplainSubject::Tasks(TaskId(7), TaskId(300)),
-        }),
+        Frame::from(Outcomes { outcomes: outcomes.to_vec(), open: 0 }),
+        Frame::from(Explain { subject: ExplainSubject::Tasks(TaskId(7), TaskId(300)) }),
     ]
 }
 
@@ -279,19 +255,12 @@ pub fn schema_3_samples() -> Vec<Frame> {
         inputs: Vec::new(),
         software: Some(Box::new(InputFile {
             name: path(".software"),
-            file: FileRef {
-                digest: digest(7),
-                bytes: 1 << 30,
-            },
+            file: FileRef { digest: digest(7), bytes: 1 << 30 },
             kind: InputKind::Data,
         })),
         ..template_in_place()
     });
-    let status = StatusReply {
-        failed: 300,
-        master: MASTER,
-        ..StatusReply::default()
-    };
+    let status = StatusReply { failed: 300, master: MASTER, ..StatusReply::default() };
     vec![
         Frame::from(Assign {
             scarce: Vec::new(),
@@ -330,20 +299,13 @@ pub fn schema_4_samples() -> Vec<Frame> {
         DependencyKind::Ended,
         DependencyKind::Output(path("made")),
     ];
-    let dependencies = kinds.map(|kind| Dependency {
-        first: TaskId(1),
-        last: TaskId(300),
-        kind,
-    });
+    let dependencies = kinds.map(|kind| Dependency { first: TaskId(1), last: TaskId(300), kind });
     vec![
         Frame::from(Submit {
             session: 1,
             sequence: 1,
             template: Arc::new(template(Algorithm::FirstCome)),
-            tasks: vec![TaskBody {
-                dependencies: dependencies.into(),
-                ..TaskBody::default()
-            }],
+            tasks: vec![TaskBody { dependencies: dependencies.into(), ..TaskBody::default() }],
             ..Submit::default()
         }),
         Frame::from(Outcomes {
@@ -378,10 +340,8 @@ fn empty_offer() -> Offer {
     }
 }
 
-const ATTRIBUTES: FileAttributes = FileAttributes {
-    mode: 0o644,
-    modified_ns: 1_600_000_000_123_456_789,
-};
+const ATTRIBUTES: FileAttributes =
+    FileAttributes { mode: 0o644, modified_ns: 1_600_000_000_123_456_789 };
 
 pub fn template_in_place() -> Template {
     let in_place = InPlace {
@@ -442,20 +402,11 @@ fn ranges() -> Vec<(TaskId, TaskId)> {
 }
 
 fn hello() -> Frame {
-    Frame::from(Hello {
-        oldest: 1,
-        newest: 2,
-        release: "0.1.0".to_owned(),
-    })
+    Frame::from(Hello { oldest: 1, newest: 2, release: "0.1.0".to_owned() })
 }
 
 fn shape() -> Resources {
-    Resources {
-        cores_milli: 2_500,
-        gpus: 1,
-        memory_bytes: 4 << 30,
-        disk_bytes: 10 << 30,
-    }
+    Resources { cores_milli: 2_500, gpus: 1, memory_bytes: 4 << 30, disk_bytes: 10 << 30 }
 }
 
 fn offer() -> Frame {
@@ -467,25 +418,15 @@ fn offer() -> Frame {
 }
 
 fn shape_with_cores(cores: u32) -> Resources {
-    Resources {
-        cores_milli: cores * 1_000,
-        ..shape()
-    }
+    Resources { cores_milli: cores * 1_000, ..shape() }
 }
 
 pub fn template(algorithm: Algorithm) -> Template {
-    let file = FileRef {
-        digest: digest(1),
-        bytes: 1 << 33,
-    };
+    let file = FileRef { digest: digest(1), bytes: 1 << 33 };
     Template {
         command: Command::Exec(Argv::new(&["./fold", "--steps", "", "10"]).expect("valid argv")),
         environment: vec![("OMP_NUM_THREADS".to_owned(), "2".to_owned())],
-        inputs: vec![InputFile {
-            name: path("bin/fold"),
-            file,
-            kind: InputKind::Program,
-        }],
+        inputs: vec![InputFile { name: path("bin/fold"), file, kind: InputKind::Program }],
         outputs: vec![
             OutputFile {
                 name: path("out/*.dat"),
@@ -528,18 +469,10 @@ fn noop_template() -> Template {
 }
 
 pub fn body() -> TaskBody {
-    let file = FileRef {
-        digest: digest(9),
-        bytes: 12,
-    };
+    let file = FileRef { digest: digest(9), bytes: 12 };
     TaskBody {
         argv: Argv::new(&["./fold", "größe"]).expect("valid argv"),
-        inputs: [InputFile {
-            name: path("seed"),
-            file,
-            kind: InputKind::Data,
-        }]
-        .into(),
+        inputs: [InputFile { name: path("seed"), file, kind: InputKind::Data }].into(),
         outputs: [OutputFile {
             name: path("trajectory"),
             need: OutputNeed::Required,
@@ -585,24 +518,13 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
             rss_bytes_max: 1 << 26,
             ..ResourceUsage::default()
         },
-        stdout: CapturedStream {
-            bytes: 5,
-            tail: b"hello".to_vec(),
-            file: None,
-        },
-        stderr: CapturedStream {
-            bytes: 70_000,
-            tail: vec![0, 255],
-            file: Some(digest(3)),
-        },
+        stdout: CapturedStream { bytes: 5, tail: b"hello".to_vec(), file: None },
+        stderr: CapturedStream { bytes: 70_000, tail: vec![0, 255], file: Some(digest(3)) },
         outputs: vec![ReturnedFile {
             executable: true,
             ..ReturnedFile::new(
                 path("trajectory"),
-                FileRef {
-                    digest: digest(4),
-                    bytes: 1 << 20,
-                },
+                FileRef { digest: digest(4), bytes: 1 << 20 },
                 OutputLocation::Site,
             )
         }],
@@ -623,58 +545,34 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
 }
 
 fn reports() -> Frame {
-    let ends = failures()
-        .into_iter()
-        .map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
+    let ends = failures().into_iter().map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
     let losses = Loss::ALL
         .into_iter()
         // Schema 1 has only the variants up to `NotStaged`.
         .filter(|(loss, _)| *loss <= Loss::NotStaged)
         .map(|(loss, _)| AttemptEnd::Lost(loss));
-    let ends = [AttemptEnd::Ran(run_result(Ok(())))]
-        .into_iter()
-        .chain(ends)
-        .chain(losses);
+    let ends = [AttemptEnd::Ran(run_result(Ok(())))].into_iter().chain(ends).chain(losses);
     let reports = ends.zip(1..).map(|(end, task)| AttemptReport {
         task: TaskId(task),
         attempt_no: attempt_no(1),
         end,
     });
-    Frame::from(Reports {
-        master: MASTER,
-        reports: reports.collect(),
-    })
+    Frame::from(Reports { master: MASTER, reports: reports.collect() })
 }
 
 fn empty_inventory() -> Frame {
-    Frame::from(Inventory {
-        held: Vec::new(),
-        last: false,
-        settled: false,
-        ..Default::default()
-    })
+    Frame::from(Inventory { held: Vec::new(), last: false, settled: false, ..Default::default() })
 }
 
 fn inventory() -> Frame {
-    let key = TaskKey {
-        master: MASTER,
-        task: TaskId(5),
-    };
+    let key = TaskKey { master: MASTER, task: TaskId(5) };
     let held = HeldAttempt {
         basis: muster_proto::task::Basis::default(),
-        attempt: AttemptId {
-            key,
-            attempt_no: attempt_no(7),
-        },
+        attempt: AttemptId { key, attempt_no: attempt_no(7) },
         resources: shape(),
         run_time: Span::ZERO,
     };
-    Frame::from(Inventory {
-        held: vec![held],
-        last: true,
-        settled: true,
-        ..Default::default()
-    })
+    Frame::from(Inventory { held: vec![held], last: true, settled: true, ..Default::default() })
 }
 
 fn submit() -> Frame {
@@ -688,28 +586,14 @@ fn submit() -> Frame {
 }
 
 fn submitted() -> Vec<Frame> {
-    let refusals = [
-        SubmitRefusal::NoSpace,
-        SubmitRefusal::Leaving,
-        SubmitRefusal::MissingFile,
-    ]
-    .map(Err);
+    let refusals =
+        [SubmitRefusal::NoSpace, SubmitRefusal::Leaving, SubmitRefusal::MissingFile].map(Err);
     let results = [Ok((TaskId(300), 2))].into_iter().chain(refusals);
-    results
-        .map(|result| {
-            Frame::from(Submitted {
-                sequence: 3,
-                result,
-            })
-        })
-        .collect()
+    results.map(|result| Frame::from(Submitted { sequence: 3, result })).collect()
 }
 
 pub fn every_outcome() -> Vec<Outcome> {
-    let ran = OutcomeKind::Ran {
-        attempt_no: attempt_no(2),
-        ran: run_result(Ok(())),
-    };
+    let ran = OutcomeKind::Ran { attempt_no: attempt_no(2), ran: run_result(Ok(())) };
     let given_up = OutcomeKind::GivenUp(Failure::LostTooOften);
     let outcome = |task, kind, site: &str| Outcome {
         task: TaskId(task),
@@ -727,10 +611,7 @@ pub fn every_outcome() -> Vec<Outcome> {
 }
 
 fn outcomes() -> Frame {
-    Frame::from(Outcomes {
-        outcomes: every_outcome(),
-        open: 17,
-    })
+    Frame::from(Outcomes { outcomes: every_outcome(), open: 17 })
 }
 
 fn delivered() -> Frame {
@@ -739,8 +620,5 @@ fn delivered() -> Frame {
 }
 
 fn retire_templates() -> Frame {
-    Frame::from(RetireTemplates {
-        master: MASTER,
-        templates: vec![TemplateId(1), TemplateId(300)],
-    })
+    Frame::from(RetireTemplates { master: MASTER, templates: vec![TemplateId(1), TemplateId(300)] })
 }

@@ -14,11 +14,7 @@ use crate::samples::{digest, path};
 
 /// Returns a sample `Trust` or `MasterProcess` frame, depending on `kind`.
 pub fn trust_or_process(kind: FrameKind) -> Frame {
-    if kind == FrameKind::Trust {
-        trust()
-    } else {
-        master_process()
-    }
+    if kind == FrameKind::Trust { trust() } else { master_process() }
 }
 
 /// Returns sample `FindData` requests or `FoundData` replies, depending on `kind`.
@@ -33,10 +29,7 @@ pub fn data_lookups(kind: FrameKind) -> Vec<Frame> {
         };
         return vec![find(None).into(), find(Some(MasterId(7))).into()];
     }
-    let file = FileRef {
-        digest: digest(7),
-        bytes: 1 << 33,
-    };
+    let file = FileRef { digest: digest(7), bytes: 1 << 33 };
     let unavailable = [
         DataUnavailable::NoSite,
         DataUnavailable::NotOffered,
@@ -44,9 +37,7 @@ pub fn data_lookups(kind: FrameKind) -> Vec<Frame> {
         DataUnavailable::NoRoom,
     ];
     let found = [Ok(file)].into_iter().chain(unavailable.map(Err));
-    found
-        .map(|found| FoundData { ask: 300, found }.into())
-        .collect()
+    found.map(|found| FoundData { ask: 300, found }.into()).collect()
 }
 
 fn trust() -> Frame {
@@ -66,30 +57,19 @@ fn trust() -> Frame {
     };
     assert_eq!(TrustList::decode(&list.encode()), Some(list.clone()));
     Frame::from(Trust {
-        successors: vec![Successor {
-            certificate: vec![4, 5],
-            signature: vec![6, 7],
-        }],
+        successors: vec![Successor { certificate: vec![4, 5], signature: vec![6, 7] }],
         list: list.encode(),
         signature: vec![8],
     })
 }
 
 fn master_process() -> Frame {
-    Frame::from(MasterProcess {
-        master: MasterId(7),
-        epoch: Epoch(3),
-        process: u64::MAX,
-    })
+    Frame::from(MasterProcess { master: MasterId(7), epoch: Epoch(3), process: u64::MAX })
 }
 
 pub fn status_reply() -> Frame {
     let link = |role: Role| LinkStatus {
-        peer: Peer {
-            role,
-            site: "campus-a".to_owned(),
-            name: "head".to_owned(),
-        },
+        peer: Peer { role, site: "campus-a".to_owned(), name: "head".to_owned() },
         is_below: role != Role::Master,
         slots: 640,
         leased: 600,

@@ -26,21 +26,14 @@ fn data_place_must_be_inside_a_storage() {
 
 pub fn write_data() -> Vec<Frame> {
     let version = FileVersion {
-        file: FileRef {
-            digest: DIGEST,
-            bytes: 5_000_000,
-        },
+        file: FileRef { digest: DIGEST, bytes: 5_000_000 },
         master: MasterId(7),
         task: TaskId(3),
         last_task: TaskId(200),
         order: (Epoch(2), 9),
     };
-    let write = FileWrite {
-        version,
-        executable: false,
-        sender_has_file: true,
-        bucket: Some(DIGEST),
-    };
+    let write =
+        FileWrite { version, executable: false, sender_has_file: true, bucket: Some(DIGEST) };
     let frame = |write, check| {
         WriteData {
             ask: 1,
@@ -67,19 +60,11 @@ pub fn data_written() -> Vec<Frame> {
         Err(WriteFailure::WrittenBy(TaskId(3))),
         Err(WriteFailure::CacheFull),
     ];
-    results
-        .map(|result| DataWritten { ask: 1, result }.into())
-        .into()
+    results.map(|result| DataWritten { ask: 1, result }.into()).into()
 }
 
 pub fn data_paths() -> Vec<Frame> {
-    vec![
-        DataPaths {
-            master: MasterId(7),
-            files: vec![(DIGEST, sample_destination().path)],
-        }
-        .into(),
-    ]
+    vec![DataPaths { master: MasterId(7), files: vec![(DIGEST, sample_destination().path)] }.into()]
 }
 
 fn sample_destination() -> DataPlace {

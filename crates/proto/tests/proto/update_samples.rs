@@ -6,11 +6,7 @@ use muster_proto::usage::UsageRows;
 use muster_proto::wire::{CallingTask, Frame, FrameKind, Header, Revise, UpdateTasks, Updated};
 use muster_proto::{AttemptNo, Epoch, MasterId, Span, TaskId, TaskKey};
 
-pub const LIMIT: FailureLimit = FailureLimit {
-    command: 77,
-    tolerated: 3,
-    keeps_running: false,
-};
+pub const LIMIT: FailureLimit = FailureLimit { command: 77, tolerated: 3, keeps_running: false };
 
 /// Returns the sample frames of the given `kind`.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
@@ -38,24 +34,12 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
         .into(),
         Revise {
             master,
-            attempts: vec![(
-                task,
-                AttemptNo {
-                    epoch: Epoch(1),
-                    n: 2,
-                },
-            )],
+            attempts: vec![(task, AttemptNo { epoch: Epoch(1), n: 2 })],
             time_limit: Some(Span::secs(60)),
         }
         .into(),
-        UsageRows {
-            rows: vec![muster_testkit::samples::usage_row()],
-        }
-        .into(),
-        CallingTask {
-            key: TaskKey { master, task },
-        }
-        .into(),
+        UsageRows { rows: vec![muster_testkit::samples::usage_row()] }.into(),
+        CallingTask { key: TaskKey { master, task } }.into(),
     ];
     frames.retain(|frame| frame.kind() == kind);
     frames
@@ -64,10 +48,9 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
 #[test]
 fn version_12_frames_are_replaced_for_older_peers() {
     // (a frame added in wire version 12, the frame that an older peer receives instead)
-    for (kind, substitute) in [
-        (FrameKind::Revise, FrameKind::Recall),
-        (FrameKind::UsageRows, FrameKind::Started),
-    ] {
+    for (kind, substitute) in
+        [(FrameKind::Revise, FrameKind::Recall), (FrameKind::UsageRows, FrameKind::Started)]
+    {
         for version in 8..12 {
             let mut bytes = Vec::new();
             of(kind)[0].encode_for(version, &mut bytes);

@@ -11,11 +11,7 @@ use muster_proto::wire::{
 use muster_proto::{MasterId, Resources, Span, TaskId, TaskKey};
 
 const RANGE: (TaskId, TaskId) = (TaskId(1), TaskId(300));
-const POSITION: LogPosition = LogPosition {
-    offset: 300,
-    line_bytes: 7,
-    line_hash: 1 << 40,
-};
+const POSITION: LogPosition = LogPosition { offset: 300, line_bytes: 7, line_hash: 1 << 40 };
 const PHASES: PhaseCounts = PhaseCounts {
     waiting: 1,
     queued: 2,
@@ -38,10 +34,7 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
         release: String::new(),
         used: Resources::cores(4),
         tasks: vec![ActiveTask {
-            key: TaskKey {
-                master: MasterId(2),
-                task: TaskId(300),
-            },
+            key: TaskKey { master: MasterId(2), task: TaskId(300) },
             run_time: Some(Span::secs(2)),
             cores_milli: 4_000,
         }],
@@ -49,10 +42,7 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
     };
     let questions = [
         Question::Overview,
-        Question::Workers {
-            master: Some(MasterId(2)),
-            after: Some(key()),
-        },
+        Question::Workers { master: Some(MasterId(2)), after: Some(key()) },
         Question::Tasks(RANGE, Phase::Failed),
         Question::TasksQueuedWith(RANGE, TaskId(5)),
         Question::Failures,
@@ -71,10 +61,7 @@ fn answers() -> [Answer; 7] {
     let overview = Overview {
         at_ms: 1 << 40,
         status: StatusReply {
-            activity: Some(Box::new(ActivitySummary {
-                phases: PHASES,
-                sites: vec![site()],
-            })),
+            activity: Some(Box::new(ActivitySummary { phases: PHASES, sites: vec![site()] })),
             ..StatusReply::default()
         },
         submits: vec![SubmitProgress {
@@ -102,10 +89,7 @@ fn answers() -> [Answer; 7] {
             shape: Resources::cores(8),
             used: Resources::cores(4),
             time_left: Some(Span::secs(60)),
-            tasks: vec![WorkerTask {
-                task: TaskId(300),
-                run_time: None,
-            }],
+            tasks: vec![WorkerTask { task: TaskId(300), run_time: None }],
             other_tasks: 2,
             is_draining: true,
             ..WorkerInfo::default()
@@ -138,11 +122,7 @@ fn answers() -> [Answer; 7] {
 
 fn key() -> WorkerKey {
     let [site, name, foreman] = ["campus", "w1", "head"].map(str::to_owned);
-    WorkerKey {
-        site,
-        name,
-        foreman,
-    }
+    WorkerKey { site, name, foreman }
 }
 
 fn site() -> SiteActivity {
@@ -156,12 +136,7 @@ fn site() -> SiteActivity {
         used_gpus_milli: 0,
         loads: vec![(
             MasterId(2),
-            Load {
-                running: 1,
-                cores_milli: 4_000,
-                staging: 2,
-                unreachable: 3,
-            },
+            Load { running: 1, cores_milli: 4_000, staging: 2, unreachable: 3 },
         )],
         paused_pools: vec!["gpu".to_owned()],
         is_silent: true,

@@ -16,15 +16,8 @@ use crate::samples::{attempt_no, run_result};
 #[test]
 fn host_and_job_frames_match_golden_files() {
     let pools = Frame::from(Pools {
-        ended: vec![EndedPoolJob {
-            job: "long-3".to_owned(),
-            cause: JobEndCause::Preempted,
-        }],
-        growable: vec![GrowablePool {
-            name: "long".to_owned(),
-            time: true,
-            memory: false,
-        }],
+        ended: vec![EndedPoolJob { job: "long-3".to_owned(), cause: JobEndCause::Preempted }],
+        growable: vec![GrowablePool { name: "long".to_owned(), time: true, memory: false }],
         ..Pools::default()
     });
     let mut moved_result = run_result(Err(Failure::Exit(127)));
@@ -33,10 +26,7 @@ fn host_and_job_frames_match_golden_files() {
     (run.moves, run.kind_works_here) = (2, true);
     let outcomes = outcomes([
         OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),
-        OutcomeKind::Ran {
-            attempt_no: attempt_no(1),
-            ran: moved_result,
-        },
+        OutcomeKind::Ran { attempt_no: attempt_no(1), ran: moved_result },
     ]);
     for frame in [pools, outcomes] {
         let name = format!("{:03}-{:?}-jobs.10.hex", frame.kind() as u16, frame.kind());
@@ -97,11 +87,7 @@ pub fn job_ends() -> Vec<Frame> {
 }
 
 pub fn job_end(cause: JobEndCause) -> JobEnd {
-    JobEnd {
-        cause,
-        time: Span::secs(3_600),
-        memory_bytes: 1 << 32,
-    }
+    JobEnd { cause, time: Span::secs(3_600), memory_bytes: 1 << 32 }
 }
 
 fn outcomes(kinds: impl IntoIterator<Item = OutcomeKind>) -> Frame {
@@ -113,8 +99,5 @@ fn outcomes(kinds: impl IntoIterator<Item = OutcomeKind>) -> Frame {
         output_dir: None,
         mixed_input: None,
     };
-    Frame::from(Outcomes {
-        outcomes: kinds.into_iter().map(outcome).collect(),
-        open: 0,
-    })
+    Frame::from(Outcomes { outcomes: kinds.into_iter().map(outcome).collect(), open: 0 })
 }

@@ -12,9 +12,7 @@ use crate::draw::Draw;
 use crate::golden::{decoded, encoded};
 
 fn bytes_of(value: &impl serde::Serialize) -> usize {
-    postcard::to_stdvec(value)
-        .expect("our own values serialize")
-        .len()
+    postcard::to_stdvec(value).expect("our own values serialize").len()
 }
 
 proptest! {
@@ -55,11 +53,7 @@ proptest! {
 #[test]
 fn status_with_maximum_children_is_truncated_to_fit_a_frame() {
     let link = |n: usize| LinkStatus {
-        peer: Peer {
-            role: Role::Worker,
-            site: "s".repeat(64),
-            name: format!("{n:064}"),
-        },
+        peer: Peer { role: Role::Worker, site: "s".repeat(64), name: format!("{n:064}") },
         is_below: true,
         slots: u32::MAX,
         leased: u32::MAX,
@@ -68,26 +62,17 @@ fn status_with_maximum_children_is_truncated_to_fit_a_frame() {
         rtt_us: u64::MAX,
     };
     let children = muster_proto::limits::CHILDREN_MAX;
-    let full_status = StatusReply {
-        links: (0..children).map(link).collect(),
-        ..StatusReply::default()
-    };
+    let full_status =
+        StatusReply { links: (0..children).map(link).collect(), ..StatusReply::default() };
     let cut = full_status.clone().cut();
     let omitted = children - cut.links.len();
     let notes = Vec::from_iter(cut.notes.iter().map(ToString::to_string));
     assert_eq!(notes, [format!("{omitted} more links are not listed")]);
-    assert!(
-        cut.links.len() > 4_000,
-        "{} links are listed",
-        cut.links.len()
-    );
+    assert!(cut.links.len() > 4_000, "{} links are listed", cut.links.len());
     let bytes = encoded(&Frame::from(cut));
     assert!(bytes.len() <= FRAME_BYTES_MAX && decoded(&bytes).is_some());
 
-    let small_status = StatusReply {
-        links: full_status.links[..9].to_vec(),
-        ..full_status
-    };
+    let small_status = StatusReply { links: full_status.links[..9].to_vec(), ..full_status };
     assert_eq!(small_status.clone().cut(), small_status);
 }
 

@@ -49,17 +49,12 @@ impl Axes {
     pub fn left_axis(&self, ticks: &Ticks, title: &str) -> Markup {
         let marks = ticks.positions.iter().map(|number| {
             let y = self.y_px(*number);
-            let line = tag("line")
-                .attr("class", "grid")
-                .coord("x1", self.left)
-                .coord("x2", self.right());
+            let line =
+                tag("line").attr("class", "grid").coord("x1", self.left).coord("x2", self.right());
             let label = tag("text").attr("class", "tick").attr("text-anchor", "end");
             all([
                 line.coord("y1", y).coord("y2", y).empty(),
-                label
-                    .coord("x", self.left - 8.0)
-                    .coord("y", y + 4.5)
-                    .text(ticks.label(*number)),
+                label.coord("x", self.left - 8.0).coord("y", y + 4.5).text(ticks.label(*number)),
             ])
         });
         all(marks.chain([self.left_title(title)]))
@@ -73,9 +68,7 @@ impl Axes {
             .attr("text-anchor", "middle")
             .coord("x", x)
             .coord("y", y);
-        title_text
-            .attr("transform", format!("rotate(-90 {} {})", px(x), px(y)))
-            .text(title)
+        title_text.attr("transform", format!("rotate(-90 {} {})", px(x), px(y))).text(title)
     }
 
     /// Draws the bottom axis: line, ticks, numbers and a title.
@@ -83,24 +76,14 @@ impl Axes {
         let bottom = self.bottom();
         let marks = ticks.positions.iter().map(|number| {
             let x = self.x_px(*number);
-            let mark = tag("line")
-                .attr("class", "base")
-                .coord("x1", x)
-                .coord("x2", x);
-            let label = tag("text")
-                .attr("class", "tick")
-                .attr("text-anchor", "middle");
+            let mark = tag("line").attr("class", "base").coord("x1", x).coord("x2", x);
+            let label = tag("text").attr("class", "tick").attr("text-anchor", "middle");
             all([
                 mark.coord("y1", bottom).coord("y2", bottom + 5.0).empty(),
-                label
-                    .coord("x", x)
-                    .coord("y", bottom + 20.0)
-                    .text(ticks.label(*number)),
+                label.coord("x", x).coord("y", bottom + 20.0).text(ticks.label(*number)),
             ])
         });
-        let title_text = tag("text")
-            .attr("class", "axis")
-            .attr("text-anchor", "middle");
+        let title_text = tag("text").attr("class", "axis").attr("text-anchor", "middle");
         let title_text = title_text
             .coord("x", self.left + self.width / 2.0)
             .coord("y", bottom + 42.0)
@@ -110,13 +93,9 @@ impl Axes {
 
     /// Draws the line along the bottom.
     pub fn baseline(&self) -> Markup {
-        let line = tag("line")
-            .attr("class", "base")
-            .coord("x1", self.left)
-            .coord("x2", self.right());
-        line.coord("y1", self.bottom())
-            .coord("y2", self.bottom())
-            .empty()
+        let line =
+            tag("line").attr("class", "base").coord("x1", self.left).coord("x2", self.right());
+        line.coord("y1", self.bottom()).coord("y2", self.bottom()).empty()
     }
 }
 

@@ -45,11 +45,7 @@ impl ErrorBarPlot {
             ),
             y: Scale::around(self.points.iter().flat_map(bar_ends)),
         };
-        let line = style::path(
-            self.points
-                .iter()
-                .map(|point| axes.point_px(point.x, point.mean)),
-        );
+        let line = style::path(self.points.iter().map(|point| axes.point_px(point.x, point.mean)));
         Figure {
             id,
             title: self.title.clone(),
@@ -86,10 +82,7 @@ fn error_bar(axes: &Axes, point: &Point) -> Markup {
         style::path([(x - 5.0, low), (x + 5.0, low)]),
     ];
     all([
-        tag("path")
-            .attr("class", "spread")
-            .attr("d", shape.concat())
-            .empty(),
+        tag("path").attr("class", "spread").attr("d", shape.concat()).empty(),
         style::marker(0, x, y),
     ])
 }
@@ -100,11 +93,8 @@ mod tests {
 
     #[test]
     fn every_mean_has_a_marker_and_a_bar() {
-        let points = [(0.55, -84.0), (0.9, -25.0)].map(|(x, mean)| Point {
-            x,
-            mean,
-            deviation: 6.0,
-        });
+        let points =
+            [(0.55, -84.0), (0.9, -25.0)].map(|(x, mean)| Point { x, mean, deviation: 6.0 });
         let points = ErrorBarPlot {
             title: "E(T)".to_owned(),
             points: points.to_vec(),

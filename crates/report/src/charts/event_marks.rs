@@ -26,20 +26,16 @@ pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
     let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_px(mark.at)).collect();
     let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX, axes.right());
     let y = axes.top - 36.0;
-    all(event_xs
-        .iter()
-        .zip(label_xs)
-        .zip(marks)
-        .map(|((x, label_x), mark)| {
-            let line = style::path([(label_x, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
-            let circle = tag("circle").attr("class", "letter").coord("cx", label_x);
-            let letter = tag("text").attr("class", "letter").coord("x", label_x);
-            all([
-                tag("path").attr("class", "event").attr("d", line).empty(),
-                circle.coord("cy", y).coord("r", 11.0).empty(),
-                letter.coord("y", y + 4.5).text(truncate_label(&mark.label)),
-            ])
-        }))
+    all(event_xs.iter().zip(label_xs).zip(marks).map(|((x, label_x), mark)| {
+        let line = style::path([(label_x, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
+        let circle = tag("circle").attr("class", "letter").coord("cx", label_x);
+        let letter = tag("text").attr("class", "letter").coord("x", label_x);
+        all([
+            tag("path").attr("class", "event").attr("d", line).empty(),
+            circle.coord("cy", y).coord("r", 11.0).empty(),
+            letter.coord("y", y + 4.5).text(truncate_label(&mark.label)),
+        ])
+    }))
 }
 
 /// Lists the events with their letters, for a page.

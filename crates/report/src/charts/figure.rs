@@ -66,10 +66,7 @@ impl Figure {
         let elements = labels.into_iter().chain(background);
         tag("svg")
             .attr("xmlns", "http://www.w3.org/2000/svg")
-            .attr(
-                "viewBox",
-                format!("0 0 {} {}", px(self.width), px(self.height)),
-            )
+            .attr("viewBox", format!("0 0 {} {}", px(self.width), px(self.height)))
             .attr("role", "img")
             .attr("aria-labelledby", format!("{title} {description}"))
             .holding(elements.chain(self.elements.iter().cloned()))
@@ -98,10 +95,7 @@ mod tests {
         };
         let svg = figure.svg_file();
         assert!(svg.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 10 20\""));
-        assert!(
-            svg.contains("&lt;A&gt;") && svg.contains("what &amp; how"),
-            "{svg}"
-        );
+        assert!(svg.contains("&lt;A&gt;") && svg.contains("what &amp; how"), "{svg}");
         assert!(!svg.contains("var(") && !svg.contains("url(http"), "{svg}");
         assert!(figure.html().as_str().contains("<figcaption>"));
     }

@@ -37,9 +37,7 @@ impl Axis {
     /// Chooses a scale for `means` that also covers the upper interval bounds in `upper_bounds`.
     fn covering(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
         let (lowest_mean, highest_mean) = means
-            .fold((f64::INFINITY, 0.0_f64), |(low, high), mean| {
-                (low.min(mean), high.max(mean))
-            });
+            .fold((f64::INFINITY, 0.0_f64), |(low, high), mean| (low.min(mean), high.max(mean)));
         let (is_logarithmic, highest_bound) = (
             lowest_mean > 0.0 && highest_mean >= LOGARITHMIC_RATIO * lowest_mean,
             upper_bounds.fold(highest_mean, f64::max),
@@ -49,27 +47,15 @@ impl Axis {
         } else {
             Scale::around([lowest_mean.min(0.0), highest_bound])
         };
-        Axis {
-            scale,
-            is_logarithmic,
-        }
+        Axis { scale, is_logarithmic }
     }
 
     fn to_scale_value(&self, number: f64) -> f64 {
-        if self.is_logarithmic {
-            number.log10()
-        } else {
-            number
-        }
-        .max(self.scale.low)
+        if self.is_logarithmic { number.log10() } else { number }.max(self.scale.low)
     }
 
     fn ticks(&self) -> Ticks {
-        if self.is_logarithmic {
-            self.scale.ticks_of_logarithms()
-        } else {
-            self.scale.ticks(5)
-        }
+        if self.is_logarithmic { self.scale.ticks_of_logarithms() } else { self.scale.ticks(5) }
     }
 }
 
@@ -79,15 +65,12 @@ impl LinePlot {
         let x_axis = Axis::covering(points().map(|point| point.x), std::iter::empty());
         let upper_bounds = points().map(|point| point.mean + point.half_width);
         let y_axis = Axis::covering(points().map(|point| point.mean), upper_bounds);
-        let named_lines = self
-            .lines
-            .iter()
-            .enumerate()
-            .filter(|(_, line)| !line.0.is_empty());
-        let entries = Vec::from_iter(named_lines.map(|(n, line)| LegendEntry {
-            label: line.0.clone(),
-            style: SeriesStyle::Line(n),
-        }));
+        let named_lines = self.lines.iter().enumerate().filter(|(_, line)| !line.0.is_empty());
+        let entries =
+            Vec::from_iter(named_lines.map(|(n, line)| LegendEntry {
+                label: line.0.clone(),
+                style: SeriesStyle::Line(n),
+            }));
         let (legend, legend_height) = style::legend(id, &entries, 80.0, 4.0, 840.0);
         let axes = Axes {
             left: 80.0,
@@ -103,10 +86,8 @@ impl LinePlot {
             axes.bottom_axis(&x_axis.ticks(), &self.x_title),
         ];
         let title = format!("{} by {}.", self.y_title, self.x_title);
-        let mut values = Table::new(
-            &title,
-            ["line", &self.x_title, &self.y_title, "half of the interval"],
-        );
+        let mut values =
+            Table::new(&title, ["line", &self.x_title, &self.y_title, "half of the interval"]);
         // `side` selects the interval's lower end (-1), the mean (0) or the upper end (1).
         let to_pixels = |point: &IntervalPoint, side: f64| {
             axes.point_px(
@@ -115,9 +96,10 @@ impl LinePlot {
             )
         };
         for (n, (name, points)) in self.lines.iter().enumerate() {
-            elements.push(SeriesStyle::Line(n).line(style::path(
-                points.iter().map(|point| to_pixels(point, 0.0)),
-            )));
+            elements.push(
+                SeriesStyle::Line(n)
+                    .line(style::path(points.iter().map(|point| to_pixels(point, 0.0)))),
+            );
             for point in points {
                 let bar = tag("path").attr("class", format!("line {}", style::color_class(n)));
                 let interval = style::path([to_pixels(point, -1.0), to_pixels(point, 1.0)]);

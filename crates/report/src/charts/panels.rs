@@ -65,11 +65,7 @@ impl Panels {
             0 | 1 => (Markup::default(), 0.0),
             _ => style::legend(id, &entries, LEFT_PX, 4.0, WIDTH_PX),
         };
-        let events_height = if self.events.is_empty() {
-            0.0
-        } else {
-            event_marks::HEIGHT_PX
-        };
+        let events_height = if self.events.is_empty() { 0.0 } else { event_marks::HEIGHT_PX };
         let all_axes = self.all_axes(legend_height + events_height + 14.0);
         let bottom = all_axes.last().map_or(0.0, Axes::bottom);
         let mut elements = vec![style::hatch_patterns(id, entries.len()), legend];
@@ -100,10 +96,8 @@ impl Panels {
         let series = || self.panels.iter().flat_map(|panel| &panel.series);
         let names = series().map(|series| &series.name);
         let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(names));
-        let mut positions: Vec<f64> = series()
-            .flat_map(|series| &series.points)
-            .map(|point| point.0)
-            .collect();
+        let mut positions: Vec<f64> =
+            series().flat_map(|series| &series.points).map(|point| point.0).collect();
         positions.sort_by(f64::total_cmp);
         positions.dedup();
         let stride = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
@@ -144,11 +138,7 @@ impl Panels {
         };
         let events = self.events.iter().map(|event| event.at);
         let high = xs().chain(events).fold(0.0, f64::max);
-        if self
-            .panels
-            .iter()
-            .any(|panel| panel.style != PanelStyle::LinesAndMarkers)
-        {
+        if self.panels.iter().any(|panel| panel.style != PanelStyle::LinesAndMarkers) {
             return Scale::new(0.0, high);
         }
         let low = xs().fold(f64::INFINITY, f64::min);
@@ -191,20 +181,12 @@ impl Panel {
                 all.fold(0.0, f64::max)
             }
         };
-        if maximum.is_finite() && maximum > 0.0 {
-            maximum
-        } else {
-            1.0
-        }
+        if maximum.is_finite() && maximum > 0.0 { maximum } else { 1.0 }
     }
 
     fn ticks(&self, axes: &Axes) -> Ticks {
         let mut points = self.series.iter().flat_map(|series| &series.points);
-        if points.all(|&(_, y)| y.fract() == 0.0) {
-            axes.y.ticks_whole(4)
-        } else {
-            axes.y.ticks(4)
-        }
+        if points.all(|&(_, y)| y.fract() == 0.0) { axes.y.ticks_whole(4) } else { axes.y.ticks(4) }
     }
 
     /// Draws the series. `first` is the chart-wide index of the first series, which sets its style.
@@ -217,11 +199,8 @@ impl Panel {
             })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
                 all(self.series.iter().enumerate().map(|(n, series)| {
-                    let pixels: Vec<_> = series
-                        .points
-                        .iter()
-                        .map(|&(x, y)| axes.point_px(x, y))
-                        .collect();
+                    let pixels: Vec<_> =
+                        series.points.iter().map(|&(x, y)| axes.point_px(x, y)).collect();
                     let line =
                         SeriesStyle::Line(first + n).line(style::path(pixels.iter().copied()));
                     let is_marked = self.style == PanelStyle::LinesAndMarkers;
@@ -264,9 +243,7 @@ fn nonzero_ranges(values: &[f64]) -> impl Iterator<Item = Range<usize>> {
         from += range.len();
         (start..from, range.iter().any(|value| *value != 0.0))
     });
-    ranges
-        .filter(|(_, is_nonzero)| *is_nonzero)
-        .map(|(range, _)| range)
+    ranges.filter(|(_, is_nonzero)| *is_nonzero).map(|(range, _)| range)
 }
 
 /// Returns the closed SVG path around a range of steps in one stacked layer.
@@ -339,12 +316,7 @@ mod tests {
         assert_eq!(panels.panels[0].maximum(), 4.0);
         let drawn = panels.draw("w").html();
         // Expect two layers and three legend entries.
-        assert_eq!(
-            drawn.as_str().matches("class=\"area").count(),
-            5,
-            "{}",
-            drawn.as_str()
-        );
+        assert_eq!(drawn.as_str().matches("class=\"area").count(), 5, "{}", drawn.as_str());
         assert_eq!(drawn.as_str().matches("class=\"event\"").count(), 1);
     }
 
@@ -367,23 +339,13 @@ mod tests {
 
     #[test]
     fn every_style_can_be_drawn_without_points() {
-        for style in [
-            PanelStyle::StackedAreas,
-            PanelStyle::Lines,
-            PanelStyle::LinesAndMarkers,
-        ] {
+        for style in [PanelStyle::StackedAreas, PanelStyle::Lines, PanelStyle::LinesAndMarkers] {
             let mut empty = panels(style);
-            empty.panels[0]
-                .series
-                .iter_mut()
-                .for_each(|series| series.points.clear());
+            empty.panels[0].series.iter_mut().for_each(|series| series.points.clear());
             for panels in [empty, panels(style), Panels::default()] {
                 let figure = panels.draw("p").html();
                 let figure = figure.as_str();
-                assert!(
-                    !figure.contains("NaN") && !figure.contains("inf"),
-                    "{figure}"
-                );
+                assert!(!figure.contains("NaN") && !figure.contains("inf"), "{figure}");
             }
         }
     }

@@ -70,27 +70,18 @@ impl PercentileChart {
     }
 
     fn values(&self) -> Table {
-        let mut table = Table::new(
-            &self.title,
-            [&self.x_title].into_iter().chain(&self.percentile_names),
-        );
+        let mut table =
+            Table::new(&self.title, [&self.x_title].into_iter().chain(&self.percentile_names));
         for row in &self.rows {
-            table.push(
-                [row.name.clone()]
-                    .into_iter()
-                    .chain(row.values.iter().copied().map(number)),
-            );
+            table
+                .push([row.name.clone()].into_iter().chain(row.values.iter().copied().map(number)));
         }
         table
     }
 
     /// Returns the x scale: the range of base-10 exponents that covers all values and limits.
     fn exponents(&self) -> Scale {
-        let values = self
-            .rows
-            .iter()
-            .flat_map(|row| &row.values)
-            .chain(&self.limits);
+        let values = self.rows.iter().flat_map(|row| &row.values).chain(&self.limits);
         let exponents = values
             .filter(|value| value.is_finite() && **value > 0.0)
             .map(|value| value.log10().clamp(-EXPONENT_MAX, EXPONENT_MAX));
@@ -113,13 +104,8 @@ impl PercentileChart {
 
 fn limit_line(axes: &Axes, limit: f64) -> Markup {
     let x = axes.x_px(limit.log10().max(axes.x.low).min(axes.x.high));
-    let line = tag("line")
-        .attr("class", "event")
-        .coord("x1", x)
-        .coord("x2", x);
-    line.coord("y1", axes.top)
-        .coord("y2", axes.bottom())
-        .empty()
+    let line = tag("line").attr("class", "event").coord("x1", x).coord("x2", x);
+    line.coord("y1", axes.top).coord("y2", axes.bottom()).empty()
 }
 
 /// Draws a line and a label at each power of ten.
@@ -127,18 +113,11 @@ fn draw_grid(axes: &Axes) -> Markup {
     let (low, high) = (axes.x.low as i32, axes.x.high as i32);
     all((low..=high).map(|exponent| {
         let x = axes.x_px(f64::from(exponent));
-        let line = tag("line")
-            .attr("class", "grid")
-            .coord("x1", x)
-            .coord("x2", x);
-        let label = tag("text")
-            .attr("class", "tick")
-            .attr("text-anchor", "middle");
+        let line = tag("line").attr("class", "grid").coord("x1", x).coord("x2", x);
+        let label = tag("text").attr("class", "tick").attr("text-anchor", "middle");
         let decimals = usize::try_from(-exponent).unwrap_or(0);
         all([
-            line.coord("y1", axes.top)
-                .coord("y2", axes.bottom())
-                .empty(),
+            line.coord("y1", axes.top).coord("y2", axes.bottom()).empty(),
             label
                 .coord("x", x)
                 .coord("y", axes.bottom() + 20.0)
@@ -152,25 +131,15 @@ fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
     let name = name.coord("x", axes.left - 14.0).coord("y", y + 4.5);
     let to_pixels = |value: f64| {
-        let exponent = if value > 0.0 {
-            value.log10()
-        } else {
-            axes.x.low
-        };
+        let exponent = if value > 0.0 { value.log10() } else { axes.x.low };
         (axes.x_px(exponent.clamp(axes.x.low, axes.x.high)), y)
     };
     let points: Vec<_> = row.values.iter().map(|value| to_pixels(*value)).collect();
     let line = tag("path").attr("class", "line faint");
-    let marks = points
-        .iter()
-        .enumerate()
-        .map(|(n, &(x, y))| style::marker(n, x, y));
-    all([
-        name.text(&row.name),
-        line.attr("d", style::path(points.iter().copied())).empty(),
-    ]
-    .into_iter()
-    .chain(marks))
+    let marks = points.iter().enumerate().map(|(n, &(x, y))| style::marker(n, x, y));
+    all([name.text(&row.name), line.attr("d", style::path(points.iter().copied())).empty()]
+        .into_iter()
+        .chain(marks))
 }
 
 const FIGURE_WIDTH_PX: f64 = 1020.0;
@@ -196,21 +165,10 @@ mod tests {
         };
         let figure = chart.draw("r").html();
         let figure = figure.as_str();
-        for label in [
-            ">0.01<",
-            ">0.1<",
-            ">1<",
-            ">10<",
-            ">100<",
-            ">1000<",
-            "lease &lt;to&gt;",
-        ] {
+        for label in [">0.01<", ">0.1<", ">1<", ">10<", ">100<", ">1000<", "lease &lt;to&gt;"] {
             assert!(figure.contains(label), "{label} in {figure}");
         }
-        assert!(
-            !figure.contains("inf") && !figure.contains("NaN"),
-            "{figure}"
-        );
+        assert!(!figure.contains("inf") && !figure.contains("NaN"), "{figure}");
     }
 
     #[test]

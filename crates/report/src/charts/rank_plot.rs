@@ -25,12 +25,7 @@ pub struct RankPlot {
 impl RankPlot {
     /// Draws the chart, and highlights the replicas that started coldest and hottest.
     pub fn draw(&self, id: &'static str) -> Figure {
-        let rounds = self
-            .paths
-            .iter()
-            .map(|path| path.len().saturating_sub(1))
-            .max()
-            .unwrap_or(0);
+        let rounds = self.paths.iter().map(|path| path.len().saturating_sub(1)).max().unwrap_or(0);
         let (legend, legend_height) =
             style::legend(id, &self.legend_entries(), LEFT_PX, 4.0, WIDTH_PX);
         let axes = Axes {
@@ -42,10 +37,7 @@ impl RankPlot {
             y: Scale::new(0.0, self.rank_names.len().max(2).saturating_sub(1) as f64),
         };
         // The x axis is drawn a little below the lowest rank.
-        let base = Axes {
-            height: axes.height + 14.0,
-            ..axes
-        };
+        let base = Axes { height: axes.height + 14.0, ..axes };
         Figure {
             id,
             title: self.title.clone(),
@@ -57,9 +49,7 @@ impl RankPlot {
                 legend,
                 self.draw_grid(&axes),
                 base.bottom_axis(&axes.x.ticks_whole(10), "rounds"),
-                all(self
-                    .drawing_order()
-                    .map(|replica| self.draw_replica(&axes, replica))),
+                all(self.drawing_order().map(|replica| self.draw_replica(&axes, replica))),
             ],
         }
     }
@@ -67,16 +57,9 @@ impl RankPlot {
     fn values(&self) -> Table {
         let mut table = Table::new(&self.title, ["first", "lowest", "highest", "last"]);
         for path in &self.paths {
-            let ranks = [
-                path.first(),
-                path.iter().min(),
-                path.iter().max(),
-                path.last(),
-            ];
+            let ranks = [path.first(), path.iter().min(), path.iter().max(), path.last()];
             table.push(ranks.map(|rank| {
-                rank.and_then(|rank| self.rank_names.get(*rank))
-                    .cloned()
-                    .unwrap_or_default()
+                rank.and_then(|rank| self.rank_names.get(*rank)).cloned().unwrap_or_default()
             }));
         }
         table
@@ -90,15 +73,12 @@ impl RankPlot {
 
     fn legend_entries(&self) -> Vec<LegendEntry> {
         let names = ["started coldest", "started hottest"];
-        let highlighted = self
-            .highlighted_replicas()
-            .into_iter()
-            .zip(names)
-            .enumerate()
-            .map(|(n, (replica, name))| LegendEntry {
+        let highlighted = self.highlighted_replicas().into_iter().zip(names).enumerate().map(
+            |(n, (replica, name))| LegendEntry {
                 label: format!("replica {replica}, {name}"),
                 style: SeriesStyle::StrongLine(n),
-            });
+            },
+        );
         let others = LegendEntry {
             label: "the others, numbered at both ends".to_owned(),
             style: SeriesStyle::FaintLine,
@@ -109,17 +89,12 @@ impl RankPlot {
     fn draw_grid(&self, axes: &Axes) -> Markup {
         let rows = self.rank_names.iter().enumerate().map(|(rank, name)| {
             let y = axes.y_px(rank as f64);
-            let line = tag("line")
-                .attr("class", "grid")
-                .coord("x1", axes.left)
-                .coord("x2", axes.right());
+            let line =
+                tag("line").attr("class", "grid").coord("x1", axes.left).coord("x2", axes.right());
             let label = tag("text").attr("class", "tick").attr("text-anchor", "end");
             all([
                 line.coord("y1", y).coord("y2", y).empty(),
-                label
-                    .coord("x", axes.left - 26.0)
-                    .coord("y", y + 4.5)
-                    .text(name),
+                label.coord("x", axes.left - 26.0).coord("y", y + 4.5).text(name),
             ])
         });
         all(rows.chain([axes.left_title("temperature")]))
@@ -133,9 +108,7 @@ impl RankPlot {
             let highlighted = highlighted.clone();
             move |replica| !highlighted.contains(replica)
         });
-        others
-            .chain(highlighted)
-            .filter(move |replica| *replica < replica_count)
+        others.chain(highlighted).filter(move |replica| *replica < replica_count)
     }
 
     fn draw_replica(&self, axes: &Axes, replica: usize) -> Markup {
@@ -144,13 +117,10 @@ impl RankPlot {
             .enumerate()
             .map(|(round, rank)| axes.point_px(round as f64, *rank as f64))
             .collect();
-        let highlight_index = self
-            .highlighted_replicas()
-            .iter()
-            .position(|highlighted| *highlighted == replica);
-        let (style, class) = highlight_index.map_or((SeriesStyle::FaintLine, "tick"), |n| {
-            (SeriesStyle::StrongLine(n), "direct")
-        });
+        let highlight_index =
+            self.highlighted_replicas().iter().position(|highlighted| *highlighted == replica);
+        let (style, class) = highlight_index
+            .map_or((SeriesStyle::FaintLine, "tick"), |n| (SeriesStyle::StrongLine(n), "direct"));
         let replica_label = |(x, y): (f64, f64), anchor: &str| {
             let label = tag("text").attr("class", class).attr("text-anchor", anchor);
             label.coord("x", x).coord("y", y + 4.5).text(replica)
@@ -176,10 +146,7 @@ fn curve(points: &[(f64, f64)]) -> String {
             Some((x_before, y_before)) => {
                 let middle = px((x + x_before) / 2.0);
                 let (start, end) = (px(y_before), px(*y));
-                path.push_str(&format!(
-                    "C{middle} {start} {middle} {end} {} {end}",
-                    px(*x)
-                ));
+                path.push_str(&format!("C{middle} {start} {middle} {end} {} {end}", px(*x)));
             }
         }
     }
@@ -225,12 +192,6 @@ mod tests {
 
     #[test]
     fn plot_without_replicas_renders() {
-        assert!(
-            !RankPlot::default()
-                .draw("none")
-                .html()
-                .as_str()
-                .contains("NaN")
-        );
+        assert!(!RankPlot::default().draw("none").html().as_str().contains("NaN"));
     }
 }

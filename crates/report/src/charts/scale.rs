@@ -37,10 +37,7 @@ impl Scale {
             });
         let tight = Scale::new(low, high);
         let step = tight.step(DEFAULT_TICKS);
-        Scale::new(
-            (tight.low / step).floor() * step,
-            (tight.high / step).ceil() * step,
-        )
+        Scale::new((tight.low / step).floor() * step, (tight.high / step).ceil() * step)
     }
 
     /// Returns the position of `number`: 0 at the low end, 1 at the high end.
@@ -51,10 +48,8 @@ impl Scale {
     /// Returns about `count` ticks at multiples of 1, 2 or 5 times a power of ten.
     pub fn ticks(&self, count: u32) -> Ticks {
         let step = self.step(count);
-        let (first, last) = (
-            (self.low / step - TOLERANCE).ceil(),
-            (self.high / step + TOLERANCE).floor(),
-        );
+        let (first, last) =
+            ((self.low / step - TOLERANCE).ceil(), (self.high / step + TOLERANCE).floor());
         let steps = (last - first).max(0.0) as u32;
         Ticks {
             positions: (0..=steps).map(|n| (first + f64::from(n)) * step).collect(),
@@ -79,10 +74,7 @@ impl Scale {
 
     /// Returns ticks at the powers of ten, for a scale of decimal logarithms.
     pub fn ticks_of_logarithms(&self) -> Ticks {
-        Ticks {
-            is_logarithmic: true,
-            ..self.ticks_whole(8)
-        }
+        Ticks { is_logarithmic: true, ..self.ticks_whole(8) }
     }
 
     /// Returns the smallest round tick spacing that yields at most `count` intervals.
@@ -133,10 +125,7 @@ mod tests {
     fn ticks_are_at_round_numbers() {
         check(Scale::new(0.0, 1.0), "0.0 0.2 0.4 0.6 0.8 1.0");
         check(Scale::new(0.0, 240.0), "0 50 100 150 200");
-        check(
-            Scale::new(-90.0, -10.0),
-            "\u{2212}80 \u{2212}60 \u{2212}40 \u{2212}20",
-        );
+        check(Scale::new(-90.0, -10.0), "\u{2212}80 \u{2212}60 \u{2212}40 \u{2212}20");
         check(Scale::new(0.52, 0.93), "0.6 0.7 0.8 0.9");
         check(Scale::new(0.0, 0.03), "0.00 0.01 0.02 0.03");
     }
@@ -157,10 +146,7 @@ mod tests {
             Scale::around([]),
             Scale::around([7.0]),
         ] {
-            assert!(
-                scale.high > scale.low && !scale.ticks(5).positions.is_empty(),
-                "{scale:?}"
-            );
+            assert!(scale.high > scale.low && !scale.ticks(5).positions.is_empty(), "{scale:?}");
         }
         assert_eq!(Scale::around([-83.0, -12.0]), Scale::new(-100.0, 0.0));
         // The scale is rounded up to 250, so 125 is in the middle.

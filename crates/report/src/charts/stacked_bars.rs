@@ -37,10 +37,7 @@ impl StackedBarChart {
             .segments
             .iter()
             .enumerate()
-            .map(|(n, text)| LegendEntry {
-                label: text.clone(),
-                style: SeriesStyle::Area(n),
-            })
+            .map(|(n, text)| LegendEntry { label: text.clone(), style: SeriesStyle::Area(n) })
             .collect();
         let left = self.left_margin();
         let (legend, legend_height) = match entries.len() {
@@ -71,25 +68,17 @@ impl StackedBarChart {
     }
 
     fn values(&self) -> Table {
-        let mut table = Table::new(
-            &self.title,
-            [&self.x_title].into_iter().chain(&self.segments),
-        );
+        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(&self.segments));
         for row in &self.rows {
             table.push(
-                [row.name.clone()]
-                    .into_iter()
-                    .chain(row.lengths.iter().copied().map(number)),
+                [row.name.clone()].into_iter().chain(row.lengths.iter().copied().map(number)),
             );
         }
         table
     }
 
     fn max_label_width(&self, label_of: fn(&StackedBar) -> &str) -> f64 {
-        let lengths = self
-            .rows
-            .iter()
-            .map(|row| truncate_label(label_of(row)).chars().count());
+        let lengths = self.rows.iter().map(|row| truncate_label(label_of(row)).chars().count());
         lengths.max().unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX
     }
 
@@ -117,13 +106,8 @@ impl StackedBarChart {
 fn grid_lines(axes: &Axes) -> Markup {
     all(axes.x.ticks(5).positions.into_iter().map(|number| {
         let x = axes.x_px(number);
-        let line = tag("line")
-            .attr("class", "grid")
-            .coord("x1", x)
-            .coord("x2", x);
-        line.coord("y1", axes.top)
-            .coord("y2", axes.bottom())
-            .empty()
+        let line = tag("line").attr("class", "grid").coord("x1", x).coord("x2", x);
+        line.coord("y1", axes.top).coord("y2", axes.bottom()).empty()
     }))
 }
 
@@ -143,9 +127,7 @@ fn draw(id: &str, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
         }
     }
     let note = tag("text").attr("class", "direct");
-    let note = note
-        .coord("x", axes.x_px(segment_start) + 10.0)
-        .coord("y", center_y + 4.5);
+    let note = note.coord("x", axes.x_px(segment_start) + 10.0).coord("y", center_y + 4.5);
     elements.push(note.text(truncate_label(&row.note)));
     all(elements)
 }
@@ -196,10 +178,7 @@ mod tests {
     #[test]
     fn empty_and_nan_bars_render() {
         let with_nan = StackedBarChart {
-            rows: vec![StackedBar {
-                lengths: vec![f64::NAN, 0.0],
-                ..StackedBar::default()
-            }],
+            rows: vec![StackedBar { lengths: vec![f64::NAN, 0.0], ..StackedBar::default() }],
             ..StackedBarChart::default()
         };
         for chart in [StackedBarChart::default(), with_nan] {

@@ -20,10 +20,8 @@ fn dash_pattern(n: usize) -> &'static str {
 pub fn hatch_patterns(figure_id: &str, count: usize) -> Markup {
     let patterns = (0..count).map(|n| {
         let angle = [45, -45, 0, 90][n % 4];
-        let background = tag("rect")
-            .attr("class", "ground")
-            .coord("width", 7.0)
-            .coord("height", 7.0);
+        let background =
+            tag("rect").attr("class", "ground").coord("width", 7.0).coord("height", 7.0);
         let line = tag("path").attr("class", "hatch").attr("d", "M0 0V7");
         tag("pattern")
             .attr("id", format!("{figure_id}-hatch-{n}"))
@@ -44,29 +42,14 @@ pub fn marker(n: usize, x: f64, y: f64) -> Markup {
     let corners = match shape {
         0 => {
             let circle = tag("circle").coord("cx", x).coord("cy", y).coord("r", r);
-            return circle
-                .attr("class", format!("mark {}", color_class(n)))
-                .empty();
+            return circle.attr("class", format!("mark {}", color_class(n))).empty();
         }
-        1 => vec![
-            (x - r, y - r),
-            (x + r, y - r),
-            (x + r, y + r),
-            (x - r, y + r),
-        ],
+        1 => vec![(x - r, y - r), (x + r, y - r), (x + r, y + r), (x - r, y + r)],
         2 => vec![(x, y - 1.3 * r), (x + 1.3 * r, y + r), (x - 1.3 * r, y + r)],
-        _ => vec![
-            (x, y - 1.4 * r),
-            (x + 1.4 * r, y),
-            (x, y + 1.4 * r),
-            (x - 1.4 * r, y),
-        ],
+        _ => vec![(x, y - 1.4 * r), (x + 1.4 * r, y), (x, y + 1.4 * r), (x - 1.4 * r, y)],
     };
     let path = path(corners) + "Z";
-    tag("path")
-        .attr("class", format!("mark {}", color_class(n)))
-        .attr("d", path)
-        .empty()
+    tag("path").attr("class", format!("mark {}", color_class(n))).attr("d", path).empty()
 }
 
 /// Returns the SVG path through `points`.
@@ -86,9 +69,7 @@ pub fn path(points: impl IntoIterator<Item = (f64, f64)>) -> String {
 pub fn spread_labels(preferred: &[f64], gap: f64, position_max: f64) -> Vec<f64> {
     let mut positions: Vec<f64> = Vec::with_capacity(preferred.len());
     for position in preferred {
-        let first_free = positions
-            .last()
-            .map_or(f64::NEG_INFINITY, |before| before + gap);
+        let first_free = positions.last().map_or(f64::NEG_INFINITY, |before| before + gap);
         positions.push(position.max(first_free));
     }
     let mut bound = position_max;
@@ -117,9 +98,7 @@ pub fn legend(
             y += LEGEND_ROW_PX;
         }
         elements.push(entry.style.draw_legend_sample(figure_id, x, y));
-        let label = tag("text")
-            .coord("x", x + SAMPLE_WIDTH_PX + 8.0)
-            .coord("y", y + 4.5);
+        let label = tag("text").coord("x", x + SAMPLE_WIDTH_PX + 8.0).coord("y", y + 4.5);
         elements.push(label.text(&entry.label));
         x += entry_width;
     }
@@ -192,15 +171,11 @@ impl SeriesStyle {
 /// Draws an area with the hatch of series `n`; `figure_id` is the id whose patterns it uses.
 pub fn hatched_area(figure_id: &str, n: usize, outline: String) -> Markup {
     let area = tag("path").attr("class", format!("area {}", color_class(n)));
-    area.attr("fill", format!("url(#{figure_id}-hatch-{n})"))
-        .attr("d", outline)
-        .empty()
+    area.attr("fill", format!("url(#{figure_id}-hatch-{n})")).attr("d", outline).empty()
 }
 
 fn dashed(class: String, n: usize) -> Tag {
-    tag("path")
-        .attr("class", class)
-        .attr("stroke-dasharray", dash_pattern(n))
+    tag("path").attr("class", class).attr("stroke-dasharray", dash_pattern(n))
 }
 
 /// Width of the sample in a legend entry.
@@ -219,14 +194,8 @@ mod tests {
 
     #[test]
     fn labels_move_apart_and_stay_inside() {
-        assert_eq!(
-            spread_labels(&[0.0, 1.0, 50.0], 10.0, 100.0),
-            [0.0, 10.0, 50.0]
-        );
-        assert_eq!(
-            spread_labels(&[90.0, 95.0, 99.0], 10.0, 100.0),
-            [80.0, 90.0, 100.0]
-        );
+        assert_eq!(spread_labels(&[0.0, 1.0, 50.0], 10.0, 100.0), [0.0, 10.0, 50.0]);
+        assert_eq!(spread_labels(&[90.0, 95.0, 99.0], 10.0, 100.0), [80.0, 90.0, 100.0]);
         assert_eq!(spread_labels(&[], 10.0, 100.0), [0.0; 0]);
     }
 

@@ -141,10 +141,8 @@ impl Slots {
             return;
         }
         let first = (site.clone(), String::new());
-        let site_peers = self
-            .current_slots
-            .range(first..)
-            .take_while(|((peer_site, _), _)| *peer_site == site);
+        let site_peers =
+            self.current_slots.range(first..).take_while(|((peer_site, _), _)| *peer_site == site);
         let site_slots = site_peers.map(|(_, slots)| u64::from(*slots)).sum();
         self.changes.push(SlotChange {
             at_ms,

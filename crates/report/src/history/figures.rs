@@ -23,34 +23,20 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let (unit_s, unit) = amounts::time_unit(total_s);
     let to_axis_time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
     let bucket_width = buckets.width_ms as f64 / 1e3 / unit_s;
-    let steps = (0..)
-        .map(|index| f64::from(index) * bucket_width)
-        .zip(&buckets.entries);
-    let running = (0..)
-        .map(|index| f64::from(index) * bucket_width)
-        .zip(running(history));
-    let done = (1..)
-        .map(|index| f64::from(index) * bucket_width)
-        .zip(done(history));
-    let first_submit = steps
-        .clone()
-        .find(|(_, bucket)| bucket.submitted > 0)
-        .map_or(0.0, |(at, _)| at);
+    let steps = (0..).map(|index| f64::from(index) * bucket_width).zip(&buckets.entries);
+    let running = (0..).map(|index| f64::from(index) * bucket_width).zip(running(history));
+    let done = (1..).map(|index| f64::from(index) * bucket_width).zip(done(history));
+    let first_submit =
+        steps.clone().find(|(_, bucket)| bucket.submitted > 0).map_or(0.0, |(at, _)| at);
     let panel = |name: &str, points, predicted: fn(&PredictedProgress) -> u64| {
         let to_point = |point: &PredictedProgress| {
-            (
-                first_submit + point.at_s as f64 / unit_s,
-                predicted(point) as f64,
-            )
+            (first_submit + point.at_s as f64 / unit_s, predicted(point) as f64)
         };
         let predicted = prediction.map(|report| Series {
             name: format!("{name}, predicted"),
             points: report.timeline.iter().map(to_point).collect(),
         });
-        let real = Series {
-            name: name.to_owned(),
-            points,
-        };
+        let real = Series { name: name.to_owned(), points };
         Panel {
             y_title: name.to_owned(),
             style: PanelStyle::Lines,
@@ -59,18 +45,11 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     };
     let tasks = [
         panel("running tasks", running.collect(), |point| point.running),
-        panel(
-            "tasks done",
-            [(0.0, 0.0)].into_iter().chain(done).collect(),
-            |point| point.received,
-        ),
+        panel("tasks done", [(0.0, 0.0)].into_iter().chain(done).collect(), |point| point.received),
     ];
     let events = events(&history.slots.changes, buckets.begin_ms, unit_s);
-    let events_note = if events.is_empty() {
-        ""
-    } else {
-        " Letters mark when workers came and left."
-    };
+    let events_note =
+        if events.is_empty() { "" } else { " Letters mark when workers came and left." };
     Panels {
         title: "Workers and tasks.".to_owned(),
         description: format!(
@@ -79,10 +58,7 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
             amounts::seconds(total_s)
         ),
         x_title: format!("{unit} since the first event"),
-        panels: workers_panel(history, to_axis_time)
-            .into_iter()
-            .chain(tasks)
-            .collect(),
+        panels: workers_panel(history, to_axis_time).into_iter().chain(tasks).collect(),
         events,
     }
 }
@@ -96,19 +72,13 @@ pub(super) fn running(history: &History) -> Vec<f64> {
     let (buckets, samples) = (&history.buckets, history.load.samples());
     let steps = bucket_steps(history);
     let sampled = steps.all_running(samples);
-    let last = samples
-        .last()
-        .filter(|_| history.ended() < history.submitted);
+    let last = samples.last().filter(|_| history.ended() < history.submitted);
     let bucket_value = |(index, sampled): (usize, f64)| {
         let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
         // If tasks are still open, assume that the last sample's count holds after that sample.
-        let latest_running = last
-            .filter(|last| last.at_ms < end_ms)
-            .map(|last| last.phases.running as f64);
-        let completed_run_ms = buckets
-            .entries
-            .get(index)
-            .map_or(0, |bucket| bucket.running_ms);
+        let latest_running =
+            last.filter(|last| last.at_ms < end_ms).map(|last| last.phases.running as f64);
+        let completed_run_ms = buckets.entries.get(index).map_or(0, |bucket| bucket.running_ms);
         (completed_run_ms as f64 / steps.step_ms as f64).max(latest_running.unwrap_or(sampled))
     };
     sampled.into_iter().enumerate().map(bucket_value).collect()
@@ -120,11 +90,7 @@ fn done(history: &History) -> Vec<f64> {
     let (steps, mut done) = (bucket_steps(history), 0);
     let mut samples = history.load.samples().iter().peekable();
     let bucket_value = |index: usize| {
-        done += history
-            .buckets
-            .entries
-            .get(index)
-            .map_or(0, |bucket| bucket.done);
+        done += history.buckets.entries.get(index).map_or(0, |bucket| bucket.done);
         let end_ms = steps.begin_ms + (index as u64 + 1) * steps.step_ms;
         while let Some(sample) = samples.next_if(|sample| sample.at_ms < end_ms) {
             done = done.max(sample.phases.done);
@@ -143,15 +109,8 @@ fn bucket_steps(history: &History) -> Steps {
         .samples()
         .last()
         .map(|last| last.at_ms.saturating_sub(buckets.begin_ms) / step_ms);
-    let count = buckets
-        .entries
-        .len()
-        .max(sampled.unwrap_or(0).min(SAMPLED_STEPS_MAX) as usize);
-    Steps {
-        begin_ms: buckets.begin_ms,
-        step_ms,
-        count,
-    }
+    let count = buckets.entries.len().max(sampled.unwrap_or(0).min(SAMPLED_STEPS_MAX) as usize);
+    Steps { begin_ms: buckets.begin_ms, step_ms, count }
 }
 
 /// Maximum number of time steps derived from load samples. It exceeds the maximum number of
@@ -164,35 +123,20 @@ fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option
     let (pools, changes) = (&history.pools, &history.slots.changes);
     let end = to_axis_time(history.buckets.end_ms);
     // A pool's label starts with its site and a slash.
-    let sites_with_pools: BTreeSet<&str> = pools
-        .pools
-        .iter()
-        .filter_map(|(label, _)| label.split('/').next())
-        .collect();
-    let pool_series = pools
-        .pools
-        .iter()
-        .enumerate()
-        .map(|(index, (label, size))| {
-            let steps = pools.steps.iter().map(|(at_ms, workers)| {
-                (
-                    to_axis_time(*at_ms),
-                    workers.get(index).copied().unwrap_or(0).into(),
-                )
-            });
-            Series {
-                name: label.clone(),
-                points: steps.chain([(end, size.workers.into())]).collect(),
-            }
+    let sites_with_pools: BTreeSet<&str> =
+        pools.pools.iter().filter_map(|(label, _)| label.split('/').next()).collect();
+    let pool_series = pools.pools.iter().enumerate().map(|(index, (label, size))| {
+        let steps = pools.steps.iter().map(|(at_ms, workers)| {
+            (to_axis_time(*at_ms), workers.get(index).copied().unwrap_or(0).into())
         });
-    let (y_title, series) = if changes
-        .iter()
-        .all(|change| sites_with_pools.contains(change.site.as_str()))
-    {
-        ("workers", pool_series.collect())
-    } else {
-        ("slots of workers", slot_series(changes, end, &to_axis_time))
-    };
+        Series { name: label.clone(), points: steps.chain([(end, size.workers.into())]).collect() }
+    });
+    let (y_title, series) =
+        if changes.iter().all(|change| sites_with_pools.contains(change.site.as_str())) {
+            ("workers", pool_series.collect())
+        } else {
+            ("slots of workers", slot_series(changes, end, &to_axis_time))
+        };
     (!series.is_empty()).then(|| Panel {
         y_title: y_title.to_owned(),
         style: PanelStyle::StackedAreas,
@@ -233,10 +177,7 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
     // Merge changes within a sixtieth of the time covered, or within one second if that is longer.
     let merge_window_ms = (last_ms.saturating_sub(begin_ms) / 60).max(1_000);
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
-    for change in changes
-        .iter()
-        .filter(|change| change.before != change.after)
-    {
+    for change in changes.iter().filter(|change| change.before != change.after) {
         match groups.last_mut() {
             Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= merge_window_ms => {
                 group.push(change)
@@ -244,34 +185,24 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
             Some(_) | None => groups.push(vec![change]),
         }
     }
-    let marks = groups
-        .iter()
-        .take(EVENTS_MAX)
-        .enumerate()
-        .map(|(index, group)| {
-            let after_s = group[0].at_ms.saturating_sub(begin_ms) as f64 / 1e3;
-            EventMark {
-                at: after_s / unit_s,
-                label: letter(index),
-                description: format!(
-                    "after {}: {}",
-                    amounts::seconds(after_s),
-                    describe_changes(group)
-                ),
-            }
-        });
+    let marks = groups.iter().take(EVENTS_MAX).enumerate().map(|(index, group)| {
+        let after_s = group[0].at_ms.saturating_sub(begin_ms) as f64 / 1e3;
+        EventMark {
+            at: after_s / unit_s,
+            label: letter(index),
+            description: format!(
+                "after {}: {}",
+                amounts::seconds(after_s),
+                describe_changes(group)
+            ),
+        }
+    });
     marks.collect()
 }
 
 fn describe_changes(group: &[&SlotChange]) -> String {
     if let [only] = group {
-        let SlotChange {
-            site,
-            name,
-            before,
-            after,
-            ..
-        } = only;
+        let SlotChange { site, name, before, after, .. } = only;
         return match (*before, *after) {
             (0, after) => format!("{site}/{name} came with {after} slots"),
             (before, 0) => format!("{site}/{name} left with {before} slots"),
@@ -295,16 +226,10 @@ fn describe_changes(group: &[&SlotChange]) -> String {
 
 /// Draws how long tasks ran at each site.
 pub fn run_times(history: &History) -> PercentileChart {
-    let rows = history
-        .sites
-        .iter()
-        .filter(|(_, site)| site.run_times.count > 0);
+    let rows = history.sites.iter().filter(|(_, site)| site.run_times.count > 0);
     let rows = rows.take(SITES_MAX).map(|(name, site)| PercentileRow {
         name: name.clone(),
-        values: PERCENTILES
-            .iter()
-            .map(|(share, _)| site.run_times.percentile(*share))
-            .collect(),
+        values: PERCENTILES.iter().map(|(share, _)| site.run_times.percentile(*share)).collect(),
     });
     let (limits, notes) = straggler_limits(history);
     PercentileChart {
@@ -313,10 +238,7 @@ pub fn run_times(history: &History) -> PercentileChart {
         description: "The first mark is the median run time, the last mark the maximum.".to_owned()
             + &notes.concat(),
         x_title: "seconds".to_owned(),
-        percentile_names: PERCENTILES
-            .iter()
-            .map(|(_, name)| (*name).to_owned())
-            .collect(),
+        percentile_names: PERCENTILES.iter().map(|(_, name)| (*name).to_owned()).collect(),
         rows: rows.collect(),
     }
 }
@@ -324,27 +246,19 @@ pub fn run_times(history: &History) -> PercentileChart {
 /// Returns the straggler limits of the largest task categories, and a caption for each. A task that
 /// runs longer than this limit, in seconds, counts as a straggler.
 fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
-    let mut categories: Vec<_> = history
-        .categories
-        .iter()
-        .filter(|(_, stats)| stats.done > 0)
-        .collect();
+    let mut categories: Vec<_> =
+        history.categories.iter().filter(|(_, stats)| stats.done > 0).collect();
     categories.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.done));
-    let limits = categories
-        .into_iter()
-        .take(LIMITS_MAX)
-        .map(|(name, stats)| {
-            let factor = f64::from(stats.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
-            let limit = factor * stats.run_times.mean();
-            let of = if name.is_empty() { "" } else { " of " };
-            let (time, name) = (amounts::seconds(limit), truncate_cell(name));
-            (
-                limit,
-                format!(
-                    " A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."
-                ),
-            )
-        });
+    let limits = categories.into_iter().take(LIMITS_MAX).map(|(name, stats)| {
+        let factor = f64::from(stats.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
+        let limit = factor * stats.run_times.mean();
+        let of = if name.is_empty() { "" } else { " of " };
+        let (time, name) = (amounts::seconds(limit), truncate_cell(name));
+        (
+            limit,
+            format!(" A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."),
+        )
+    });
     limits.unzip()
 }
 

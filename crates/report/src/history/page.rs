@@ -22,10 +22,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
         ),
     };
     let introduction = [vec![introduction], history.notes()].concat().join(" ");
-    let headline = |what: &str, number: String| Headline {
-        label: what.to_owned(),
-        number,
-    };
+    let headline = |what: &str, number: String| Headline { label: what.to_owned(), number };
     let success_rate = share(history.done as f64, history.attempts as f64);
     let numbers = [
         headline("tasks done", count(history.done)),

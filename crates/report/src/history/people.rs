@@ -72,14 +72,7 @@ impl People {
     /// Returns a table with a row per person. The table is empty if only the project's owner
     /// submitted tasks and no time went into lost attempts.
     pub fn table(&self) -> Table {
-        let columns = [
-            "person",
-            "queued or running",
-            "done",
-            "failed",
-            "core-hours",
-            "share",
-        ];
+        let columns = ["person", "queued or running", "done", "failed", "core-hours", "share"];
         let mut table = Table::new("Tasks by person", columns);
         if self.by_name.iter().all(|(name, person)| {
             name == OWNER && person.all_attempts_core_s <= person.core_s + 1.0
@@ -101,10 +94,7 @@ impl People {
     }
 
     fn submitter_of(&self, task: TaskId) -> &str {
-        self.submitters
-            .range(..=task)
-            .next_back()
-            .map_or(OWNER, |(_, name)| name)
+        self.submitters.range(..=task).next_back().map_or(OWNER, |(_, name)| name)
     }
 
     fn person(&mut self, name: String) -> &mut Person {

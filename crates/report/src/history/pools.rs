@@ -24,19 +24,13 @@ pub struct PoolSizes {
 impl PoolSizes {
     /// Records the size of a pool.
     pub fn set(&mut self, at_ms: u64, label: String, size: PoolSize) {
-        match self
-            .pools
-            .iter()
-            .position(|(existing, _)| *existing == label)
-        {
+        match self.pools.iter().position(|(existing, _)| *existing == label) {
             Some(index) => self.pools[index].1 = size,
             None if self.pools.len() < GROUPS_MAX => self.pools.push((label, size)),
             None => return,
         }
         let sizes = self.pools.iter().map(|(_, size)| size);
-        self.hosts_max = self
-            .hosts_max
-            .max(sizes.clone().map(|size| u64::from(size.hosts)).sum());
+        self.hosts_max = self.hosts_max.max(sizes.clone().map(|size| u64::from(size.hosts)).sum());
         self.add_step(at_ms, sizes.map(|size| size.workers).collect());
         // Halve the time resolution until the steps fit the limit.
         while self.steps.len() > STEPS_MAX {

@@ -13,43 +13,27 @@ use crate::table::Table;
 
 /// Returns the project's totals, beside the simulator's predicted totals if there are any.
 pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
-    let columns = ["figure", "measured"]
-        .into_iter()
-        .chain(prediction.map(|_| "predicted"));
+    let columns = ["figure", "measured"].into_iter().chain(prediction.map(|_| "predicted"));
     let mut table = Table::new("Totals", columns);
     let mut row = |name: &str, measured: String, predicted: fn(&Prediction) -> String| {
-        table.push(
-            [name.to_owned(), measured]
-                .into_iter()
-                .chain(prediction.map(predicted)),
-        );
+        table.push([name.to_owned(), measured].into_iter().chain(prediction.map(predicted)));
     };
     let times = history.run_times();
-    row("tasks assigned", count(history.attempts), |simulated| {
-        count(simulated.assigned)
-    });
-    row("results received", count(history.done), |simulated| {
-        count(simulated.received)
-    });
+    row("tasks assigned", count(history.attempts), |simulated| count(simulated.assigned));
+    row("results received", count(history.done), |simulated| count(simulated.received));
     let goodput = share(history.done as f64, history.attempts as f64);
     row("goodput, by attempts", percent(goodput), |simulated| {
         percent(share(simulated.received as f64, simulated.assigned as f64))
     });
-    row("mean run time", seconds(times.mean()), |simulated| {
-        seconds(simulated.run_time_mean_s)
-    });
+    row("mean run time", seconds(times.mean()), |simulated| seconds(simulated.run_time_mean_s));
     row("deviation", seconds(times.deviation()), |simulated| {
         seconds(simulated.run_time_deviation_s)
     });
     row("workers", count(history.hosts() as u64), |_| String::new());
     if history.pools.hosts_max > 0 {
-        row("machines at once", count(history.pools.hosts_max), |_| {
-            String::new()
-        });
+        row("machines at once", count(history.pools.hosts_max), |_| String::new());
     }
-    row("CPU days", number(history.core_s / 86_400.0), |_| {
-        String::new()
-    });
+    row("CPU days", number(history.core_s / 86_400.0), |_| String::new());
     table
 }
 
@@ -127,19 +111,10 @@ pub fn attempts(history: &History) -> Table {
     };
     row("results".to_owned(), history.done);
     // Unassigned tasks ended without any attempt, so they do not count here.
-    row(
-        "failed".to_owned(),
-        history.failed - history.failed_unassigned,
-    );
-    row(
-        "cancelled".to_owned(),
-        history.cancelled - history.cancelled_unassigned,
-    );
+    row("failed".to_owned(), history.failed - history.failed_unassigned);
+    row("cancelled".to_owned(), history.cancelled - history.cancelled_unassigned);
     for (cause, attempts) in &history.repeated_attempts {
-        row(
-            format!("repeated: {}", describe_named_loss(cause)),
-            *attempts,
-        );
+        row(format!("repeated: {}", describe_named_loss(cause)), *attempts);
     }
     if accounted < history.attempts {
         let rest = history.attempts - accounted;
@@ -156,11 +131,7 @@ pub fn attempts(history: &History) -> Table {
             String::new(),
         ]);
     }
-    table.push([
-        "= assigned".to_owned(),
-        count(history.attempts),
-        percent(1.0),
-    ]);
+    table.push(["= assigned".to_owned(), count(history.attempts), percent(1.0)]);
     table
 }
 
@@ -168,14 +139,7 @@ pub fn attempts(history: &History) -> Table {
 pub fn failures(history: &History) -> Table {
     let mut table = Table::new(
         "Failures, grouped by message",
-        [
-            "why",
-            "tasks",
-            "first",
-            "where",
-            "command",
-            "last line of standard error",
-        ],
+        ["why", "tasks", "first", "where", "command", "last line of standard error"],
     );
     for (tasks, first) in &history.failures.largest() {
         table.push([
@@ -192,10 +156,8 @@ pub fn failures(history: &History) -> Table {
 
 /// Lists the longest-running tasks.
 pub fn slowest(history: &History) -> Table {
-    let mut table = Table::new(
-        "Tasks with the longest run times",
-        ["task", "run time", "worker and command"],
-    );
+    let mut table =
+        Table::new("Tasks with the longest run times", ["task", "run time", "worker and command"]);
     for slow in history.slowest() {
         table.push([
             slow.task.to_string(),
@@ -208,9 +170,8 @@ pub fn slowest(history: &History) -> Table {
 
 /// Returns the project's activity over time as CSV.
 pub fn buckets_csv(history: &History) -> String {
-    let header = ["begin_s", "submitted", "done", "not_done", "running"]
-        .map(str::to_owned)
-        .to_vec();
+    let header =
+        ["begin_s", "submitted", "done", "not_done", "running"].map(str::to_owned).to_vec();
     let buckets = &history.buckets;
     let running = super::figures::running(history).into_iter().enumerate();
     let rows = running.map(|(index, running)| {

@@ -31,46 +31,24 @@ pub(crate) fn sample_event_log() -> String {
 #[test]
 fn a_log_is_folded_into_counts_times_and_groups() {
     let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
-    assert_eq!(
-        (history.submitted, history.done, history.failed),
-        (10, 9, 1)
-    );
-    assert_eq!(
-        (history.attempts, history.repeated_attempts["evicted"]),
-        (11, 1)
-    );
-    assert_eq!(
-        history.unreadable_lines, 1,
-        "only the truncated last line is unreadable"
-    );
+    assert_eq!((history.submitted, history.done, history.failed), (10, 9, 1));
+    assert_eq!((history.attempts, history.repeated_attempts["evicted"]), (11, 1));
+    assert_eq!(history.unreadable_lines, 1, "only the truncated last line is unreadable");
     // 9 tasks * 10 s * 2 cores, plus 1 s on one core.
     assert!((history.core_s - 181.0).abs() < 0.1);
-    let running: u64 = history
-        .buckets
-        .entries
-        .iter()
-        .map(|bucket| bucket.running_ms)
-        .sum();
+    let running: u64 = history.buckets.entries.iter().map(|bucket| bucket.running_ms).sum();
     assert_eq!(running, 91_000, "the buckets add up to the total run time");
     let times = &history.sites["a"].run_times;
     assert_eq!((times.mean(), times.percentile(0.5)), (10.0, 10.0));
-    let groups: Vec<_> = history
-        .failures
-        .largest()
-        .iter()
-        .map(|(_, first)| first.failure_pattern())
-        .collect();
+    let groups: Vec<_> =
+        history.failures.largest().iter().map(|(_, first)| first.failure_pattern()).collect();
     // Failures are grouped with their numbers masked, so "17" becomes "#".
     assert!(groups[0].ends_with("no file #"), "{groups:?}");
 }
 
 #[test]
 fn the_notes_account_for_every_submitted_task() {
-    let mut history = History {
-        submitted: 368,
-        done: 264,
-        ..History::default()
-    };
+    let mut history = History { submitted: 368, done: 264, ..History::default() };
     let mut sample = LoadSample::default();
     (sample.phases.done, sample.phases.running) = (264, 8);
     history.load.add(sample);
@@ -87,9 +65,7 @@ fn attempt_rows_sum_to_assigned_total() {
     let history = History::read(sample_event_log().as_bytes()).expect("the sample log is readable");
     let table = tables::attempts(&history);
     let sum_counts = |rows: &[Vec<String>]| -> u64 {
-        rows.iter()
-            .filter_map(|row| row[1].parse::<u64>().ok())
-            .sum()
+        rows.iter().filter_map(|row| row[1].parse::<u64>().ok()).sum()
     };
     let (last, rows) = table.rows.split_last().expect("there are rows");
     assert_eq!((sum_counts(rows), last[1].as_str()), (11, "11"));
@@ -113,10 +89,7 @@ fn a_month_of_events_fits_in_bounded_buckets() {
         buckets.add_ended(1_000_000 + 60_000 * minute, 30_000, true);
     }
     assert!(buckets.entries.len() <= 800);
-    assert_eq!(
-        buckets.entries.iter().map(|span| span.done).sum::<u64>(),
-        45_000
-    );
+    assert_eq!(buckets.entries.iter().map(|span| span.done).sum::<u64>(), 45_000);
 }
 
 #[test]
@@ -175,10 +148,7 @@ fn csv_reports_running_tasks_as_plain_numbers() {
 
     // The last column is the mean number of running tasks: 720,000,000 ms of run time in 60 s.
     let running = table.lines().skip(1).map(|row| row.rsplit(',').next());
-    assert_eq!(
-        std::collections::BTreeSet::from_iter(running),
-        [Some("12000.000")].into()
-    );
+    assert_eq!(std::collections::BTreeSet::from_iter(running), [Some("12000.000")].into());
 }
 
 #[test]

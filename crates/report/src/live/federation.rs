@@ -70,20 +70,12 @@ pub enum Subject {
 impl<'a> Federation<'a> {
     /// Combines the catalog's listings with the status of each project.
     pub fn new(catalog: Option<&'a CatalogView>, projects: Vec<&'a LiveProject>) -> Federation<'a> {
-        let catalog_sites = catalog
-            .into_iter()
-            .flat_map(|catalog| catalog.sites.values());
-        let site = |summary| Site {
-            summary,
-            project_loads: Vec::new(),
-        };
-        let mut sites: BTreeMap<&str, Site<'_>> = catalog_sites
-            .map(|summary| (summary.site.as_str(), site(summary)))
-            .collect();
-        let reachable_projects = projects
-            .iter()
-            .enumerate()
-            .filter(|(_, project)| project.last_error.is_none());
+        let catalog_sites = catalog.into_iter().flat_map(|catalog| catalog.sites.values());
+        let site = |summary| Site { summary, project_loads: Vec::new() };
+        let mut sites: BTreeMap<&str, Site<'_>> =
+            catalog_sites.map(|summary| (summary.site.as_str(), site(summary))).collect();
+        let reachable_projects =
+            projects.iter().enumerate().filter(|(_, project)| project.last_error.is_none());
         for (project, live) in reachable_projects {
             for summary in live.sites() {
                 let entry = sites.entry(&summary.site).or_insert_with(|| site(summary));
@@ -93,18 +85,10 @@ impl<'a> Federation<'a> {
                     entry.summary = summary;
                 }
                 let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
-                entry.project_loads.push(ProjectLoad {
-                    project,
-                    parent_site,
-                    load,
-                });
+                entry.project_loads.push(ProjectLoad { project, parent_site, load });
             }
         }
-        Federation {
-            catalog,
-            projects,
-            sites,
-        }
+        Federation { catalog, projects, sites }
     }
 
     /// Returns the deduplicated warnings about the catalog, projects and sites.
@@ -113,21 +97,13 @@ impl<'a> Federation<'a> {
         let mut warn = |subject, text| warnings.extend([Warning { subject, text }]);
         if let Some(catalog) = self.catalog {
             if let Some(error) = &catalog.last_error {
-                warn(
-                    Subject::Catalog,
-                    format!("The catalog does not answer: {error}"),
-                );
+                warn(Subject::Catalog, format!("The catalog does not answer: {error}"));
             }
             for (name, _) in catalog.replicas.iter().filter(|(_, role)| role.is_none()) {
-                warn(
-                    Subject::Catalog,
-                    format!("Replica {name} of the catalog is unreachable."),
-                );
+                warn(Subject::Catalog, format!("Replica {name} of the catalog is unreachable."));
             }
-            for site in catalog
-                .gone_sites
-                .iter()
-                .filter(|site| !self.sites.contains_key(site.as_str()))
+            for site in
+                catalog.gone_sites.iter().filter(|site| !self.sites.contains_key(site.as_str()))
             {
                 warn(
                     Subject::Site(site.clone()),
@@ -139,9 +115,7 @@ impl<'a> Federation<'a> {
             for text in project_warnings(project) {
                 warn(Subject::Project(project.name.clone()), text);
             }
-            let notes = project
-                .warnings()
-                .filter(|note| !self.is_about_paused_pool(note));
+            let notes = project.warnings().filter(|note| !self.is_about_paused_pool(note));
             for note in notes.filter(|_| project.last_error.is_none()) {
                 let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
@@ -172,9 +146,7 @@ impl<'a> Federation<'a> {
     /// Returns the site that a note comes from or is about.
     fn site_of_note(&self, note: &Sentence<Note>) -> Option<Subject> {
         let site = note.site()?;
-        self.sites
-            .contains_key(site)
-            .then(|| Subject::Site(site.to_owned()))
+        self.sites.contains_key(site).then(|| Subject::Site(site.to_owned()))
     }
 }
 
@@ -183,20 +155,11 @@ fn project_warnings(project: &LiveProject) -> Vec<String> {
     if let Some(error) = &project.last_error {
         return vec![format!("The master of {name} does not answer: {error}")];
     }
-    let standby = status
-        .standby
-        .iter()
-        .filter(|standby| standby.state != StandbyState::InSync);
-    let standby = standby.map(|standby| {
-        format!(
-            "The standby of {name} is out of sync: {}",
-            standby.describe()
-        )
-    });
-    let time_to_expiry = [status.certificates_left, project.status.certificates_left]
-        .into_iter()
-        .flatten()
-        .min();
+    let standby = status.standby.iter().filter(|standby| standby.state != StandbyState::InSync);
+    let standby = standby
+        .map(|standby| format!("The standby of {name} is out of sync: {}", standby.describe()));
+    let time_to_expiry =
+        [status.certificates_left, project.status.certificates_left].into_iter().flatten().min();
     // A `Span` holds microseconds.
     let certificate = time_to_expiry
         .filter(|time_to_expiry| time_to_expiry.0 / 1_000 <= WARNING_MS)

@@ -70,11 +70,8 @@ impl Writer {
             .iter()
             .map(|(label, value)| format!("{label}=\"{}\"", escape_label_value(value)));
         let labels: Vec<String> = labels.collect();
-        let labels = if labels.is_empty() {
-            String::new()
-        } else {
-            format!("{{{}}}", labels.join(","))
-        };
+        let labels =
+            if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         let _ = writeln!(self.text, "{name}{labels} {value}");
     }
 }
@@ -90,10 +87,7 @@ pub fn metrics_with_catalog(
     catalog: Option<&CatalogView>,
     format: MetricsFormat,
 ) -> String {
-    let mut writer = Writer {
-        text: String::new(),
-        format,
-    };
+    let mut writer = Writer { text: String::new(), format };
     if let Some(live) = live {
         let project = ("project", live.name.as_str());
         writer.write_header("muster_up", "gauge", "1 if the master answers.");
@@ -120,9 +114,8 @@ pub fn metrics_with_catalog(
 fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     let mut counts = std::collections::BTreeMap::new();
     for problem in live.problems() {
-        *counts
-            .entry((problem.kind.name, problem.note.site().unwrap_or_default()))
-            .or_default() += 1;
+        *counts.entry((problem.kind.name, problem.note.site().unwrap_or_default())).or_default() +=
+            1;
     }
     writer.write_header(
         "muster_problems",
@@ -130,11 +123,7 @@ fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
         "Problems on which a person should act; `muster status` has the remedies.",
     );
     for ((kind, site), count) in counts {
-        writer.sample(
-            "muster_problems",
-            &[project, ("kind", kind), ("site", site)],
-            count,
-        );
+        writer.sample("muster_problems", &[project, ("kind", kind), ("site", site)], count);
     }
 }
 
@@ -152,11 +141,7 @@ fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     let name = "muster_tasks_by_phase";
     writer.write_header(name, "gauge", "Tasks in each phase.");
     for phase in Phase::ALL {
-        writer.sample(
-            name,
-            &[project, ("phase", phase.as_str())],
-            phases.get(phase),
-        );
+        writer.sample(name, &[project, ("phase", phase.as_str())], phases.get(phase));
     }
     for (name, help, value) in SITE_METRICS {
         writer.write_header(name, "gauge", help);
@@ -170,29 +155,14 @@ fn write_attempts(writer: &mut Writer, project: Label<'_>, status: &StatusReply)
     let tasks = &status.tasks;
     writer.counter("muster_tasks_submitted", "Tasks submitted.");
     writer.sample("muster_tasks_submitted_total", &[project], tasks.submitted);
-    writer.counter(
-        "muster_attempts",
-        "Attempts assigned since the master started.",
-    );
+    writer.counter("muster_attempts", "Attempts assigned since the master started.");
     writer.sample("muster_attempts_total", &[project], tasks.attempts);
-    writer.counter(
-        "muster_attempts_lost",
-        "Attempts without a result since the master started.",
-    );
+    writer.counter("muster_attempts_lost", "Attempts without a result since the master started.");
     // Export every cause from zero, or Prometheus would miss a counter's first increase.
     let mut losses: BTreeMap<&str, u64> = Loss::ALL.iter().map(|(_, cause)| (*cause, 0)).collect();
-    losses.extend(
-        status
-            .losses
-            .iter()
-            .map(|(cause, count)| (cause.as_str(), *count)),
-    );
+    losses.extend(status.losses.iter().map(|(cause, count)| (cause.as_str(), *count)));
     for (cause, count) in losses {
-        writer.sample(
-            "muster_attempts_lost_total",
-            &[project, ("cause", cause)],
-            count,
-        );
+        writer.sample("muster_attempts_lost_total", &[project, ("cause", cause)], count);
     }
 }
 
@@ -214,11 +184,7 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
             writer.sample(&name, &[project, site, peer], value(link));
         }
     }
-    writer.write_header(
-        "muster_memory_bytes",
-        "gauge",
-        "Resident memory of the master.",
-    );
+    writer.write_header("muster_memory_bytes", "gauge", "Resident memory of the master.");
     writer.sample("muster_memory_bytes", &[project], status.rss_bytes);
 }
 
@@ -234,16 +200,8 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
     // `time_to_expiry` is in microseconds.
     writer.sample(name, &[project], time_to_expiry.0 / 1_000_000);
     let name = "muster_certificate_warning";
-    writer.write_header(
-        name,
-        "gauge",
-        "1 if such a certificate expires within a week.",
-    );
-    writer.sample(
-        name,
-        &[project],
-        (time_to_expiry.0 / 1_000 <= WARNING_MS).into(),
-    );
+    writer.write_header(name, "gauge", "1 if such a certificate expires within a week.");
+    writer.sample(name, &[project], (time_to_expiry.0 / 1_000 <= WARNING_MS).into());
 }
 
 fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
@@ -261,11 +219,7 @@ fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) 
 
 fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     // Skip unnamed entries, which count the workers that belong to no pool.
-    let pools = live
-        .status
-        .pools
-        .iter()
-        .filter(|pool| !pool.name.is_empty());
+    let pools = live.status.pools.iter().filter(|pool| !pool.name.is_empty());
     let is_paused = |pool: &PoolSummary| {
         let mut sites = live.sites().iter();
         sites.any(|site| site.site == pool.site && site.paused_pools.contains(&pool.name))
@@ -284,21 +238,13 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
             );
         }
     };
-    write(
-        "muster_pool_workers",
-        "Connected workers of a pool.",
-        &|pool| pool.size.workers.into(),
-    );
-    write(
-        "muster_pool_queued_jobs",
-        "Jobs of a pool that wait in the batch system.",
-        &|pool| pool.queued_jobs.into(),
-    );
-    write(
-        "muster_pool_paused",
-        "1 if an operator has paused a pool.",
-        &|pool| is_paused(pool).into(),
-    );
+    write("muster_pool_workers", "Connected workers of a pool.", &|pool| pool.size.workers.into());
+    write("muster_pool_queued_jobs", "Jobs of a pool that wait in the batch system.", &|pool| {
+        pool.queued_jobs.into()
+    });
+    write("muster_pool_paused", "1 if an operator has paused a pool.", &|pool| {
+        is_paused(pool).into()
+    });
     write(
         "muster_pool_blocked",
         "1 if tasks wait and a pool starts no workers for them.",
@@ -308,16 +254,8 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
 
 fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
     let name = "muster_catalog_up";
-    writer.write_header(
-        name,
-        "gauge",
-        "1 if a majority of the catalog's replicas answers.",
-    );
-    let reachable = catalog
-        .replicas
-        .iter()
-        .filter(|(_, role)| role.is_some())
-        .count();
+    writer.write_header(name, "gauge", "1 if a majority of the catalog's replicas answers.");
+    let reachable = catalog.replicas.iter().filter(|(_, role)| role.is_some()).count();
     writer.sample(name, &[], (2 * reachable > catalog.replicas.len()).into());
     let name = "muster_catalog_replica_up";
     writer.write_header(name, "gauge", "1 if a replica answers.");
@@ -336,65 +274,37 @@ fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
 type SiteMetric = (&'static str, &'static str, fn(&SiteActivity) -> u64);
 
 const SITE_METRICS: [SiteMetric; 3] = [
-    (
-        "muster_site_up",
-        "1 if a site is linked; 0 until it returns or is forgotten.",
-        |site| (!site.is_silent).into(),
-    ),
-    (
-        "muster_site_running_tasks",
-        "Tasks of the project that run at a site.",
-        |site| site.load().running,
-    ),
-    (
-        "muster_site_workers",
-        "Connected workers of a site.",
-        |site| site.workers,
-    ),
+    ("muster_site_up", "1 if a site is linked; 0 until it returns or is forgotten.", |site| {
+        (!site.is_silent).into()
+    }),
+    ("muster_site_running_tasks", "Tasks of the project that run at a site.", |site| {
+        site.load().running
+    }),
+    ("muster_site_workers", "Connected workers of a site.", |site| site.workers),
 ];
 
 /// The name, type, help text and value getter of a per-link metric.
-type LinkMetric = (
-    &'static str,
-    &'static str,
-    &'static str,
-    fn(&LinkStatus) -> u64,
-);
+type LinkMetric = (&'static str, &'static str, &'static str, fn(&LinkStatus) -> u64);
 
 /// The metrics exported for each connected worker and site.
 const LINK_METRICS: [LinkMetric; 4] = [
-    (
-        "muster_slots",
-        "gauge",
-        "Tasks of one core that a worker or site can run at once.",
-        |link| link.slots.into(),
-    ),
-    (
-        "muster_slots_used",
-        "gauge",
-        "Tasks that are leased to a worker or site.",
-        |link| link.leased.into(),
-    ),
-    (
-        "muster_link_sent_bytes",
-        "counter",
-        "Bytes sent to a worker or site.",
-        |link| link.sent_bytes,
-    ),
-    (
-        "muster_link_received_bytes",
-        "counter",
-        "Bytes received from a worker or site.",
-        |link| link.received_bytes,
-    ),
+    ("muster_slots", "gauge", "Tasks of one core that a worker or site can run at once.", |link| {
+        link.slots.into()
+    }),
+    ("muster_slots_used", "gauge", "Tasks that are leased to a worker or site.", |link| {
+        link.leased.into()
+    }),
+    ("muster_link_sent_bytes", "counter", "Bytes sent to a worker or site.", |link| {
+        link.sent_bytes
+    }),
+    ("muster_link_received_bytes", "counter", "Bytes received from a worker or site.", |link| {
+        link.received_bytes
+    }),
 ];
 
 /// Escapes the value of a label.
 fn escape_label_value(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -411,10 +321,7 @@ mod tests {
                 certificates_left: Some(Span::secs(days * 86_400)),
                 ..StatusReply::default()
             };
-            let text = metrics(
-                &crate::live::tests::project(status),
-                MetricsFormat::OpenMetrics,
-            );
+            let text = metrics(&crate::live::tests::project(status), MetricsFormat::OpenMetrics);
             let line = format!("muster_certificate_warning{{project=\"p\"}} {warning}\n");
             assert!(text.contains(&line), "{text}");
         }

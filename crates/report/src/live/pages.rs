@@ -40,18 +40,12 @@ pub fn federation_navigation(has_project: bool) -> Markup {
 
 /// Renders a warning if the master is not responding.
 pub fn unreachable_alert(project: &LiveProject) -> Markup {
-    project
-        .last_error
-        .as_ref()
-        .map_or_else(Markup::default, |error| {
-            let message = format!(
-                "The master does not answer: {error}. This page shows the last numbers received."
-            );
-            tag("p")
-                .attr("class", "alert")
-                .attr("role", "alert")
-                .text(message)
-        })
+    project.last_error.as_ref().map_or_else(Markup::default, |error| {
+        let message = format!(
+            "The master does not answer: {error}. This page shows the last numbers received."
+        );
+        tag("p").attr("class", "alert").attr("role", "alert").text(message)
+    })
 }
 
 /// Renders a highlighted warning paragraph.
@@ -81,11 +75,7 @@ fn link(address: &str, label: &str) -> Markup {
 /// Renders a navigation link, marked if it points to the current page.
 fn nav_link(address: &str, label: &str, is_current: bool) -> Markup {
     let link = tag("a").attr("href", address);
-    let link = if is_current {
-        link.attr("aria-current", "page")
-    } else {
-        link
-    };
+    let link = if is_current { link.attr("aria-current", "page") } else { link };
     link.text(label)
 }
 
@@ -97,13 +87,9 @@ fn search_form(page: &str, preserved: &[(&str, &str)], label: &str, search_text:
     };
     let preserved = preserved.iter().filter(|(_, value)| !value.is_empty());
     let hidden = preserved.map(|(name, value)| field("hidden", *name, value));
-    let label = tag("label").holding([
-        text(format!("{label} ")),
-        field("search", "words", search_text),
-    ]);
-    let form = tag("form")
-        .attr("action", format!("./{page}"))
-        .attr("role", "search");
+    let label =
+        tag("label").holding([text(format!("{label} ")), field("search", "words", search_text)]);
+    let form = tag("form").attr("action", format!("./{page}")).attr("role", "search");
     form.holding(hidden.chain([label, tag("button").text("Filter")]))
 }
 

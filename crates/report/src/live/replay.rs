@@ -29,12 +29,9 @@ impl Replay {
     pub fn add(&mut self, event: Event) {
         self.history.add(&event);
         match event {
-            Event::TasksStarted {
-                site, name, ids, ..
-            } => {
+            Event::TasksStarted { site, name, ids, .. } => {
                 let child = (site, name);
-                self.leased
-                    .extend(ids.into_iter().map(|task| (task, child.clone())));
+                self.leased.extend(ids.into_iter().map(|task| (task, child.clone())));
             }
             Event::TaskEnded(record) => {
                 self.leased.remove(&record.task);
@@ -44,26 +41,12 @@ impl Replay {
                 }
             }
             Event::AttemptRepeated { task, .. } => drop(self.leased.remove(&task)),
-            Event::SlotsChanged {
-                site,
-                name,
-                slots: 0,
-                ..
-            } => {
+            Event::SlotsChanged { site, name, slots: 0, .. } => {
                 self.children.remove(&(site, name));
             }
-            Event::SlotsChanged {
-                site,
-                name,
-                role,
-                slots,
-                ..
-            } => {
-                let role = if role == Role::Foreman.as_str() {
-                    Role::Foreman
-                } else {
-                    Role::Worker
-                };
+            Event::SlotsChanged { site, name, role, slots, .. } => {
+                let role =
+                    if role == Role::Foreman.as_str() { Role::Foreman } else { Role::Worker };
                 self.children.insert((site, name), (role, slots));
             }
             Event::TasksSubmitted { .. }
@@ -113,9 +96,7 @@ impl Replay {
         let tasks = &mut status.tasks;
         (tasks.submitted, tasks.accounted) = (history.submitted, history.ended());
         tasks.leased = self.leased.len() as u64;
-        tasks.waiting = tasks
-            .submitted
-            .saturating_sub(tasks.accounted + tasks.leased);
+        tasks.waiting = tasks.submitted.saturating_sub(tasks.accounted + tasks.leased);
         let open = tasks.waiting + tasks.leased;
         status.activity = history.load.samples().last().map(|sample| {
             let sampled = sample.phases;
@@ -131,10 +112,7 @@ impl Replay {
                 cancelled: history.cancelled,
                 ..load.to_phases(open, sampled.waiting)
             };
-            Box::new(ActivitySummary {
-                phases,
-                sites: Vec::new(),
-            })
+            Box::new(ActivitySummary { phases, sites: Vec::new() })
         });
         status
     }
@@ -160,16 +138,9 @@ mod tests {
         // Apply the events in four batches, and take the (waiting, ended, leased) counts after
         // each.
         let counts = [3, 1, 9, 9].map(|event_count| {
-            events
-                .by_ref()
-                .take(event_count)
-                .for_each(|event| replay.add(event));
+            events.by_ref().take(event_count).for_each(|event| replay.add(event));
             let StatusReply { tasks, links, .. } = replay.status();
-            (
-                tasks.waiting,
-                tasks.accounted,
-                links.first().map(|link| link.leased),
-            )
+            (tasks.waiting, tasks.accounted, links.first().map(|link| link.leased))
         });
         assert_eq!(
             counts,

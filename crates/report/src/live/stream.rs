@@ -29,40 +29,28 @@ impl Steps {
     /// the whole history, which ends at the last sample if the project is idle.
     pub fn of(project: &LiveProject, window_ms: Option<u64>, count: usize) -> Option<Steps> {
         let (samples, now_ms) = (project.history.samples(), project.overview.at_ms);
-        let first = samples
-            .iter()
-            .find(|sample| sample.phases != PhaseCounts::default())?;
+        let first = samples.iter().find(|sample| sample.phases != PhaseCounts::default())?;
         let is_idle = project.phases().open() == 0 && window_ms.is_none();
-        let end_ms = if is_idle {
-            samples.last()?.at_ms
-        } else {
-            now_ms
-        };
+        let end_ms = if is_idle { samples.last()?.at_ms } else { now_ms };
         let begin_ms = window_ms.map_or(first.begin_ms(), |window| now_ms.saturating_sub(window));
         let length_ms = end_ms.saturating_sub(begin_ms).max(1_000);
         let step_ms = length_ms.div_ceil(count.max(1) as u64);
         // Align the steps to the end, because a partial last step would have too low a mean.
         let begin_ms = (begin_ms + length_ms).saturating_sub(step_ms * count as u64);
-        Some(Steps {
-            begin_ms,
-            step_ms,
-            count,
-        })
+        Some(Steps { begin_ms, step_ms, count })
     }
 
     /// Returns the mean number of running tasks in each step, by site.
     pub fn running<'a>(&self, samples: &'a [LoadSample]) -> BTreeMap<&'a str, Vec<f64>> {
         let mut sites: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
-        for sample in samples
-            .iter()
-            .filter(|sample| sample.at_ms > self.begin_ms && sample.span_ms > 0)
+        for sample in
+            samples.iter().filter(|sample| sample.at_ms > self.begin_ms && sample.span_ms > 0)
         {
             let first = sample.begin_ms().saturating_sub(self.begin_ms) / self.step_ms;
             for step in first as usize..self.count {
                 let (from, until) = (self.step_start_ms(step), self.step_start_ms(step + 1));
-                let overlap_ms = until
-                    .min(sample.at_ms)
-                    .saturating_sub(from.max(sample.begin_ms()));
+                let overlap_ms =
+                    until.min(sample.at_ms).saturating_sub(from.max(sample.begin_ms()));
                 if overlap_ms == 0 {
                     break;
                 }
@@ -86,8 +74,7 @@ impl Steps {
     }
 
     fn step_start_ms(&self, step: usize) -> u64 {
-        self.begin_ms
-            .saturating_add(self.step_ms.saturating_mul(step as u64))
+        self.begin_ms.saturating_add(self.step_ms.saturating_mul(step as u64))
     }
 }
 
@@ -111,23 +98,16 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         let point_at = |step: usize| {
             let samples_before =
                 samples.partition_point(|sample| sample.at_ms <= steps.step_start_ms(step));
-            let first = samples
-                .iter()
-                .find(|sample| sample.phases != PhaseCounts::default());
+            let first = samples.iter().find(|sample| sample.phases != PhaseCounts::default());
             let first_if_started =
                 first.filter(|sample| sample.begin_ms() <= steps.step_start_ms(step + 1));
             let sample = samples[..samples_before]
                 .last()
                 .filter(|sample| sample.phases != PhaseCounts::default());
-            let tasks = sample
-                .or(first_if_started)
-                .map_or(0, |sample| count_in(&sample.phases));
+            let tasks = sample.or(first_if_started).map_or(0, |sample| count_in(&sample.phases));
             (time(step), tasks as f64)
         };
-        Series {
-            name: name.to_owned(),
-            points: (0..=STEPS).map(point_at).collect(),
-        }
+        Series { name: name.to_owned(), points: (0..=STEPS).map(point_at).collect() }
     };
     let running = Panel {
         y_title: "running, by site".to_owned(),

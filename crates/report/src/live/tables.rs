@@ -18,10 +18,7 @@ use crate::table::Table;
 /// submitter.
 pub fn people(status: &StatusReply) -> Option<Table> {
     let columns = ["person", "queued", "running", "core-hours"];
-    let mut table = Table::new(
-        "Each person, at all sites; core-hours count ended tasks",
-        columns,
-    );
+    let mut table = Table::new("Each person, at all sites; core-hours count ended tasks", columns);
     for person in &status.people {
         let hours = person.core_time.as_secs_f64() / 3_600.0;
         table.push([
@@ -31,36 +28,19 @@ pub fn people(status: &StatusReply) -> Option<Table> {
             number(hours),
         ]);
     }
-    status
-        .people
-        .iter()
-        .any(|person| person.name != OWNER)
-        .then_some(table)
+    status.people.iter().any(|person| person.name != OWNER).then_some(table)
 }
 
 /// Tabulates each site's workers and tasks.
 pub fn sites(sites: &[SiteActivity]) -> Table {
-    let columns = [
-        "site",
-        "workers",
-        "cores in use",
-        "running",
-        "staging",
-        "state",
-    ];
-    let mut table = Table::new(
-        "Each site: the cores of all projects, the tasks of this one",
-        columns,
-    );
+    let columns = ["site", "workers", "cores in use", "running", "staging", "state"];
+    let mut table =
+        Table::new("Each site: the cores of all projects, the tasks of this one", columns);
     for site in sites {
         let load = site.load();
-        let paused = site
-            .paused_pools
-            .iter()
-            .map(|pool| format!("pool {pool} paused"));
+        let paused = site.paused_pools.iter().map(|pool| format!("pool {pool} paused"));
         let states = [
-            site.is_silent
-                .then(|| if site.is_lost() { "lost" } else { "silent" }.to_owned()),
+            site.is_silent.then(|| if site.is_lost() { "lost" } else { "silent" }.to_owned()),
             (load.unreachable > 0).then(|| format!("{} unreachable", count(load.unreachable))),
             (!site.parent_site.is_empty()).then(|| format!("below {}", site.parent_site)),
             site.is_estimate.then(|| "estimated".to_owned()),
@@ -69,18 +49,10 @@ pub fn sites(sites: &[SiteActivity]) -> Table {
         table.push([
             site.site.clone(),
             count(site.workers),
-            format!(
-                "{} of {}",
-                cores(site.used_cores_milli),
-                cores(site.cores_milli)
-            ),
+            format!("{} of {}", cores(site.used_cores_milli), cores(site.cores_milli)),
             count(load.running),
             count(load.staging),
-            if states.is_empty() {
-                "linked".to_owned()
-            } else {
-                states.join(", ")
-            },
+            if states.is_empty() { "linked".to_owned() } else { states.join(", ") },
         ]);
     }
     table
@@ -107,10 +79,7 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     for worker in workers {
         let (used, capacity) = (&worker.used, &worker.shape);
         let format_usage = |used: String, total: String| {
-            format!(
-                "{} of {total}",
-                if worker.is_estimate { DASH } else { &used }
-            )
+            format!("{} of {total}", if worker.is_estimate { DASH } else { &used })
         };
         let gpus = (capacity.gpus > 0)
             .then(|| format_usage(used.gpus.to_string(), capacity.gpus.to_string()));
@@ -120,14 +89,8 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
             worker.host.clone(),
             or_dash(pool_of_worker(&worker.key.name).unwrap_or_default()),
             or_dash(&worker.batch_job),
-            format_usage(
-                cores(used.cores_milli.into()),
-                cores(capacity.cores_milli.into()),
-            ),
-            format_usage(
-                bytes(used.memory_bytes as f64),
-                bytes(capacity.memory_bytes as f64),
-            ),
+            format_usage(cores(used.cores_milli.into()), cores(capacity.cores_milli.into())),
+            format_usage(bytes(used.memory_bytes as f64), bytes(capacity.memory_bytes as f64)),
             or_dash(&gpus.unwrap_or_default()),
             or_dash(&time_left_of(worker)),
             count(worker.running().count() as u64),
@@ -155,9 +118,7 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
             unless_estimated(used.memory_bytes as f64),
             Some(capacity.gpus.into()),
             unless_estimated(used.gpus.into()),
-            worker
-                .time_left
-                .map(|remaining| remaining.as_secs_f64().floor()),
+            worker.time_left.map(|remaining| remaining.as_secs_f64().floor()),
             Some(worker.running().count() as f64),
         ];
         let numbers = numbers.map(|cell| cell.map(|number| number.to_string()).unwrap_or_default());
@@ -173,9 +134,7 @@ pub const WORKER_TASKS_COLUMN: usize = 10;
 pub fn worker_matches(worker: &WorkerInfo, search_text: &str) -> bool {
     let full_name = format!("{}/{}", worker.key.site, worker.key.name);
     let texts = [&full_name, &worker.host, &worker.batch_job];
-    search_text
-        .split_whitespace()
-        .all(|word| texts.iter().any(|text| text.contains(word)))
+    search_text.split_whitespace().all(|word| texts.iter().any(|text| text.contains(word)))
 }
 
 /// Formats a worker's release. Releases before 0.4.0 report only a wire version.
@@ -192,21 +151,15 @@ pub fn time_left_of(worker: &WorkerInfo) -> String {
     if worker.is_draining {
         return "leaving".to_owned();
     }
-    worker
-        .time_left
-        .map(|remaining| seconds(remaining.as_secs_f64()))
-        .unwrap_or_default()
+    worker.time_left.map(|remaining| seconds(remaining.as_secs_f64())).unwrap_or_default()
 }
 
 /// Lists the IDs of a worker's first few running tasks, followed by counts of its other tasks.
 pub fn describe_tasks(worker: &WorkerInfo) -> String {
     let mut running: Vec<TaskId> = worker.running().map(|task| task.task).collect();
     running.sort_unstable();
-    let listed_ids: Vec<String> = running
-        .iter()
-        .take(TASKS_NAMED_MAX)
-        .map(TaskId::to_string)
-        .collect();
+    let listed_ids: Vec<String> =
+        running.iter().take(TASKS_NAMED_MAX).map(TaskId::to_string).collect();
     let counts = [
         (running.len() - listed_ids.len(), "more"),
         (worker.tasks.len() - running.len(), "staging"),
@@ -215,11 +168,7 @@ pub fn describe_tasks(worker: &WorkerInfo) -> String {
     let counts = counts.into_iter().filter(|(tasks, _)| *tasks > 0);
     let counts = counts.map(|(tasks, label)| format!("{tasks} {label}"));
     let listed_ids = (!listed_ids.is_empty()).then(|| listed_ids.join(" "));
-    listed_ids
-        .into_iter()
-        .chain(counts)
-        .collect::<Vec<_>>()
-        .join(", ")
+    listed_ids.into_iter().chain(counts).collect::<Vec<_>>().join(", ")
 }
 
 /// Unfinished tasks that are waiting for the same reason.
@@ -242,26 +191,15 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
         why: queue.reason.to_string(),
         queue: Some(queue.last),
     });
-    let in_queues = queues
-        .clone()
-        .map(|group| group.tasks)
-        .fold(0, u64::saturating_add);
+    let in_queues = queues.clone().map(|group| group.tasks).fold(0, u64::saturating_add);
     let others = [
         (
             Phase::Queued,
             phases.queued.saturating_sub(in_queues),
             "waiting for a free core at a site or worker",
         ),
-        (
-            Phase::Waiting,
-            phases.waiting,
-            "blocked by tasks that have not ended",
-        ),
-        (
-            Phase::Staging,
-            phases.staging,
-            "input files are being transferred",
-        ),
+        (Phase::Waiting, phases.waiting, "blocked by tasks that have not ended"),
+        (Phase::Staging, phases.staging, "input files are being transferred"),
         (
             Phase::Unreachable,
             phases.unreachable,
@@ -274,19 +212,13 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
         why: why.to_owned(),
         queue: None,
     });
-    queues
-        .chain(others)
-        .filter(|group| group.tasks > 0)
-        .collect()
+    queues.chain(others).filter(|group| group.tasks > 0).collect()
 }
 
 /// Returns the number of tasks in a submitted batch. A resubmitted task counts once.
 pub fn task_count_of(submit: &SubmitProgress) -> u64 {
     let counts = [submit.done, submit.failed, submit.cancelled];
-    counts
-        .into_iter()
-        .fold(submit.open, u64::saturating_add)
-        .saturating_sub(submit.retried)
+    counts.into_iter().fold(submit.open, u64::saturating_add).saturating_sub(submit.retried)
 }
 
 /// Formats the estimated time until a submitted batch finishes.
@@ -301,20 +233,12 @@ pub fn describe_end(project: &LiveProject, submit: &SubmitProgress) -> String {
 /// Formats a task's site and worker, if known.
 pub fn place_of(record: &TaskRecord) -> String {
     let parts = [record.site.as_str(), &record.host];
-    parts
-        .into_iter()
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join("/")
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
 }
 
 /// Formats a task's run time, or returns an empty string if it has none.
 pub fn run_time_of(record: &TaskRecord) -> String {
-    if record.wall == Span::ZERO {
-        String::new()
-    } else {
-        seconds(record.wall.as_secs_f64())
-    }
+    if record.wall == Span::ZERO { String::new() } else { seconds(record.wall.as_secs_f64()) }
 }
 
 /// Formats millicores as cores.
@@ -339,18 +263,9 @@ pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
     );
     let pools = status.pools.iter();
     for pool in pools.filter(|pool| site.is_none_or(|site| pool.site == site)) {
-        let numbers = [
-            pool.size.workers,
-            pool.size.hosts,
-            pool.size.slots,
-            pool.queued_jobs,
-        ];
+        let numbers = [pool.size.workers, pool.size.hosts, pool.size.slots, pool.queued_jobs];
         let label = pool_label(&pool.site, &pool.name);
-        table.push(
-            [label]
-                .into_iter()
-                .chain(numbers.map(|number| count(number.into()))),
-        );
+        table.push([label].into_iter().chain(numbers.map(|number| count(number.into()))));
     }
     table
 }
@@ -366,36 +281,18 @@ pub fn site(status: &StatusReply, name: &str) -> Vec<Table> {
 fn pool_times(status: &StatusReply, site: &str) -> Table {
     let mut table = Table::new(
         "Time of the pools' jobs",
-        [
-            "pool",
-            "in the queue",
-            "with tasks",
-            "idle",
-            "without a worker",
-        ],
+        ["pool", "in the queue", "with tasks", "idle", "without a worker"],
     );
     let pools = status.pools.iter();
     for pool in pools.filter(|pool| pool.site == site && pool.time != PoolTime::default()) {
-        let times = [
-            pool.time.queued_s,
-            pool.time.used_s,
-            pool.time.idle_s,
-            pool.time.lost_s,
-        ];
-        table.push(
-            [pool.name.clone()]
-                .into_iter()
-                .chain(times.map(|time| seconds(time as f64))),
-        );
+        let times = [pool.time.queued_s, pool.time.used_s, pool.time.idle_s, pool.time.lost_s];
+        table.push([pool.name.clone()].into_iter().chain(times.map(|time| seconds(time as f64))));
     }
     table
 }
 
 fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
-    let foremen = status
-        .sites
-        .iter()
-        .filter(move |site| site.peer.site == name);
+    let foremen = status.sites.iter().filter(move |site| site.peer.site == name);
     foremen.map(|site| {
         let mut table = Table::new(format!("Foreman {}", site.peer.name), ["figure", "now"]);
         let mut row = |name: &str, value: String| table.push([name.to_owned(), value]);
@@ -404,16 +301,10 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
         row("slots", count(site.slots));
         row("leased", count(site.leased));
         row("results in transit", count(site.results));
-        row(
-            "files cached",
-            format!("{} in {}", bytes(cache.bytes as f64), count(cache.files)),
-        );
+        row("files cached", format!("{} in {}", bytes(cache.bytes as f64), count(cache.files)));
         row("requests served from the cache", hit_rate(cache));
         if let Some(link) = status.links.iter().find(|link| link.peer == site.peer) {
-            row(
-                "round trip to the master",
-                format!("{:.1} ms", link.rtt_us as f64 / 1e3),
-            );
+            row("round trip to the master", format!("{:.1} ms", link.rtt_us as f64 / 1e3));
             row("received from the master", bytes(link.sent_bytes as f64));
             row("sent to the master", bytes(link.received_bytes as f64));
         }

@@ -10,10 +10,7 @@ use super::metrics::{MetricsFormat, metrics};
 use super::*;
 
 pub(super) fn project(status: StatusReply) -> LiveProject {
-    let mut project = LiveProject {
-        name: "p".to_owned(),
-        ..LiveProject::default()
-    };
+    let mut project = LiveProject { name: "p".to_owned(), ..LiveProject::default() };
     project.set_overview_and_status(0, status);
     project
 }
@@ -21,11 +18,7 @@ pub(super) fn project(status: StatusReply) -> LiveProject {
 /// Returns a status with 540 000 open tasks, and `workers` workers of 8 slots at the site `name`.
 fn status(workers: u32, name: &str) -> StatusReply {
     let links = (0..workers).map(|number| LinkStatus {
-        peer: Peer {
-            role: Role::Worker,
-            site: name.to_owned(),
-            name: format!("w{number}"),
-        },
+        peer: Peer { role: Role::Worker, site: name.to_owned(), name: format!("w{number}") },
         is_below: true,
         slots: 8,
         leased: 8,
@@ -38,11 +31,8 @@ fn status(workers: u32, name: &str) -> StatusReply {
         losses: vec![("evicted".to_owned(), 3)],
         ..StatusReply::default()
     };
-    (
-        status.tasks.submitted,
-        status.tasks.waiting,
-        status.tasks.leased,
-    ) = (1_000_000, 500_000, 40_000);
+    (status.tasks.submitted, status.tasks.waiting, status.tasks.leased) =
+        (1_000_000, 500_000, 40_000);
     status
 }
 
@@ -76,11 +66,7 @@ fn no_submit_is_expected_to_end_after_its_project() {
         status.tasks.accounted = u64::from(second) * 90;
         project.set_overview_and_status(u64::from(second) * 1_000, status);
     }
-    let submit = |done| SubmitProgress {
-        open: 1_000,
-        done,
-        ..SubmitProgress::default()
-    };
+    let submit = |done| SubmitProgress { open: 1_000, done, ..SubmitProgress::default() };
 
     // 1000 tasks were done in 99 s, so the other 1000 need 99 s too.
     assert_eq!(project.remaining_s_of(&submit(1_000)), Some(99.0));
@@ -94,10 +80,7 @@ fn cancelled_tasks_do_not_count_towards_the_rate() {
     for second in 0..5 {
         let mut activity = ActivitySummary::default();
         (activity.phases.queued, activity.phases.cancelled) = (10 - second, second);
-        let status = StatusReply {
-            activity: Some(Box::new(activity)),
-            ..StatusReply::default()
-        };
+        let status = StatusReply { activity: Some(Box::new(activity)), ..StatusReply::default() };
         project.set_overview_and_status(second * 1_000, status);
     }
     assert_eq!(project.rate(), Some(0.0));
@@ -122,15 +105,10 @@ fn overview_of_5000_workers_is_small_and_escapes_names() {
 fn metrics_have_a_type_each_and_escaped_labels() {
     let status = status(1, "a\"b\\c\nd");
     let text = metrics(&project(status.clone()), MetricsFormat::Prometheus);
-    assert!(
-        text.contains(r#"muster_slots{project="p",site="a\"b\\c\nd",name="w0"} 8"#),
-        "{text}"
-    );
+    assert!(text.contains(r#"muster_slots{project="p",site="a\"b\\c\nd",name="w0"} 8"#), "{text}");
     for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let name: String = line
-            .chars()
-            .take_while(|letter| *letter != '{' && *letter != ' ')
-            .collect();
+        let name: String =
+            line.chars().take_while(|letter| *letter != '{' && *letter != ' ').collect();
         assert!(text.contains(&format!("# TYPE {name} ")), "{name}");
     }
     let open_metrics = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
@@ -144,33 +122,16 @@ fn metrics_have_a_type_each_and_escaped_labels() {
 fn grafana_dashboard_queries_only_exported_metrics() {
     let dashboard = include_str!("../../../../examples/monitoring/grafana.json");
     let sites = vec![SiteActivity::default()];
-    let activity = Some(Box::new(ActivitySummary {
-        sites,
-        ..ActivitySummary::default()
-    }));
-    let text = metrics(
-        &project(StatusReply {
-            activity,
-            ..status(1, "a")
-        }),
-        MetricsFormat::Prometheus,
-    );
+    let activity = Some(Box::new(ActivitySummary { sites, ..ActivitySummary::default() }));
+    let text =
+        metrics(&project(StatusReply { activity, ..status(1, "a") }), MetricsFormat::Prometheus);
     let dashboard: serde_json::Value = serde_json::from_str(dashboard).expect("JSON");
-    let panels = dashboard["panels"]
-        .as_array()
-        .expect("the dashboard has a list of panels");
+    let panels = dashboard["panels"].as_array().expect("the dashboard has a list of panels");
     assert_eq!(panels.len(), 6);
     for panel in panels {
-        let query = panel["targets"][0]["expr"]
-            .as_str()
-            .expect("the panel has a query");
-        let start = query
-            .find("muster_")
-            .expect("the query uses a Muster metric");
-        let name = query[start..]
-            .split('{')
-            .next()
-            .expect("the metric has a name");
+        let query = panel["targets"][0]["expr"].as_str().expect("the panel has a query");
+        let start = query.find("muster_").expect("the query uses a Muster metric");
+        let name = query[start..].split('{').next().expect("the metric has a name");
         assert!(text.contains(&format!("\n{name}{{")), "{name}");
     }
 }
@@ -182,10 +143,7 @@ fn leases_beyond_slots_count_as_queued_for_older_masters() {
     // 100 leased tasks. The other 92 add to the 500 000 queued tasks.
     (status.tasks.leased, status.links[0].leased) = (100, 100);
     project.set_overview_and_status(0, status);
-    assert_eq!(
-        (project.phases().running, project.phases().queued),
-        (8, 500_092)
-    );
+    assert_eq!((project.phases().running, project.phases().queued), (8, 500_092));
 }
 
 #[test]
@@ -194,11 +152,8 @@ fn chart_shows_mean_per_site_and_zero_while_idle() {
     // 30 days, of which the middle 10 are idle. Otherwise site a runs 30 tasks on average, and site
     // b 0.5.
     for hour in (1..=720_u64).filter(|hour| !(241..=480).contains(hour)) {
-        let mut sample = LoadSample {
-            at_ms: hour * 3_600_000,
-            span_ms: 3_600_000,
-            ..LoadSample::default()
-        };
+        let mut sample =
+            LoadSample { at_ms: hour * 3_600_000, span_ms: 3_600_000, ..LoadSample::default() };
         sample.phases.done = hour;
         sample.add_run_time("a", 30 * 3_600_000);
         sample.add_run_time("b", 1_800_000);
@@ -210,11 +165,7 @@ fn chart_shows_mean_per_site_and_zero_while_idle() {
     let running = steps.running(project.history.samples());
 
     let rounded = |site: &str| {
-        Vec::from_iter(
-            running[site]
-                .iter()
-                .map(|mean| (mean * 100.0).round() / 100.0),
-        )
+        Vec::from_iter(running[site].iter().map(|mean| (mean * 100.0).round() / 100.0))
     };
     assert_eq!(rounded("a"), [30.0, 0.0, 30.0]);
     assert_eq!(rounded("b"), [0.5, 0.0, 0.5]);
@@ -226,21 +177,11 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
         site: name.to_owned(),
         parent_site: parent.to_owned(),
         cores_milli: 8_000,
-        loads: vec![(
-            MasterId(1),
-            Load {
-                running: 1,
-                cores_milli: 2_000,
-                ..Load::default()
-            },
-        )],
+        loads: vec![(MasterId(1), Load { running: 1, cores_milli: 2_000, ..Load::default() })],
         ..SiteActivity::default()
     };
     let with_sites = |sites| StatusReply {
-        activity: Some(Box::new(ActivitySummary {
-            sites,
-            ..ActivitySummary::default()
-        })),
+        activity: Some(Box::new(ActivitySummary { sites, ..ActivitySummary::default() })),
         certificates_left: Some(Span::secs(20 * 86_400)),
         ..StatusReply::default()
     };
@@ -258,10 +199,7 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
         })),
         ..with_sites(sites)
     });
-    let catalog = CatalogView {
-        replicas: vec![("r1".to_owned(), None)],
-        ..CatalogView::default()
-    };
+    let catalog = CatalogView { replicas: vec![("r1".to_owned(), None)], ..CatalogView::default() };
 
     let page = pages::federation(&Federation::new(Some(&catalog), vec![&unhealthy]));
 
@@ -283,10 +221,8 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
 fn the_federation_links_to_the_unreachable_tasks_of_a_project() {
     let mut activity = ActivitySummary::default();
     activity.phases.unreachable = 17;
-    let project = project(StatusReply {
-        activity: Some(Box::new(activity)),
-        ..StatusReply::default()
-    });
+    let project =
+        project(StatusReply { activity: Some(Box::new(activity)), ..StatusReply::default() });
 
     let page = pages::federation(&Federation::new(None, vec![&project]));
 
@@ -299,11 +235,8 @@ fn chart_caption_mentions_master_downtime() {
     let caption = |times_s: [u64; 3]| {
         let mut project = LiveProject::default();
         for at_s in times_s {
-            let mut sample = LoadSample {
-                at_ms: at_s * 1_000,
-                span_ms: 60_000,
-                ..LoadSample::default()
-            };
+            let mut sample =
+                LoadSample { at_ms: at_s * 1_000, span_ms: 60_000, ..LoadSample::default() };
             sample.phases.running = 1;
             sample.add_run_time("a", 60_000);
             project.history.add(sample);

@@ -34,11 +34,7 @@ impl ScoreMatrix {
         }
         // `Band` computes only a diagonal strip of cells. Give the cells next to the strip a very
         // low score, so that no alignment leaves the strip.
-        if let Method::Band {
-            offset,
-            width: band_radius,
-        } = method
-        {
+        if let Method::Band { offset, width: band_radius } = method {
             for j in 0..=height {
                 let middle = offset + j as i32;
                 let band_edges = [
@@ -55,15 +51,9 @@ impl ScoreMatrix {
         for j in 1..=height {
             let (from, to) = match method {
                 Method::Parts | Method::Ends { .. } => (1, width as i32),
-                Method::Band {
-                    offset,
-                    width: band_radius,
-                } => {
+                Method::Band { offset, width: band_radius } => {
                     let middle = offset + j as i32;
-                    (
-                        (middle - band_radius).max(1),
-                        (middle + band_radius).min(width as i32),
-                    )
+                    ((middle - band_radius).max(1), (middle + band_radius).min(width as i32))
                 }
             };
             for i in from..=to {
@@ -74,11 +64,7 @@ impl ScoreMatrix {
     }
 
     fn compute_cell(&mut self, reads: [&[u8]; 2], method: Method, i: usize, j: usize) {
-        let match_score = if reads[0][i - 1] == reads[1][j - 1] {
-            2
-        } else {
-            -1
-        };
+        let match_score = if reads[0][i - 1] == reads[1][j - 1] { 2 } else { -1 };
         // The cell can be reached diagonally, from the left or from above. Each candidate is a
         // `(score, step)` pair.
         let mut best = (self.get(i - 1, j - 1).0 + match_score, AlignmentStep::Both);

@@ -79,43 +79,32 @@ impl Aligner {
             self.steps.resize(steps, 0);
         }
         self.first_read.clear();
-        self.first_read
-            .extend(first.iter().map(|base| i16::from(*base)));
+        self.first_read.extend(first.iter().map(|base| i16::from(*base)));
         self.first_read.resize(width + LANES, NO_BASE);
         self.second_reversed.clear();
         self.second_reversed.resize(width + LANES, NO_BASE);
-        self.second_reversed
-            .extend(second.iter().rev().map(|base| i16::from(*base)));
-        self.second_reversed
-            .resize(2 * width + height + 3 * LANES, NO_BASE);
+        self.second_reversed.extend(second.iter().rev().map(|base| i16::from(*base)));
+        self.second_reversed.resize(2 * width + height + 3 * LANES, NO_BASE);
     }
 
     fn compute_diagonal(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
         // The first and last column in which this diagonal has a cell to compute.
-        let (mut first_column, mut last_column) = (
-            diagonal.saturating_sub(height).max(1),
-            width.min(diagonal - 1),
-        );
+        let (mut first_column, mut last_column) =
+            (diagonal.saturating_sub(height).max(1), width.min(diagonal - 1));
         // Initialise the cells on the left and top borders.
         let [current, ..] = &mut self.diagonals;
         current[0] = 0;
         if diagonal <= width {
             current[diagonal] = 0;
         }
-        if let Method::Band {
-            offset,
-            width: band,
-        } = method
-        {
+        if let Method::Band { offset, width: band } = method {
             // Only a strip of the matrix is computed: the cells with `|i - j - offset| <= band`.
             // Solve for i, with `j = diagonal - i`.
             let middle = diagonal as i32 + offset;
             let from = (middle - band + 1).div_euclid(2);
             let to = (middle + band).div_euclid(2);
             for band_edge in [from - 1, to + 1] {
-                let index = usize::try_from(band_edge)
-                    .ok()
-                    .filter(|index| *index <= width);
+                let index = usize::try_from(band_edge).ok().filter(|index| *index <= width);
                 if let Some(index) = index {
                     current[index] = OUT_OF_BAND_SCORE as i16;
                 }
@@ -192,11 +181,7 @@ impl Aligner {
             let best = load(&self.column_best[0], index);
             // Lanes beyond `last_column` are padding, and must not become the best.
             let is_worse = best.simd_gt(score) | columns.simd_gt(i16x16::splat(last_column as i16));
-            store(
-                &mut self.column_best[0],
-                index,
-                is_worse.select(best, score),
-            );
+            store(&mut self.column_best[0], index, is_worse.select(best, score));
             let best_diagonal = load(&self.column_best[1], index);
             let best_diagonal = is_worse.select(best_diagonal, i16x16::splat(diagonal as i16));
             store(&mut self.column_best[1], index, best_diagonal);
@@ -210,11 +195,7 @@ impl Aligner {
 
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_local_end(&self) -> Option<([usize; 2], i32)> {
-        let columns = self.column_best[0]
-            .iter()
-            .zip(&self.column_best[1])
-            .enumerate()
-            .skip(1);
+        let columns = self.column_best[0].iter().zip(&self.column_best[1]).enumerate().skip(1);
         let ends = columns.filter(|(_, (_, diagonal))| **diagonal > 0);
         let ends = ends.map(|(i, (score, diagonal))| (*score, *diagonal as usize - i, i));
         ends.max().map(|(score, j, i)| ([i, j], i32::from(score)))

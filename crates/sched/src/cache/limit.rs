@@ -53,30 +53,22 @@ impl CacheLimit {
         // files. Files in use cannot be evicted, so the cache can still outgrow its limit. If it
         // reaches 1000 MB without an error, the quota must be larger, and the limit becomes 500 MB.
         self.quota_limit = if space.was_over_quota {
-            Some(QuotaLimit {
-                bytes: peak / 2,
-                until: now + QUOTA_LIMIT_LIFETIME,
-            })
+            Some(QuotaLimit { bytes: peak / 2, until: now + QUOTA_LIMIT_LIFETIME })
         } else {
             self.quota_limit
                 .filter(|limit| now < limit.until)
-                .map(|limit| QuotaLimit {
-                    bytes: limit.bytes.max(peak / 2),
-                    ..limit
-                })
+                .map(|limit| QuotaLimit { bytes: limit.bytes.max(peak / 2), ..limit })
         };
     }
 
     /// Returns the smaller of the disk limit and the quota limit.
     pub fn disk_or_quota_limit(&self) -> u64 {
-        self.quota_limit
-            .map_or(self.disk_limit, |limit| limit.bytes.min(self.disk_limit))
+        self.quota_limit.map_or(self.disk_limit, |limit| limit.bytes.min(self.disk_limit))
     }
 
     /// Returns the smallest of all limits.
     pub fn bytes_max(&self) -> u64 {
-        self.disk_or_quota_limit()
-            .min(self.configured.saturating_sub(self.other_file_bytes))
+        self.disk_or_quota_limit().min(self.configured.saturating_sub(self.other_file_bytes))
     }
 }
 
@@ -93,14 +85,7 @@ mod tests {
         let (mut limit, unlimited_disk) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
         limit.note_size(800);
 
-        limit.set_space(
-            Time(0),
-            DiskSpace {
-                was_over_quota: true,
-                ..unlimited_disk
-            },
-            0,
-        );
+        limit.set_space(Time(0), DiskSpace { was_over_quota: true, ..unlimited_disk }, 0);
         limit.set_space(Time(1), unlimited_disk, 400);
         assert_eq!(limit.bytes_max(), 400);
 

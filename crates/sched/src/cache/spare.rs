@@ -27,9 +27,7 @@ impl Cache {
 
     /// Whether an input of a leased task is being downloaded.
     pub fn is_fetching_for_tasks(&self) -> bool {
-        self.missing_inputs
-            .iter()
-            .any(|digest| self.is_being_fetched(*digest))
+        self.missing_inputs.iter().any(|digest| self.is_being_fetched(*digest))
     }
 
     /// Removes one pin. If the file becomes idle, it is evicted before the other idle files.

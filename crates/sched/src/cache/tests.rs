@@ -9,48 +9,30 @@ use muster_proto::{MasterId, TaskId};
 const LINK: LinkId = LinkId(1);
 
 fn task(n: u64) -> TaskKey {
-    TaskKey {
-        master: MasterId(1),
-        task: TaskId(n),
-    }
+    TaskKey { master: MasterId(1), task: TaskId(n) }
 }
 
 fn file(n: u8) -> FileRef {
-    FileRef {
-        digest: Digest([n; 32]),
-        bytes: 10,
-    }
+    FileRef { digest: Digest([n; 32]), bytes: 10 }
 }
 
 #[test]
 fn a_file_that_many_tasks_need_is_fetched_once() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
-    assert_eq!(
-        cache.request(task(1), file(1), Some(LINK)),
-        InputState::ToFetch
-    );
-    assert_eq!(
-        cache.request(task(2), file(1), Some(LINK)),
-        InputState::Fetching
-    );
+    assert_eq!(cache.request(task(1), file(1), Some(LINK)), InputState::ToFetch);
+    assert_eq!(cache.request(task(2), file(1), Some(LINK)), InputState::Fetching);
     assert_eq!(
         cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
         FetchCompletion::Stored(vec![task(1), task(2)])
     );
-    assert_eq!(
-        cache.request(task(3), file(1), Some(LINK)),
-        InputState::Available
-    );
+    assert_eq!(cache.request(task(3), file(1), Some(LINK)), InputState::Available);
     for n in 1..=3 {
         assert_eq!(cache.pinned_count(), 1);
         cache.release(task(n), file(1).digest);
         cache.check();
     }
     assert_eq!(cache.pinned_count(), 0);
-    assert!(
-        cache.is_stored(file(1).digest),
-        "an unpinned file stays until its space is needed"
-    );
+    assert!(cache.is_stored(file(1).digest), "an unpinned file stays until its space is needed");
 }
 
 #[test]
@@ -78,10 +60,7 @@ fn a_retained_file_is_neither_evicted_nor_counted_as_needed() {
     assert_eq!((cache.pinned_count(), cache.bytes_needed()), (0, 0));
     cache.end_retention(file(1).digest);
     assert_eq!(cache.evict_all(), [], "one retention is left");
-    assert_eq!(
-        cache.request(task(1), file(1), Some(LINK)),
-        InputState::Available
-    );
+    assert_eq!(cache.request(task(1), file(1), Some(LINK)), InputState::Available);
     cache.end_retention(file(1).digest);
     cache.check();
     assert_eq!(cache.evict(), [], "task 1 still pins the file");
@@ -93,28 +72,16 @@ fn a_retained_file_is_neither_evicted_nor_counted_as_needed() {
 #[test]
 fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, [file(1), file(2)]);
-    assert_eq!(
-        cache.request(task(1), file(1), Some(LINK)),
-        InputState::Available
-    );
+    assert_eq!(cache.request(task(1), file(1), Some(LINK)), InputState::Available);
     // Task 1 needs file 1, so its 10 bytes must be fetched again. No task needs file 2.
     assert_eq!(cache.mark_missing(file(1).digest, Some(LINK)), Some(10));
     assert_eq!(cache.mark_missing(file(2).digest, Some(LINK)), None);
     cache.check();
-    assert_eq!(
-        cache.request(task(2), file(1), Some(LINK)),
-        InputState::Fetching
-    );
-    assert_eq!(
-        cache.request(task(2), file(2), Some(LINK)),
-        InputState::ToFetch
-    );
+    assert_eq!(cache.request(task(2), file(1), Some(LINK)), InputState::Fetching);
+    assert_eq!(cache.request(task(2), file(2), Some(LINK)), InputState::ToFetch);
     // Only task 2 is waiting, because task 1 requested file 1 while it was still available.
     let expected = FetchCompletion::Stored(vec![task(2)]);
-    assert_eq!(
-        cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
-        expected
-    );
+    assert_eq!(cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored), expected);
     cache.check();
     cache.release(task(1), file(1).digest);
     cache.release(task(2), file(1).digest);
@@ -164,18 +131,12 @@ fn tasks_wait_again_when_a_file_stops_streaming() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
     cache.request(task(1), file(1), Some(LINK));
     assert_eq!(cache.start_streaming(file(1).digest), [task(1)]);
-    assert_eq!(
-        cache.request(task(2), file(1), Some(LINK)),
-        InputState::Available
-    );
+    assert_eq!(cache.request(task(2), file(1), Some(LINK)), InputState::Available);
     assert_eq!(
         cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
         FetchCompletion::Retry(vec![task(1), task(2)])
     );
-    assert_eq!(
-        cache.request(task(3), file(1), Some(LINK)),
-        InputState::Fetching
-    );
+    assert_eq!(cache.request(task(3), file(1), Some(LINK)), InputState::Fetching);
     cache.start_streaming(file(1).digest);
     assert_eq!(cache.disconnect(LINK), [task(1), task(2), task(3)]);
     assert_eq!(
@@ -235,10 +196,9 @@ fn output_identical_to_a_pending_input_is_evictable_once_released() {
 
 #[test]
 fn cache_limits_its_number_of_files() {
-    for (bytes, limit) in [
-        (SMALL_FILE_BYTES_MAX, CACHE_FILES_MAX),
-        (SMALL_FILE_BYTES_MAX + 1, CACHE_LARGE_FILES_MAX),
-    ] {
+    for (bytes, limit) in
+        [(SMALL_FILE_BYTES_MAX, CACHE_FILES_MAX), (SMALL_FILE_BYTES_MAX + 1, CACHE_LARGE_FILES_MAX)]
+    {
         let file = |number: usize| {
             let mut digest = Digest([0; 32]);
             digest.0[..8].copy_from_slice(&(number as u64).to_le_bytes());

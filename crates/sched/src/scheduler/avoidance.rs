@@ -15,8 +15,7 @@ impl Scheduler {
     /// If `child` is a foreman, lets the task avoid it for only `AVOIDANCE_DURATION`.
     pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
         if self.is_foreman(child) && self.children.placeable() > 1 {
-            self.avoiding
-                .push_back((self.now + AVOIDANCE_DURATION, key));
+            self.avoiding.push_back((self.now + AVOIDANCE_DURATION, key));
         }
     }
 
@@ -25,8 +24,7 @@ impl Scheduler {
     /// tasks anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
-            self.avoiding
-                .push_back((self.now + AVOIDANCE_DURATION, key));
+            self.avoiding.push_back((self.now + AVOIDANCE_DURATION, key));
         }
     }
 
@@ -47,10 +45,7 @@ impl Scheduler {
     /// Returns when the next avoidance expires, if any task is queued.
     pub(super) fn avoidance_deadline(&self) -> Option<Deadline> {
         let first = self.avoiding.front().filter(|_| self.counts.ready > 0);
-        first.map(|(at, _)| Deadline {
-            at: *at,
-            why: "a task may return to a site",
-        })
+        first.map(|(at, _)| Deadline { at: *at, why: "a task may return to a site" })
     }
 }
 

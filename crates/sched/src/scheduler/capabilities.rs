@@ -20,12 +20,7 @@ impl Scheduler {
     /// Whether a child's release has these capabilities.
     pub fn is_capable(&self, child: ChildId, capabilities: Capabilities) -> bool {
         let number = self.children.find(child);
-        number.is_some_and(|number| {
-            self.children
-                .get(number)
-                .capabilities
-                .contains(capabilities)
-        })
+        number.is_some_and(|number| self.children.get(number).capabilities.contains(capabilities))
     }
 
     /// Excludes a child from the classes that need a capability it lacks. O(1) if it has all
@@ -34,10 +29,8 @@ impl Scheduler {
         let child = self.children.get_mut(child);
         if !child.capabilities.contains(Capabilities::ALL) {
             let supported = child.capabilities;
-            let unsupported = self
-                .classes
-                .iter()
-                .filter(|(_, class)| !supported.contains(class.needs));
+            let unsupported =
+                self.classes.iter().filter(|(_, class)| !supported.contains(class.needs));
             child.excluded.extend(unsupported.map(|(number, _)| number));
         }
     }
@@ -76,10 +69,8 @@ impl Scheduler {
             return;
         }
         *current_needs = *current_needs | needs;
-        let incapable_children = self
-            .children
-            .iter()
-            .filter(|child| !child.capabilities.contains(needs));
+        let incapable_children =
+            self.children.iter().filter(|child| !child.capabilities.contains(needs));
         for child in incapable_children.map(|child| child.id).collect::<Vec<_>>() {
             if let Some(number) = self.children.find(child) {
                 self.children.get_mut(number).excluded.insert(class);

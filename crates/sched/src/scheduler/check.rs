@@ -19,11 +19,7 @@ impl Scheduler {
         self.check_queues();
         self.check_leases();
         let task_count = self.counts.ready + self.counts.leased;
-        assert_eq!(
-            task_count,
-            self.tasks.len() as u64,
-            "every task is ready or leased, not both"
-        );
+        assert_eq!(task_count, self.tasks.len() as u64, "every task is ready or leased, not both");
     }
 
     fn check_queues(&self) {
@@ -96,8 +92,7 @@ impl Scheduler {
             );
             child.check(&self.classes, &child_by_class);
             assert_eq!(
-                self.quarantined()
-                    .any(|quarantine| quarantine.child == child.id),
+                self.quarantined().any(|quarantine| quarantine.child == child.id),
                 child.health.is_quarantined(),
                 "children in quarantine are listed"
             );

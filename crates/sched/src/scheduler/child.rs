@@ -46,11 +46,7 @@ pub enum ChildKind {
 impl ChildKind {
     /// The kind of a child with this role.
     pub fn of(role: Role) -> Self {
-        if role == Role::Foreman {
-            ChildKind::Foreman
-        } else {
-            ChildKind::Worker
-        }
+        if role == Role::Foreman { ChildKind::Foreman } else { ChildKind::Worker }
     }
 
     /// Returns how many cached files the scheduler remembers for this kind of child. A foreman gets
@@ -125,11 +121,7 @@ impl ClassLeases {
         let work = u64::from(self.slots).saturating_mul(overhead);
         let mean = mean.max(RUN_TIME_MIN).0;
         // Round down if the overhead is negligible, and up otherwise.
-        if overhead < mean / NOTABLE_OVERHEAD_DIVISOR {
-            work / mean
-        } else {
-            work.div_ceil(mean)
-        }
+        if overhead < mean / NOTABLE_OVERHEAD_DIVISOR { work / mean } else { work.div_ceil(mean) }
     }
 
     /// Whether fewer tasks wait at the child than it could run at once.
@@ -292,8 +284,7 @@ impl Child {
         if self.by_class.len() >= CLASSES_CACHED_MAX + self.leases.length as usize
             && !self.by_class.contains_key(class)
         {
-            self.by_class
-                .retain(|_, leases| leases.running + leases.prefetched > 0);
+            self.by_class.retain(|_, leases| leases.running + leases.prefetched > 0);
         }
         let (shapes, counted) = (&self.shapes, &self.counted_workers);
         self.by_class.or_insert_with(class, || ClassLeases {
@@ -378,11 +369,8 @@ impl Child {
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
             .min(queue_share.max(min_share));
         let prefetched = u64::from(leases.prefetched);
-        let refill_at = if limit < BATCH_REFILL_THRESHOLD {
-            limit
-        } else {
-            (limit / 2).max(overhead_tasks)
-        };
+        let refill_at =
+            if limit < BATCH_REFILL_THRESHOLD { limit } else { (limit / 2).max(overhead_tasks) };
         let leases = self.class_leases(class, request);
         leases.is_prefetching =
             prefetched < limit && (leases.is_prefetching || prefetched <= refill_at);
@@ -448,11 +436,7 @@ impl Child {
 
     /// Replaces the child's shapes, and reassigns its leases to slots.
     pub fn set_offer(&mut self, shapes: &[(Resources, u32)], classes: &mut ClassTable) {
-        self.shapes = shapes
-            .iter()
-            .copied()
-            .filter(|(_, count)| *count > 0)
-            .collect();
+        self.shapes = shapes.iter().copied().filter(|(_, count)| *count > 0).collect();
         // Clear the exclusions, because a foreman may have different workers now.
         self.excluded.clear();
         (self.host_records.iter_mut()).for_each(|(_, record)| record.end_exclusion());
@@ -466,8 +450,7 @@ impl Child {
             self.counted_total.add(&worker.counted, *count);
         }
         self.used = Occupancy::default();
-        self.by_class
-            .retain(|_, leases| leases.running + leases.prefetched > 0);
+        self.by_class.retain(|_, leases| leases.running + leases.prefetched > 0);
         // Count every lease as prefetched. `start_prefetched` then promotes the leases that fit the
         // new shapes.
         let mut by_class = std::mem::take(&mut self.by_class);
@@ -493,9 +476,7 @@ impl Child {
     /// Returns the number of prefetched leases of each class.
     pub fn prefetched_by_class(&self) -> impl Iterator<Item = (u32, u32)> {
         let counts = self.by_class.iter();
-        counts
-            .map(|(class, leases)| (class, leases.prefetched))
-            .filter(|(_, count)| *count > 0)
+        counts.map(|(class, leases)| (class, leases.prefetched)).filter(|(_, count)| *count > 0)
     }
 
     /// Returns the number of leases that wait for a slot at the child.
@@ -514,10 +495,7 @@ impl Child {
         let matches_child = |name: &String| {
             *name == self.host || *name == self.site || self.sites_below.contains(name)
         };
-        preferred
-            .iter()
-            .position(matches_child)
-            .unwrap_or(usize::MAX)
+        preferred.iter().position(matches_child).unwrap_or(usize::MAX)
     }
 
     /// Notes the largest input of a task that has ended.
@@ -544,17 +522,13 @@ impl Child {
 
     /// Whether the child is a foreman that reports waiting tasks.
     pub fn has_backlog(&self) -> bool {
-        self.report
-            .as_ref()
-            .is_some_and(|site| !site.waiting.is_empty())
+        self.report.as_ref().is_some_and(|site| !site.waiting.is_empty())
     }
 
     /// Returns the classes that have leases here, each with its number of running leases.
     pub fn leased_classes(&self) -> impl Iterator<Item = (u32, u32)> {
-        let leased = self
-            .by_class
-            .iter()
-            .filter(|(_, leases)| leases.running + leases.prefetched > 0);
+        let leased =
+            self.by_class.iter().filter(|(_, leases)| leases.running + leases.prefetched > 0);
         leased.map(|(class, leases)| (class, leases.running))
     }
 
@@ -573,10 +547,7 @@ impl Child {
     pub fn has_room_beside(&self, used: &Occupancy, request: &Request) -> bool {
         used.sum.leaves_room_for(&self.total, request)
             && (request.counted.is_empty()
-                || request
-                    .counted
-                    .times_in_remaining(&used.counted, &self.counted_total)
-                    > 0)
+                || request.counted.times_in_remaining(&used.counted, &self.counted_total) > 0)
     }
 
     /// Counts a prefetched lease as running. Returns whether there was one that fits.
@@ -599,10 +570,8 @@ impl Child {
         while self.prefetched > 0
             && let Some(class) = self.next_classes.pop_front()
         {
-            let has_prefetched = self
-                .by_class
-                .get(class)
-                .is_some_and(|leases| leases.prefetched > 0);
+            let has_prefetched =
+                self.by_class.get(class).is_some_and(|leases| leases.prefetched > 0);
             if has_prefetched && !self.start_one(class, classes) {
                 self.next_classes.push_front(class);
                 break;
@@ -630,11 +599,8 @@ impl Child {
             leases.prefetched -= 1;
             leases.prefetched_ns -= busy_ns;
             // The last lease also removes the rounding remainder.
-            let remainder_ns = if leases.prefetched == 0 {
-                std::mem::take(&mut leases.prefetched_ns)
-            } else {
-                0
-            };
+            let remainder_ns =
+                if leases.prefetched == 0 { std::mem::take(&mut leases.prefetched_ns) } else { 0 };
             self.prefetched -= 1;
             self.prefetched_ns -= busy_ns + remainder_ns;
         }
@@ -672,9 +638,7 @@ impl Child {
             prefetched_ns += leases.prefetched_ns;
         }
         assert!(
-            leased
-                .keys()
-                .all(|class| self.by_class.contains_key(*class)),
+            leased.keys().all(|class| self.by_class.contains_key(*class)),
             "every lease is counted in its class"
         );
         assert_eq!(
@@ -683,10 +647,7 @@ impl Child {
             "prefetched leases are counted"
         );
         assert_eq!(used, self.used.sum, "running leases are counted");
-        let fits_total = self
-            .used
-            .sum
-            .leaves_room_for(&self.total, &Request::default());
+        let fits_total = self.used.sum.leaves_room_for(&self.total, &Request::default());
         assert!(fits_total, "running leases fit the shapes together");
     }
 }
@@ -694,17 +655,14 @@ impl Child {
 /// Returns the number of tasks with this request that fit the workers, counting each worker
 /// separately.
 fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request: &Request) -> u32 {
-    let slot_counts = shapes
-        .iter()
-        .map(|(shape, count)| request.times_in_shape(shape).saturating_mul(*count));
+    let slot_counts =
+        shapes.iter().map(|(shape, count)| request.times_in_shape(shape).saturating_mul(*count));
     let by_shapes = slot_counts.fold(0, u32::saturating_add);
     if request.counted.is_empty() {
         return by_shapes;
     }
     let slot_counts = counted.iter().map(|(worker, count)| {
-        request
-            .times_in(&worker.shape, &worker.counted)
-            .saturating_mul(*count)
+        request.times_in(&worker.shape, &worker.counted).saturating_mul(*count)
     });
     by_shapes.min(slot_counts.fold(0, u32::saturating_add))
 }
@@ -746,9 +704,7 @@ impl AssumedFiles {
 
     /// Returns the number of bytes of `files` that the child probably has.
     pub fn bytes_of(&self, files: &[FileRef]) -> u64 {
-        let held = files
-            .iter()
-            .filter(|file| self.prefixes.contains(&file_prefix(**file)));
+        let held = files.iter().filter(|file| self.prefixes.contains(&file_prefix(**file)));
         held.fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 }

@@ -50,19 +50,14 @@ impl ChildTable {
 
     /// Returns the next unused position in join order.
     pub fn next_join_order(&mut self) -> NonZeroU32 {
-        let next = self
-            .last_join_order
-            .map_or(NonZeroU32::MIN, |last| last.saturating_add(1));
+        let next = self.last_join_order.map_or(NonZeroU32::MIN, |last| last.saturating_add(1));
         self.last_join_order = Some(next);
         next
     }
 
     /// Adds a new child with no resources, and returns its number.
     pub fn insert(&mut self, id: ChildId, kind: ChildKind, site: &str, host: &str) -> u32 {
-        let number = self
-            .free_numbers
-            .pop()
-            .unwrap_or(self.children.len() as u32);
+        let number = self.free_numbers.pop().unwrap_or(self.children.len() as u32);
         if number as usize == self.children.len() {
             self.children.push(None);
         }
@@ -116,17 +111,14 @@ impl ChildTable {
         self.changes.push_back((sequence, number));
         if self.changes.len() > 2 * self.children.len() + CHANGE_LOG_SLACK {
             let children = &self.children;
-            self.changes
-                .retain(|&(sequence, number)| is_latest(children, sequence, number));
+            self.changes.retain(|&(sequence, number)| is_latest(children, sequence, number));
         }
     }
 
     /// Notes that every child may have more free slots than before.
     pub fn mark_all_changed(&mut self) {
         let numbers: Vec<u32> = self.by_id.values().copied().collect();
-        numbers
-            .into_iter()
-            .for_each(|number| self.mark_changed(number));
+        numbers.into_iter().for_each(|number| self.mark_changed(number));
     }
 
     /// The sequence number of the newest entry in the change log.
@@ -140,19 +132,11 @@ impl ChildTable {
         // Scan from the end, where the new changes are, because a binary search would touch memory
         // unnecessarily.
         let newest_first = self.changes.iter().rev();
-        let unseen_count = newest_first
-            .take_while(|(sequence, _)| *sequence > seen)
-            .count();
-        let changes = self
-            .changes
-            .range(self.changes.len() - unseen_count..)
-            .copied();
+        let unseen_count = newest_first.take_while(|(sequence, _)| *sequence > seen).count();
+        let changes = self.changes.range(self.changes.len() - unseen_count..).copied();
         let latest =
             changes.filter(|&(sequence, number)| is_latest(&self.children, sequence, number));
-        latest.map(|(_, number)| ChildRef {
-            joined: self.get(number).join_order,
-            number,
-        })
+        latest.map(|(_, number)| ChildRef { joined: self.get(number).join_order, number })
     }
 
     /// The number of children that can be given work.
@@ -161,23 +145,16 @@ impl ChildTable {
     }
 
     pub fn get(&self, number: u32) -> &Child {
-        self.children[number as usize]
-            .as_ref()
-            .expect("the number refers to a child in the table")
+        self.children[number as usize].as_ref().expect("the number refers to a child in the table")
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Child {
-        self.children[number as usize]
-            .as_mut()
-            .expect("the number refers to a child in the table")
+        self.children[number as usize].as_mut().expect("the number refers to a child in the table")
     }
 
     /// Returns a reference that becomes stale when the child leaves.
     pub fn reference(&self, number: u32) -> ChildRef {
-        ChildRef {
-            joined: self.get(number).join_order,
-            number,
-        }
+        ChildRef { joined: self.get(number).join_order, number }
     }
 
     /// Resolves a reference. Returns `None` if the child has left.
@@ -210,14 +187,8 @@ impl ChildTable {
     /// Checks the table's internal invariants.
     pub fn check(&self) {
         let placeable = self.iter().filter(|child| child.is_placeable()).count();
-        assert_eq!(
-            placeable as u64, self.placeable_count,
-            "placeable children are counted"
-        );
-        assert!(
-            self.changes.iter().is_sorted(),
-            "changes are logged in order"
-        );
+        assert_eq!(placeable as u64, self.placeable_count, "placeable children are counted");
+        assert!(self.changes.iter().is_sorted(), "changes are logged in order");
         for child in self.iter() {
             let log_entry = (child.last_log_entry, child.number);
             assert!(

@@ -87,10 +87,7 @@ pub enum LimitGroup {
 
 impl ClassSpec {
     pub(super) fn size(&self) -> Size {
-        Size {
-            resources: self.request.resources,
-            time: self.policy.wall_max.unwrap_or_default(),
-        }
+        Size { resources: self.request.resources, time: self.policy.wall_max.unwrap_or_default() }
     }
 
     /// Returns the spec for a master's tasks with this template. The concurrency limit and start
@@ -249,9 +246,8 @@ impl ClassTable {
     /// Adds a new class with one reference.
     pub fn insert(&mut self, spec: ClassSpec, category: u32, supply: Supply) -> u32 {
         let project_share = self.projects.acquire(spec.owner, 0);
-        let submitter_share = self
-            .submitters
-            .acquire((spec.owner, spec.submitter.clone()), project_share);
+        let submitter_share =
+            self.submitters.acquire((spec.owner, spec.submitter.clone()), project_share);
         let spec = Arc::new(spec);
         let number = self.free_numbers.pop().unwrap_or(self.classes.len() as u32);
         if number as usize == self.classes.len() {
@@ -316,8 +312,7 @@ impl ClassTable {
         self.by_spec.remove(&class.spec);
         self.steps.release(class.step);
         self.projects.release(&class.spec.owner);
-        self.submitters
-            .release(&(class.spec.owner, class.spec.submitter.clone()));
+        self.submitters.release(&(class.spec.owner, class.spec.submitter.clone()));
         self.free_numbers.push(number);
         Some(class)
     }
@@ -339,34 +334,22 @@ impl ClassTable {
     /// Applies `change` to the shares of a class's project and submitter.
     pub fn change_shares(&mut self, number: u32, change: impl Fn(&mut Share, &Request)) {
         if let Some(class) = &self.classes[number as usize] {
-            change(
-                self.projects.get_mut(class.project_share),
-                &class.spec.request,
-            );
-            change(
-                self.submitters.get_mut(class.submitter_share),
-                &class.spec.request,
-            );
+            change(self.projects.get_mut(class.project_share), &class.spec.request);
+            change(self.submitters.get_mut(class.submitter_share), &class.spec.request);
         }
     }
 
     pub fn get(&self, number: u32) -> &Class {
-        self.classes[number as usize]
-            .as_ref()
-            .expect("the number refers to a class in the table")
+        self.classes[number as usize].as_ref().expect("the number refers to a class in the table")
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Class {
-        self.classes[number as usize]
-            .as_mut()
-            .expect("the number refers to a class in the table")
+        self.classes[number as usize].as_mut().expect("the number refers to a class in the table")
     }
 
     /// Every class with its number, in order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &Class)> {
-        (0..)
-            .zip(&self.classes)
-            .filter_map(|(number, class)| Some((number, class.as_ref()?)))
+        (0..).zip(&self.classes).filter_map(|(number, class)| Some((number, class.as_ref()?)))
     }
 }
 

@@ -27,11 +27,7 @@ impl Scheduler {
     /// that are stuck at other sites (see `overdue`) count as waiting.
     pub fn waiting_tasks(&self, child: Option<ChildId>) -> Vec<WaitingTasks> {
         let mut waiting: Vec<WaitingTasks> = Vec::new();
-        for tasks in self
-            .describe_queues()
-            .into_iter()
-            .chain(self.describe_overdue(child))
-        {
+        for tasks in self.describe_queues().into_iter().chain(self.describe_overdue(child)) {
             if tasks.features.len() > FEATURES_BYTES_MAX {
                 continue;
             }
@@ -52,19 +48,12 @@ impl Scheduler {
     /// step.
     fn describe_queues(&self) -> Vec<WaitingTasks> {
         let Some(steps) = self.order.steps() else {
-            return self
-                .order
-                .all()
-                .iter()
-                .map(|rank| self.describe_class(rank.class))
-                .collect();
+            return self.order.all().iter().map(|rank| self.describe_class(rank.class)).collect();
         };
         let steps = Vec::from_iter(steps);
         // Divide a quarter of the available entries among the steps.
         let group_count = (SHAPES_MAX / 4 / steps.len().max(1)).clamp(1, GROUPS_PER_STEP_MAX);
-        let described = steps
-            .iter()
-            .flat_map(|step| self.describe_step(step, group_count));
+        let described = steps.iter().flat_map(|step| self.describe_step(step, group_count));
         BTreeMap::from_iter(described).into_values().collect()
     }
 
@@ -82,14 +71,11 @@ impl Scheduler {
             |size| size.time.0,
         ];
         let smallest_ranks = BTreeSet::from_iter(
-            dimensions
-                .into_iter()
-                .filter_map(|dimension| step.smallest_by(dimension)),
+            dimensions.into_iter().filter_map(|dimension| step.smallest_by(dimension)),
         );
         let with_size = |rank: Rank| (self.classes.get(rank.class).spec.size(), rank);
-        let others = step
-            .fitting(Unbounded, |_| true)
-            .filter(|rank| !smallest_ranks.contains(rank));
+        let others =
+            step.fitting(Unbounded, |_| true).filter(|rank| !smallest_ranks.contains(rank));
         let mut others = Vec::from_iter(others.take(CLASSES_PER_STEP_MAX).map(with_size));
         others.sort_unstable();
         let smallest = Vec::from_iter(smallest_ranks.into_iter().map(with_size));
@@ -98,9 +84,8 @@ impl Scheduler {
             let first = group.iter().map(|(_, rank)| *rank).min()?;
             let largest = group.iter().map(|(size, _)| *size).reduce(Size::max_each)?;
             let mut tasks = self.describe_class(first.class).with_size(largest);
-            let queued = group
-                .iter()
-                .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
+            let queued =
+                group.iter().map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
             // The classes in a step share their limits. If 10 more tasks may start and the first
             // group reports 7, the other groups together report at most 3.
             let allowed =
@@ -155,26 +140,20 @@ impl Scheduler {
         loop {
             submitters.retain(|_, (_, queue)| !queue.is_empty());
             let has_rivals = submitters.len() > 1;
-            let next = submitters
-                .iter_mut()
-                .min_by_key(|(person, (cores_listed, queue))| {
-                    let tasks = &queue[0];
-                    let listed_project_cores =
-                        project_cores.get(&tasks.master).copied().unwrap_or(0);
-                    Turn {
-                        project_usage: self
-                            .classes
-                            .projects
-                            .weighted_cores(&tasks.master, listed_project_cores),
-                        project: tasks.master.0,
-                        priority: Reverse(tasks.priority),
-                        person_usage: self
-                            .classes
-                            .submitters
-                            .weighted_cores(person, *cores_listed),
-                        position: tasks.first.0,
-                    }
-                });
+            let next = submitters.iter_mut().min_by_key(|(person, (cores_listed, queue))| {
+                let tasks = &queue[0];
+                let listed_project_cores = project_cores.get(&tasks.master).copied().unwrap_or(0);
+                Turn {
+                    project_usage: self
+                        .classes
+                        .projects
+                        .weighted_cores(&tasks.master, listed_project_cores),
+                    project: tasks.master.0,
+                    priority: Reverse(tasks.priority),
+                    person_usage: self.classes.submitters.weighted_cores(person, *cores_listed),
+                    position: tasks.first.0,
+                }
+            });
             let Some((_, (cores_listed, queue))) = next else {
                 return sorted;
             };
@@ -185,9 +164,8 @@ impl Scheduler {
                 // of that, 10 cores. A piece has at least enough tasks to fill a GPU, because tasks
                 // that share a GPU go into one batch job.
                 let tasks_per_gpu = WHOLE_GPU / piece.request().milli_of_each_gpu();
-                piece.count = piece
-                    .count
-                    .min((*cores_listed / cores_per_task / 4).max(tasks_per_gpu.into()));
+                piece.count =
+                    piece.count.min((*cores_listed / cores_per_task / 4).max(tasks_per_gpu.into()));
             }
             for cores in [cores_listed, project_cores.entry(piece.master).or_default()] {
                 *cores = cores.saturating_add(piece.count.saturating_mul(cores_per_task));
@@ -205,12 +183,7 @@ impl Scheduler {
 
     /// Returns the kinds of waiting tasks that no child could run. Costs O(classes x children).
     pub fn unserved_tasks(&self) -> Vec<WaitingTasks> {
-        let classes = self
-            .order
-            .all()
-            .iter()
-            .take(SHAPES_MAX)
-            .map(|rank| rank.class);
+        let classes = self.order.all().iter().take(SHAPES_MAX).map(|rank| rank.class);
         classes
             .filter(|class| !self.has_child_for(*class))
             .map(|class| self.describe_class(class))
@@ -220,20 +193,13 @@ impl Scheduler {
     /// Describes the queue that a task waits in. Returns `None` if the task is leased or unknown.
     pub fn kind_of_waiting(&self, key: TaskKey) -> Option<WaitingTasks> {
         let task = self.tasks.get(self.tasks.find(key)?);
-        task.state
-            .child()
-            .is_none()
-            .then(|| self.describe_class(task.class))
+        task.state.child().is_none().then(|| self.describe_class(task.class))
     }
 
     /// Completes `limits`, which describes what a worker can run. Adds the worker's lifetime, and
     /// the `--in-place` directories that the worker could not find (`unseen_places`).
     pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
-        let Some(child) = self
-            .children
-            .find(worker)
-            .map(|number| self.children.get(number))
-        else {
+        let Some(child) = self.children.find(worker).map(|number| self.children.get(number)) else {
             return;
         };
         // Keep the first reported lifetime, because a worker that reconnects has less time left.
@@ -258,11 +224,7 @@ impl Scheduler {
 
     /// Returns the number of ready tasks of a class that its limits allow to start.
     pub(super) fn startable_count(&self, class: u32) -> u32 {
-        self.classes
-            .get(class)
-            .queue
-            .length
-            .min(self.allowed_count(class))
+        self.classes.get(class).queue.length.min(self.allowed_count(class))
     }
 
     /// Returns how many more tasks a class's limits allow to start.
@@ -271,10 +233,9 @@ impl Scheduler {
         if self.blocking_group_limit(&class.spec).is_some() {
             return 0;
         }
-        self.limits.attempts_left(&class.spec).min(
-            self.project_resources
-                .leasable_count(&class.spec.project_resources),
-        )
+        self.limits
+            .attempts_left(&class.spec)
+            .min(self.project_resources.leasable_count(&class.spec.project_resources))
     }
 
     pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {
@@ -296,9 +257,7 @@ impl Scheduler {
             time_need: spec.time_need,
             master: spec.owner,
             priority: spec.policy.priority,
-            first: first
-                .map(|task| self.tasks.get(task).key.task)
-                .unwrap_or_default(),
+            first: first.map(|task| self.tasks.get(task).key.task).unwrap_or_default(),
         }
     }
 

@@ -45,10 +45,7 @@ impl Drains {
     /// Returns whether a drain forbids `owner`'s tasks on `child` at any time in the range `period`.
     pub fn forbid(&self, owner: MasterId, period: RangeInclusive<Time>, child: &Child) -> bool {
         let owners = [None, Some(owner)];
-        let mut drains = owners
-            .iter()
-            .filter_map(|owner| self.by_master.get(owner))
-            .flatten();
+        let mut drains = owners.iter().filter_map(|owner| self.by_master.get(owner)).flatten();
         drains.any(|drain| {
             [&child.host, &child.site, &child.name].contains(&&drain.name)
                 && *period.end() >= drain.begins
@@ -60,9 +57,7 @@ impl Drains {
     fn next_transition(&self, now: Time) -> Option<Time> {
         let drains = self.by_master.values().flatten();
         let transitions = drains.flat_map(|drain| [drain.begins, drain.ends]);
-        transitions
-            .filter(|at| *at > now && *at < Time(u64::MAX))
-            .min()
+        transitions.filter(|at| *at > now && *at < Time(u64::MAX)).min()
     }
 }
 
@@ -135,10 +130,9 @@ impl Scheduler {
 
     /// Returns the time at which the next drain begins or ends.
     pub(super) fn drain_deadline(&self) -> Option<Deadline> {
-        self.drains.next_transition(self.now).map(|at| Deadline {
-            at,
-            why: "a drain begins or ends",
-        })
+        self.drains
+            .next_transition(self.now)
+            .map(|at| Deadline { at, why: "a drain begins or ends" })
     }
 
     /// Stops giving tasks to the workers of these batch jobs, because their pool will cancel the
@@ -153,8 +147,7 @@ impl Scheduler {
             let child = self.children.get(number);
             let is_retiring = jobs.contains(job_of_worker(&child.name));
             if child.is_retiring != is_retiring {
-                self.children
-                    .change(number, |child| child.is_retiring = is_retiring);
+                self.children.change(number, |child| child.is_retiring = is_retiring);
             }
         }
     }
@@ -173,11 +166,7 @@ impl Scheduler {
     pub(super) fn awaits_new_worker(&self, class: u32, worker: &Child) -> bool {
         let entry = self.classes.get(class);
         let fits_new_worker = |(_, lifetime): (Time, Span)| {
-            entry
-                .spec
-                .policy
-                .wall_max
-                .is_none_or(|limit| limit < lifetime)
+            entry.spec.policy.wall_max.is_none_or(|limit| limit < lifetime)
         };
         self.drains.has_pool
             && entry.spec.time_need.is_none()

@@ -50,29 +50,27 @@ impl Scheduler {
         task: Option<u32>,
         child: &Child,
     ) -> Result<(), Ineligible> {
-        Err(
-            if child.class_slots(class, &self.classes.get(class).spec.request) == 0 {
-                Ineligible::TooSmall
-            } else if child.health.is_quarantined() {
-                Ineligible::Quarantined
-            } else if child.excluded.contains(&class) {
-                Ineligible::Refused
-            } else if self.is_drained(class, child) {
-                Ineligible::Drained
-            } else if self.lacks_time(class, child) {
-                Ineligible::NoTime
-            } else if child.is_retiring {
-                Ineligible::Retiring
-            } else if child.is_paused {
-                Ineligible::Paused
-            } else if task.is_some_and(|task| self.is_too_large(task, child.number)) {
-                Ineligible::DiskTooSmall
-            } else if task.is_some_and(|task| self.prefers_other_host(task, child.number)) {
-                Ineligible::BetterHostExists
-            } else {
-                return Ok(());
-            },
-        )
+        Err(if child.class_slots(class, &self.classes.get(class).spec.request) == 0 {
+            Ineligible::TooSmall
+        } else if child.health.is_quarantined() {
+            Ineligible::Quarantined
+        } else if child.excluded.contains(&class) {
+            Ineligible::Refused
+        } else if self.is_drained(class, child) {
+            Ineligible::Drained
+        } else if self.lacks_time(class, child) {
+            Ineligible::NoTime
+        } else if child.is_retiring {
+            Ineligible::Retiring
+        } else if child.is_paused {
+            Ineligible::Paused
+        } else if task.is_some_and(|task| self.is_too_large(task, child.number)) {
+            Ineligible::DiskTooSmall
+        } else if task.is_some_and(|task| self.prefers_other_host(task, child.number)) {
+            Ineligible::BetterHostExists
+        } else {
+            return Ok(());
+        })
     }
 
     /// Returns whether a child is eligible for a class.
@@ -83,8 +81,7 @@ impl Scheduler {
     /// Returns whether a child is eligible for one task.
     pub(super) fn could_run_task(&self, task: u32, child: u32) -> bool {
         let class = self.tasks.get(task).class;
-        self.eligibility(class, Some(task), self.children.get(child))
-            .is_ok()
+        self.eligibility(class, Some(task), self.children.get(child)).is_ok()
     }
 
     /// Returns whether a task of the class can avoid a child, for example after failing there,
@@ -98,9 +95,7 @@ impl Scheduler {
 
     /// Whether any child could run a task of the class. Costs O(children) if none can.
     pub(super) fn has_child_for(&self, class: u32) -> bool {
-        self.children
-            .iter()
-            .any(|child| self.could_run(class, child))
+        self.children.iter().any(|child| self.could_run(class, child))
     }
 
     /// Whether a task is leased, or any child could run it. Costs O(children) if no child can.
@@ -112,8 +107,7 @@ impl Scheduler {
     fn is_drained(&self, class: u32, child: &Child) -> bool {
         !self.drains.is_empty() && {
             let end = self.now + self.run_time_bound(class).unwrap_or_default();
-            self.drains
-                .forbid(self.classes.get(class).spec.owner, self.now..=end, child)
+            self.drains.forbid(self.classes.get(class).spec.owner, self.now..=end, child)
         }
     }
 
@@ -129,11 +123,7 @@ impl Scheduler {
         let class = self.classes.get(class);
         let typical_run_time = self.categories.get(class.category).run_times.recent();
         let time_left = ends.since(self.now);
-        outlasts(
-            class.spec.policy.wall_max,
-            typical_run_time,
-            time_left,
-            lifetime,
-        ) || (class.spec.time_need).is_some_and(|need| need.exceeds(time_left, lifetime))
+        outlasts(class.spec.policy.wall_max, typical_run_time, time_left, lifetime)
+            || (class.spec.time_need).is_some_and(|need| need.exceeds(time_left, lifetime))
     }
 }

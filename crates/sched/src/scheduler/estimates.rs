@@ -139,25 +139,20 @@ impl Site {
     /// Returns the bytes of the large `inputs` that the site has neither received nor requested.
     pub fn unrequested_bytes(&self, inputs: &[FileRef]) -> u64 {
         sum_bytes(
-            self.missing(inputs)
-                .filter(|file| !self.awaited.contains_key(&file_prefix(*file))),
+            self.missing(inputs).filter(|file| !self.awaited.contains_key(&file_prefix(*file))),
         )
     }
 
     /// Returns the bytes of the missing `inputs` that only one lease waits for.
     pub fn unshared_bytes(&self, inputs: &[FileRef]) -> u64 {
         sum_bytes(
-            self.missing(inputs)
-                .filter(|file| self.awaited.get(&file_prefix(*file)) == Some(&1)),
+            self.missing(inputs).filter(|file| self.awaited.get(&file_prefix(*file)) == Some(&1)),
         )
     }
 
     /// Returns the large `inputs` that the site has not received.
     pub fn missing(&self, inputs: &[FileRef]) -> impl Iterator<Item = FileRef> {
-        inputs
-            .iter()
-            .copied()
-            .filter(|file| is_large(file) && self.files.bytes_of(&[*file]) == 0)
+        inputs.iter().copied().filter(|file| is_large(file) && self.files.bytes_of(&[*file]) == 0)
     }
 
     /// Returns the time until the site would have `inputs`, if it also had to download `extra_bytes`.
@@ -241,13 +236,7 @@ impl Estimates {
         let inputs = inputs.iter().copied().filter(is_large).collect();
         self.fetches.insert(
             task,
-            Fetch {
-                site: child.site_number,
-                since: now,
-                inputs,
-                awaited,
-                is_recalled: false,
-            },
+            Fetch { site: child.site_number, since: now, inputs, awaited, is_recalled: false },
         );
     }
 
@@ -324,11 +313,7 @@ impl Estimates {
         typical.samples = (typical.samples + 1).min(SAMPLES_MAX);
         // Divide out this site's slowdown, so that samples from all sites are comparable.
         let on_fast_cpus = scale(run_time.0, 100, percent_of(slowdown));
-        typical.run_time = Span(moving_mean(
-            typical.run_time.0,
-            on_fast_cpus,
-            typical.samples,
-        ));
+        typical.run_time = Span(moving_mean(typical.run_time.0, on_fast_cpus, typical.samples));
         self.fallback_task = *typical;
     }
 
@@ -383,17 +368,13 @@ impl Scheduler {
         // both the run and those uploads have finished.
         let queued_upload_bytes = match task.output_bytes {
             0 => 0,
-            bytes => bytes
-                .saturating_mul(work.leased.into())
-                .saturating_add(site.upload.pending_bytes),
+            bytes => {
+                bytes.saturating_mul(work.leased.into()).saturating_add(site.upload.pending_bytes)
+            }
         };
         // If the link is idle, uploads start only when the first task finishes, on average after
         // half a run time.
-        let idle_time = Span(if site.upload.pending_bytes == 0 {
-            task.run_time.0 / 2
-        } else {
-            0
-        });
+        let idle_time = Span(if site.upload.pending_bytes == 0 { task.run_time.0 / 2 } else { 0 });
         let turnaround_at = |slowdown: i64| {
             let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
             run_time.max(idle_time + upload_time(queued_upload_bytes))
@@ -412,27 +393,17 @@ impl Scheduler {
     /// is either the slots or the upload link.
     pub(super) fn result_interval(&self, class: u32, site: u32, slots: u64) -> Span {
         let (task, measured) = (self.typical_task(class), self.estimates.site(site));
-        let slowdown = measured
-            .cpus
-            .slowdown(self.work_at(class, site).compared_runs);
+        let slowdown = measured.cpus.slowdown(self.work_at(class, site).compared_runs);
         let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
         let slot_time = self.download_time(class, site) + run_time;
-        let upload = measured
-            .upload
-            .time_for(self.now, task.output_bytes, task.output_bytes);
+        let upload = measured.upload.time_for(self.now, task.output_bytes, task.output_bytes);
         Span(slot_time.0 / slots).max(upload)
     }
 
     /// Estimates the turnaround of a class's next task, including the download of its inputs.
     pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
-        let (download, rest) = (
-            self.download_time(class, site),
-            self.turnaround(class, site),
-        );
-        Turnaround {
-            usual: download + rest.usual,
-            long: download + rest.long,
-        }
+        let (download, rest) = (self.download_time(class, site), self.turnaround(class, site));
+        Turnaround { usual: download + rest.usual, long: download + rest.long }
     }
 
     /// Returns the time in which a site would download the inputs of a class's next task.
@@ -440,10 +411,7 @@ impl Scheduler {
     pub(super) fn download_time(&self, class: u32, site: u32) -> Span {
         let category = self.categories.get(self.classes.get(class).category);
         let (site, inputs) = (self.estimates.site(site), &category.estimate.inputs);
-        if site
-            .download
-            .is_untried_for(sum_bytes(site.missing(inputs)))
-        {
+        if site.download.is_untried_for(sum_bytes(site.missing(inputs))) {
             return Span::ZERO;
         }
         site.download_time(self.now, inputs, 0)
@@ -455,26 +423,14 @@ impl Scheduler {
     }
 
     pub(super) fn typical_task(&self, class: u32) -> TypicalTask {
-        let category_typical = self
-            .categories
-            .get(self.classes.get(class).category)
-            .estimate
-            .typical;
-        if category_typical.samples > 0 {
-            category_typical
-        } else {
-            self.estimates.fallback_task
-        }
+        let category_typical =
+            self.categories.get(self.classes.get(class).category).estimate.typical;
+        if category_typical.samples > 0 { category_typical } else { self.estimates.fallback_task }
     }
 
     pub(super) fn work_at(&self, class: u32, site: u32) -> SiteWork {
         let category = self.categories.get(self.classes.get(class).category);
-        category
-            .estimate
-            .by_site
-            .get(site)
-            .copied()
-            .unwrap_or_default()
+        category.estimate.by_site.get(site).copied().unwrap_or_default()
     }
 
     /// Returns the `SiteWork` for a class's category at a child's site, and marks it as active now.
@@ -498,10 +454,7 @@ impl Scheduler {
         if self.estimates.site_count > 1 {
             let category = self.categories.get_mut(self.classes.get(class).category);
             category.estimate.inputs.clear();
-            category
-                .estimate
-                .inputs
-                .extend(inputs.iter().copied().filter(is_large));
+            category.estimate.inputs.extend(inputs.iter().copied().filter(is_large));
         }
     }
 
@@ -524,31 +477,19 @@ impl Scheduler {
             return;
         };
         let bytes = if bytes >= LARGE_BYTES { bytes } else { 0 };
-        let typical = &mut self
-            .categories
-            .get_mut(self.classes.get(class).category)
-            .estimate
-            .typical;
+        let typical =
+            &mut self.categories.get_mut(self.classes.get(class).category).estimate.typical;
         // Average over roughly the last eight results.
         typical.output_bytes = moving_mean(typical.output_bytes, bytes, typical.samples.min(7) + 1);
         if bytes > 0 {
             self.abandon_upload(key);
             let site = self.children.get(child).site_number;
-            self.estimates.sites[site as usize]
-                .upload
-                .begin(self.now, bytes);
+            self.estimates.sites[site as usize].upload.begin(self.now, bytes);
             self.classes.add_reference(class);
             let may_copy = self.classes.get(class).spec.has_speculation;
-            self.estimates.uploads.insert(
-                key,
-                Upload {
-                    site,
-                    since: self.now,
-                    bytes,
-                    class,
-                    may_copy,
-                },
-            );
+            self.estimates
+                .uploads
+                .insert(key, Upload { site, since: self.now, bytes, class, may_copy });
         }
     }
 
@@ -565,11 +506,7 @@ impl Scheduler {
 
     fn end_upload(&mut self, key: TaskKey, end: fn(&mut LinkRate, Time, u64)) {
         if let Some(upload) = self.estimates.uploads.remove(&key) {
-            end(
-                &mut self.estimates.sites[upload.site as usize].upload,
-                self.now,
-                upload.bytes,
-            );
+            end(&mut self.estimates.sites[upload.site as usize].upload, self.now, upload.bytes);
             self.release_class(ClassId(upload.class));
             self.slow_sites.review_now(self.now);
         }

@@ -113,13 +113,11 @@ impl Scheduler {
     /// Returns the non-empty queues, in scheduling order.
     pub fn queues(&self) -> impl Iterator<Item = QueuedTasks> {
         let queues = (self.order.all().iter()).map(|rank| &self.classes.get(rank.class).queue);
-        queues
-            .filter(|queue| queue.length > 0)
-            .map(|queue| QueuedTasks {
-                count: queue.length,
-                first: self.tasks.get(queue.first).key,
-                last: self.tasks.get(queue.last).key,
-            })
+        queues.filter(|queue| queue.length > 0).map(|queue| QueuedTasks {
+            count: queue.length,
+            first: self.tasks.get(queue.first).key,
+            last: self.tasks.get(queue.last).key,
+        })
     }
 
     /// Returns the first task of the queue in which a task waits. Costs O(1).
@@ -128,10 +126,7 @@ impl Scheduler {
         let SchedulingState::Ready { .. } = task.state else {
             return None;
         };
-        let first = self
-            .tasks
-            .iter(&self.classes.get(task.class).queue)
-            .next()?;
+        let first = self.tasks.iter(&self.classes.get(task.class).queue).next()?;
         Some(self.tasks.get(first).key)
     }
 
@@ -144,10 +139,7 @@ impl Scheduler {
 
     /// Returns the cores that a task asks for, in thousandths; 0 if it is not known.
     pub fn cores_milli_of(&self, key: TaskKey) -> u32 {
-        let class = self
-            .tasks
-            .find(key)
-            .map(|task| self.classes.get(self.tasks.get(task).class));
+        let class = self.tasks.find(key).map(|task| self.classes.get(self.tasks.get(task).class));
         class.map_or(0, |class| class.spec.request.resources.cores_milli)
     }
 
@@ -167,14 +159,11 @@ impl Scheduler {
     pub fn tasks_by_person(&self) -> BTreeMap<&str, SubmitterTasks> {
         let waiting_by_class = self.waiting_at_children();
         let mut people: BTreeMap<&str, SubmitterTasks> = BTreeMap::new();
-        for (number, class) in self
-            .classes
-            .iter()
-            .filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
+        for (number, class) in
+            self.classes.iter().filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
         {
-            let waiting_at_children = waiting_by_class
-                .get(&number)
-                .map_or(0, |count| class.leased.min(*count));
+            let waiting_at_children =
+                waiting_by_class.get(&number).map_or(0, |count| class.leased.min(*count));
             let SubmitterTasks { queued, running } =
                 people.entry(&class.spec.submitter).or_default();
             *queued += u64::from(class.queue.length + waiting_at_children);
@@ -192,16 +181,13 @@ impl Scheduler {
         };
         let number = self.tasks.get(task).class;
         let spec = &self.classes.get(number).spec;
-        if self
-            .project_resources
-            .blocking_limit(&spec.project_resources)
+        if self.project_resources.blocking_limit(&spec.project_resources)
             == Some(WaitReason::ProjectHasTooFew)
         {
             return Some(WaitReason::ProjectHasTooFew);
         }
-        if let Some(reason) = self
-            .explain_ineligibility(number)
-            .or_else(|| self.blocking_limit(number))
+        if let Some(reason) =
+            self.explain_ineligibility(number).or_else(|| self.blocking_limit(number))
         {
             return Some(reason);
         }
@@ -285,21 +271,14 @@ impl Scheduler {
     /// Returns why all the `fitting` children refuse a class.
     fn explain_refusal(&self, number: u32, fitting: &[&Child]) -> WaitReason {
         let class = self.classes.get(number);
-        let missing = fitting
-            .iter()
-            .map(|child| class.needs.without(child.capabilities));
+        let missing = fitting.iter().map(|child| class.needs.without(child.capabilities));
         let missing: Capabilities = missing.collect();
-        let retry_times = fitting
-            .iter()
-            .filter_map(|child| Self::failing_until(number, child));
+        let retry_times = fitting.iter().filter_map(|child| Self::failing_until(number, child));
         if let Some(until) = retry_times.min() {
             WaitReason::HostsFail { until }
         } else if missing != Capabilities::NONE {
             WaitReason::EarlierRelease { missing }
-        } else if fitting
-            .iter()
-            .all(|child| child.has_name_among(&class.spec.excluded))
-        {
+        } else if fitting.iter().all(|child| child.has_name_among(&class.spec.excluded)) {
             WaitReason::Excluded
         } else if !class.spec.place.is_empty() {
             WaitReason::NoDirectory
@@ -318,16 +297,9 @@ impl Scheduler {
         &'a self,
         excluded: &'a [String],
     ) -> impl Iterator<Item = (&'a Resources, muster_proto::Capabilities)> {
-        let allowed_children = self
-            .children
-            .iter()
-            .filter(|child| !child.has_name_among(excluded));
-        allowed_children.flat_map(|child| {
-            child
-                .shapes
-                .iter()
-                .map(|(shape, _)| (shape, child.capabilities))
-        })
+        let allowed_children = self.children.iter().filter(|child| !child.has_name_among(excluded));
+        allowed_children
+            .flat_map(|child| child.shapes.iter().map(|(shape, _)| (shape, child.capabilities)))
     }
 
     /// Whether a name from `--exclude` matches a child.
@@ -347,9 +319,7 @@ impl Scheduler {
     fn first_quarantine_end(&self, request: &Request) -> Option<Time> {
         let fits = |number: &u32| self.children.get(*number).slots(request) > 0;
         let mut quarantined = self.quarantined.iter();
-        quarantined
-            .find(|(_, number)| fits(number))
-            .map(|(until, _)| *until)
+        quarantined.find(|(_, number)| fits(number)).map(|(until, _)| *until)
     }
 }
 
@@ -376,9 +346,6 @@ fn nearest_shape<'a>(
             shortfall.memory_bytes > 0,
             shortfall.disk_bytes > 0,
         ];
-        (
-            lacking.iter().filter(|lacks| **lacks).count(),
-            std::cmp::Reverse(*shape),
-        )
+        (lacking.iter().filter(|lacks| **lacks).count(), std::cmp::Reverse(*shape))
     })
 }

@@ -87,11 +87,7 @@ impl FileGroups {
         let Some(file) = largest.filter(|file| file.bytes >= LARGE_BYTES_MIN) else {
             return;
         };
-        let key = GroupKey {
-            person,
-            priority,
-            file: file_prefix(*file),
-        };
+        let key = GroupKey { person, priority, file: file_prefix(*file) };
         if self.by_task.insert(task, (key, position)).is_none() {
             self.groups.entry(key).or_insert_with(|| Group {
                 bytes: file.bytes,
@@ -113,9 +109,7 @@ impl FileGroups {
 
     /// Whether other tasks have the same large input as this task.
     pub fn is_shared(&self, task: u32) -> bool {
-        self.key_of(task)
-            .and_then(|key| self.get(&key))
-            .is_some_and(|group| group.task_count > 1)
+        self.key_of(task).and_then(|key| self.get(&key)).is_some_and(|group| group.task_count > 1)
     }
 
     pub fn get(&self, key: &GroupKey) -> Option<&Group> {
@@ -125,9 +119,7 @@ impl FileGroups {
     /// Returns the group with the highest ratio of waiting to leased tasks, among the groups with
     /// the same person and priority as `reference`.
     pub fn least_served(&self, reference: GroupKey) -> Option<&Group> {
-        let GroupKey {
-            person, priority, ..
-        } = reference;
+        let GroupKey { person, priority, .. } = reference;
         // The smallest possible rank for this person and priority.
         let range_start = GroupRank {
             person,
@@ -137,11 +129,7 @@ impl FileGroups {
             file: 0,
         };
         let first = self.order.range(range_start..).next()?;
-        let key = GroupKey {
-            person,
-            priority,
-            file: first.file,
-        };
+        let key = GroupKey { person, priority, file: first.file };
         let is_same_tier = (first.person, first.priority) == (person, priority);
         self.groups.get(&key).filter(|_| is_same_tier)
     }

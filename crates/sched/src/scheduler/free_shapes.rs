@@ -53,11 +53,8 @@ impl FreeShapes {
     /// quarter of the list is filled with the shapes that have the most GPUs, and likewise for
     /// memory, disk and cores.
     pub fn largest(&self) -> Vec<FreeShape> {
-        let mut shapes = Vec::from_iter(
-            self.0
-                .iter()
-                .map(|(shape, count)| shape.to_free_shape(*count)),
-        );
+        let mut shapes =
+            Vec::from_iter(self.0.iter().map(|(shape, count)| shape.to_free_shape(*count)));
         let dimensions: [fn(&FreeShape) -> u64; 4] = [
             |shape| shape.gpus_milli,
             |shape| shape.memory_bytes,
@@ -79,10 +76,8 @@ impl FreeShapes {
     }
 
     fn slots(&self, request: &Request) -> u32 {
-        let slot_counts = self
-            .0
-            .iter()
-            .map(|(shape, count)| shape.slots(request).saturating_mul(*count));
+        let slot_counts =
+            self.0.iter().map(|(shape, count)| shape.slots(request).saturating_mul(*count));
         slot_counts.fold(0, u32::saturating_add)
     }
 
@@ -156,12 +151,9 @@ impl Scheduler {
             self.estimates.stop_measuring(self.now, *task);
         }
         let report = self.children.get_mut(number).report.get_or_insert_default();
-        let waiting_classes = tasks
-            .iter()
-            .map(|task| self.classes.get(self.tasks.get(*task).class));
-        report
-            .waiting_by_person
-            .retain(|_, (owner, _)| *owner != master);
+        let waiting_classes =
+            tasks.iter().map(|task| self.classes.get(self.tasks.get(*task).class));
+        report.waiting_by_person.retain(|_, (owner, _)| *owner != master);
         for class in waiting_classes.clone() {
             let entry = report.waiting_by_person.entry(class.submitter_share);
             let (_, sum) = entry.or_insert((master, ResourceSum::default()));
@@ -172,15 +164,10 @@ impl Scheduler {
             .filter(|class| free.holds(&class.spec.request))
             .chain(unfit.iter().map(|class| self.classes.get(class.0)));
         report.unfit_steps.retain(|(owner, _)| *owner != master);
-        report
-            .unfit_steps
-            .extend(all_unfit.map(|class| (master, class.step)));
+        report.unfit_steps.extend(all_unfit.map(|class| (master, class.step)));
         (report.free, report.leased_since_report) = (free, SmallMap::new());
         (report.has_shapes, report.is_new) = (frame.startable.is_some(), true);
-        report.waiting.insert(
-            master,
-            tasks.iter().map(|task| self.tasks.get(*task).key).collect(),
-        );
+        report.waiting.insert(master, tasks.iter().map(|task| self.tasks.get(*task).key).collect());
         report.waiting.retain(|_, keys| !keys.is_empty());
         if report.waiting.is_empty() {
             self.backlogged_foremen.remove(&child);
@@ -208,9 +195,8 @@ impl Scheduler {
         // those cores were reported, a parent would send a small task for them. The worker would
         // then be reserved for the 8-core task, and the small task would have to wait.
         for class in self.pass.blocked.clone() {
-            let mut workers_needed = self
-                .startable_count(class)
-                .saturating_sub(self.reservations.count(class));
+            let mut workers_needed =
+                self.startable_count(class).saturating_sub(self.reservations.count(class));
             free_children.retain(|(child, _)| {
                 let is_needed = workers_needed > 0
                     && self.children.get(*child).kind == ChildKind::Worker
@@ -220,21 +206,13 @@ impl Scheduler {
             });
         }
         let mut combined = FreeShapes::default();
-        for (shape, count) in free_children
-            .iter()
-            .rev()
-            .flat_map(|(_, free)| free.0.iter())
-        {
+        for (shape, count) in free_children.iter().rev().flat_map(|(_, free)| free.0.iter()) {
             combined.add(shape, *count);
         }
-        let unfit = classes
-            .take_while(|_| !combined.is_empty())
-            .filter(|class| {
-                combined.holds(&self.classes.get(class.0).spec.request)
-                    && free_children
-                        .iter()
-                        .all(|(child, _)| self.startable_at(class.0, *child) == 0)
-            });
+        let unfit = classes.take_while(|_| !combined.is_empty()).filter(|class| {
+            combined.holds(&self.classes.get(class.0).spec.request)
+                && free_children.iter().all(|(child, _)| self.startable_at(class.0, *child) == 0)
+        });
         let unfit = unfit.collect();
         (combined, unfit)
     }
@@ -263,23 +241,12 @@ impl Scheduler {
     pub(super) fn leasable_sizes(&self) -> Vec<Size> {
         let mut largest: Vec<Size> = Vec::new();
         for child in self.children.iter().filter(|child| child.is_placeable()) {
-            let time = child
-                .ends
-                .map_or(Span(u64::MAX), |(ends, _)| ends.since(self.now));
+            let time = child.ends.map_or(Span(u64::MAX), |(ends, _)| ends.since(self.now));
             let reported = child.report.iter().flat_map(|report| report.free.0.keys());
-            for free in reported
-                .chain([child.unleased()])
-                .filter(|free| free.cores_milli > 0)
-            {
+            for free in reported.chain([child.unleased()]).filter(|free| free.cores_milli > 0) {
                 for (worker, _) in &child.shapes {
-                    let size = Size {
-                        resources: free.to_resources(),
-                        time,
-                    }
-                    .min_each(Size {
-                        resources: *worker,
-                        time,
-                    });
+                    let size = Size { resources: free.to_resources(), time }
+                        .min_each(Size { resources: *worker, time });
                     // Keep only the sizes that fit in no other listed size. If the list is full,
                     // merge the new size into the last entry.
                     if !largest.iter().any(|existing| size.fits(existing)) {
@@ -313,10 +280,8 @@ impl Scheduler {
     /// idle.
     pub(super) fn has_unused_slot(&mut self, class: u32, child: u32) -> bool {
         self.children.get(child).has_backlog() && self.reported_slots(class, child) > Some(0) && {
-            let (child, request) = (
-                self.children.get_mut(child),
-                &self.classes.get(class).spec.request,
-            );
+            let (child, request) =
+                (self.children.get_mut(child), &self.classes.get(class).spec.request);
             child.class_leases(class, request).has_few_prefetched()
                 && child.leases.length < LEASES_PER_CHILD_MAX
         }
@@ -329,10 +294,7 @@ impl Scheduler {
 
     /// Whether any worker below this scheduler may have a free core.
     pub fn may_have_free_cores(&self) -> bool {
-        let sites = self
-            .backlogged_foremen
-            .iter()
-            .filter_map(|id| self.children.find(*id));
+        let sites = self.backlogged_foremen.iter().filter_map(|id| self.children.find(*id));
         let mut reports = sites.filter_map(|number| self.children.get(number).report.as_ref());
         self.total_resources.cores_milli > self.classes.projects.used_cores_milli()
             || reports.any(|report| !report.free.is_empty())
@@ -351,15 +313,8 @@ impl Scheduler {
     /// Returns how many tasks of a class fit a foreman's free shapes, or `None` if there is no
     /// report.
     fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
-        let (report, class) = (
-            self.children.get(child).report.as_ref()?,
-            self.classes.get(class),
-        );
+        let (report, class) = (self.children.get(child).report.as_ref()?, self.classes.get(class));
         let is_unfit = report.unfit_steps.contains(&(class.spec.owner, class.step));
-        Some(if is_unfit {
-            0
-        } else {
-            report.free.slots(&class.spec.request)
-        })
+        Some(if is_unfit { 0 } else { report.free.slots(&class.spec.request) })
     }
 }

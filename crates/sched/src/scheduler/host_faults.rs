@@ -219,10 +219,7 @@ impl Scheduler {
 
     /// Returns the number of times that a task was moved.
     pub fn moves_of(&self, key: TaskKey) -> u8 {
-        self.host_faults
-            .moved_tasks
-            .get(&key)
-            .map_or(0, |moved| moved.moves)
+        self.host_faults.moved_tasks.get(&key).map_or(0, |moved| moved.moves)
     }
 
     /// Records how many times the task has been moved by other schedulers.
@@ -277,10 +274,7 @@ impl Scheduler {
         numbers.map(|number| self.children.get(number)).any(|site| {
             site.shapes.is_empty()
                 && !site.is_paused
-                && site
-                    .host_records
-                    .get(class)
-                    .is_none_or(|record| record.failures == 0)
+                && site.host_records.get(class).is_none_or(|record| record.failures == 0)
                 && !site.has_name_among(&self.classes.get(class).spec.excluded)
         })
     }
@@ -334,11 +328,7 @@ impl Scheduler {
 
     /// Ends the exclusions that are over. Returns whether any has ended since the last call.
     pub(super) fn end_host_exclusions(&mut self) -> bool {
-        while let Some(&HostExclusion {
-            until,
-            child,
-            class,
-        }) = self.host_faults.exclusions.first()
+        while let Some(&HostExclusion { until, child, class }) = self.host_faults.exclusions.first()
             && until <= self.now
         {
             self.host_faults.exclusions.pop_first();
@@ -367,10 +357,11 @@ impl Scheduler {
     pub(super) fn host_exclusion_deadline(&self) -> Option<Deadline> {
         let exclusion = self.host_faults.exclusions.first().map(|first| first.until);
         let wait = self.host_faults.site_waits.first().map(|(at, _)| *at);
-        exclusion.into_iter().chain(wait).min().map(|at| Deadline {
-            at,
-            why: "a host at which tasks have failed is tried again",
-        })
+        exclusion
+            .into_iter()
+            .chain(wait)
+            .min()
+            .map(|at| Deadline { at, why: "a host at which tasks have failed is tried again" })
     }
 
     fn symptom_of(&self, class: u32, run: HostRun<'_>) -> Symptom {
@@ -422,11 +413,7 @@ impl Scheduler {
         symptom: Symptom,
         run: HostRun<'_>,
     ) -> bool {
-        let HostRecord {
-            is_failing,
-            is_proven,
-            ..
-        } = *self.record(pair);
+        let HostRecord { is_failing, is_proven, .. } = *self.record(pair);
         // If the fault is proven, a master always requeues the task. Waiting for another worker is
         // better than letting this host fail the whole queue.
         let must_move = is_proven && run.scope == MoveScope::Project;
@@ -554,10 +541,7 @@ impl Scheduler {
     fn undecided_sites(&self, current: ClassAtChild) -> Vec<u32> {
         let class = current.class;
         let is_undecided = |record: &HostRecord| record.is_failing && !record.has_no_good_host;
-        let others = self
-            .children
-            .iter()
-            .filter(|other| other.number != current.child);
+        let others = self.children.iter().filter(|other| other.number != current.child);
         let sites = others.filter(|other| other.host_records.get(class).is_some_and(is_undecided));
         sites.map(|site| site.number).collect()
     }
@@ -565,11 +549,8 @@ impl Scheduler {
     /// Whether a host on which the task has not failed could run it.
     fn has_untried_host(&self, key: TaskKey, pair: ClassAtChild) -> bool {
         let failed_host_id = self.children.get(pair.child).host_id;
-        let tried_hosts = self
-            .host_faults
-            .moved_tasks
-            .get(&key)
-            .map_or(&[][..], |moved| &moved.failed_on);
+        let tried_hosts =
+            self.host_faults.moved_tasks.get(&key).map_or(&[][..], |moved| &moved.failed_on);
         let task = self.tasks.find(key);
         self.children.iter().any(|other| {
             other.host_id != failed_host_id
@@ -596,9 +577,7 @@ impl Scheduler {
             let child = self.children.get_mut(number);
             if child.host_id == host {
                 child.excluded.insert(class);
-                let record = child
-                    .host_records
-                    .or_insert_with(class, HostRecord::default);
+                let record = child.host_records.or_insert_with(class, HostRecord::default);
                 record.excluded_until = Some(now + duration);
                 self.host_faults.exclusions.insert(HostExclusion {
                     until: now + duration,
@@ -627,10 +606,7 @@ impl Scheduler {
         if record.failures > 0 || record.excluded_until.is_some() || record.works_for.is_none() {
             self.clear_suspicion(pair);
         }
-        *self.record(pair) = HostRecord {
-            works_for: Some(submit),
-            ..HostRecord::default()
-        };
+        *self.record(pair) = HostRecord { works_for: Some(submit), ..HostRecord::default() };
         let class = self.classes.get_mut(pair.class);
         (class.fails_everywhere_until, class.awaits_site_until) = (Time(0), None);
     }
@@ -688,9 +664,7 @@ impl Scheduler {
         let moved_task = self.host_faults.moved_tasks.get(&key).into_iter();
         let children = moved_task.flat_map(|moved| &moved.failed_on);
         let child_numbers = children.filter_map(|(child, _)| self.children.find(*child));
-        child_numbers
-            .map(|child| ClassAtChild { class, child })
-            .collect()
+        child_numbers.map(|child| ClassAtChild { class, child }).collect()
     }
 
     fn report_failure(&mut self, now: Time, pair: ClassAtChild, run: HostRun<'_>) {
@@ -751,10 +725,7 @@ impl Scheduler {
 fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();
     if record.refusals >= REFUSALS_MAX
-        || moved
-            .failed_on
-            .iter()
-            .any(|(_, host)| *host == child.host_id)
+        || moved.failed_on.iter().any(|(_, host)| *host == child.host_id)
     {
         Prospect::Tried
     } else if record.works_for.is_some() && !record.is_failing {

@@ -71,13 +71,8 @@ impl Scheduler {
     /// tasks of each class (queue) are running, so it assumes that the oldest leases are the
     /// running ones.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
-        let child = self
-            .children
-            .find(child)
-            .map(|number| self.children.get(number));
-        let running = child
-            .into_iter()
-            .flat_map(|child| self.running_leases(child));
+        let child = self.children.find(child).map(|number| self.children.get(number));
+        let running = child.into_iter().flat_map(|child| self.running_leases(child));
         running.map(|task| self.tasks.get(task).key).collect()
     }
 
@@ -87,9 +82,8 @@ impl Scheduler {
         let mut running = Vec::new();
         for task in self.tasks.iter(&child.leases) {
             let class = self.tasks.get(task).class;
-            let remaining = remaining_by_class
-                .entry(class)
-                .or_insert_with(|| child.running_count(class));
+            let remaining =
+                remaining_by_class.entry(class).or_insert_with(|| child.running_count(class));
             running.extend((*remaining > 0).then_some(task));
             *remaining = remaining.saturating_sub(1);
         }

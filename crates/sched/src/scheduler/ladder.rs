@@ -76,11 +76,7 @@ impl Ladder {
     pub fn insert(&mut self, rank: Rank, size: Size) {
         let step = self.0.entry((rank.supply, rank.step)).or_default();
         let block = step.0.entry(block_of(&rank)).or_default();
-        block.min_size = if block.sizes.is_empty() {
-            size
-        } else {
-            block.min_size.min_each(size)
-        };
+        block.min_size = if block.sizes.is_empty() { size } else { block.min_size.min_each(size) };
         block.sizes.insert(rank, size);
     }
 
@@ -118,10 +114,7 @@ impl Step {
             Included(rank) | Excluded(rank) => block_of(rank),
             Unbounded => 0,
         };
-        let blocks = self
-            .0
-            .range(first_block..)
-            .filter(move |(_, block)| fits(&block.min_size));
+        let blocks = self.0.range(first_block..).filter(move |(_, block)| fits(&block.min_size));
         blocks
             .flat_map(move |(_, block)| block.sizes.range((from, Unbounded)))
             .filter(move |(_, size)| fits(size))
@@ -130,10 +123,7 @@ impl Step {
 
     /// Returns the class that is smallest in the dimension that `measure` selects.
     pub fn smallest_by(&self, measure: fn(&Size) -> u64) -> Option<Rank> {
-        let block = self
-            .0
-            .values()
-            .min_by_key(|block| measure(&block.min_size))?;
+        let block = self.0.values().min_by_key(|block| measure(&block.min_size))?;
         let (rank, _) = block.sizes.iter().min_by_key(|(_, size)| measure(size))?;
         Some(*rank)
     }
@@ -169,10 +159,7 @@ mod tests {
                 step: 1,
             };
             let [size, free] = [(); 2].map(|()| Size {
-                resources: Resources {
-                    memory_bytes: rng.below(100),
-                    ..Resources::cores(1)
-                },
+                resources: Resources { memory_bytes: rng.below(100), ..Resources::cores(1) },
                 time: Span(rng.below(100)),
             });
             if let Some(expected) = model.remove(&rank) {

@@ -65,11 +65,8 @@ impl Limits {
 
     /// Returns how many more attempts of a class may be leased.
     pub fn attempts_left(&self, spec: &ClassSpec) -> u32 {
-        let attempts = spec
-            .group
-            .map_or(0, |group| self.groups[&group].attempt_count);
-        spec.leased_max
-            .map_or(u32::MAX, |limit| limit.saturating_sub(attempts))
+        let attempts = spec.group.map_or(0, |group| self.groups[&group].attempt_count);
+        spec.leased_max.map_or(u32::MAX, |limit| limit.saturating_sub(attempts))
     }
 
     /// Stops waiting for start reports from a child that cannot send them. Restarts the interval,
@@ -86,10 +83,8 @@ impl Limits {
 
     /// Stops counting a task against the group to which `muster update` moved the task.
     fn leave_new_group(&mut self, key: TaskKey) {
-        if let Some(state) = self
-            .regrouped_tasks
-            .remove(&key)
-            .and_then(|group| self.groups.get_mut(&group))
+        if let Some(state) =
+            self.regrouped_tasks.remove(&key).and_then(|group| self.groups.get_mut(&group))
         {
             state.attempt_count -= 1;
         }
@@ -144,19 +139,14 @@ impl Scheduler {
     /// Returns the limit that keeps the next task of a class from starting.
     pub(super) fn blocking_limit(&self, class: u32) -> Option<WaitReason> {
         let spec = &self.classes.get(class).spec;
-        self.blocking_group_limit(spec).or_else(|| {
-            self.project_resources
-                .blocking_limit(&spec.project_resources)
-        })
+        self.blocking_group_limit(spec)
+            .or_else(|| self.project_resources.blocking_limit(&spec.project_resources))
     }
 
     /// Like `blocking_limit`, but checks only the limits of the class's group.
     pub(super) fn blocking_group_limit(&self, spec: &ClassSpec) -> Option<WaitReason> {
         let state = &self.limits.groups[&spec.group?];
-        if let Some(limit) = spec
-            .leased_max
-            .filter(|limit| state.attempt_count >= *limit)
-        {
+        if let Some(limit) = spec.leased_max.filter(|limit| state.attempt_count >= *limit) {
             return Some(WaitReason::AtLimit { most: limit });
         }
         // Also wait while a start report is pending, because the next interval begins only with
@@ -177,14 +167,9 @@ impl Scheduler {
             // child, count the interval from now, because waiting would block the group until the
             // task ends.
             state.next_start = self.now + interval;
-            let reports_starts = self
-                .children
-                .get(child)
-                .capabilities
-                .contains(Capabilities::START_REPORTS);
-            state
-                .unreported_starts
-                .extend(reports_starts.then_some((task, child)));
+            let reports_starts =
+                self.children.get(child).capabilities.contains(Capabilities::START_REPORTS);
+            state.unreported_starts.extend(reports_starts.then_some((task, child)));
         }
     }
 

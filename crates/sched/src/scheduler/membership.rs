@@ -20,8 +20,7 @@ impl Scheduler {
     /// Sets the sites below a foreman. A task that prefers any of these sites prefers the foreman.
     pub fn set_sites_below(&mut self, child: ChildId, sites: &[String]) {
         if let Some(number) = self.children.find(child) {
-            self.children
-                .change(number, |child| child.sites_below = sites.to_vec());
+            self.children.change(number, |child| child.sites_below = sites.to_vec());
         }
     }
 
@@ -32,8 +31,7 @@ impl Scheduler {
             let number = self.children.insert(child, kind, site, host);
             self.children.get_mut(number).site_number = self.estimates.add_child(site);
             self.foreman_count += u32::from(kind == ChildKind::Foreman);
-            self.backlogged_foremen
-                .extend((kind == ChildKind::Foreman).then_some(child));
+            self.backlogged_foremen.extend((kind == ChildKind::Foreman).then_some(child));
             return;
         };
         let entry = self.children.get_mut(number);
@@ -81,14 +79,11 @@ impl Scheduler {
             let classes = &mut self.classes;
             // New shapes change which leases run and which wait, so subtract the child from the
             // totals and add it back afterwards.
-            self.total_resources
-                .subtract_sum(self.children.get(number).total());
+            self.total_resources.subtract_sum(self.children.get(number).total());
             self.census.subtract(&self.children.get(number).shapes);
             self.prefetched_count -= self.children.get(number).prefetched_leases();
-            self.children
-                .change(number, |child| child.set_offer(shapes, classes));
-            self.total_resources
-                .add_sum(self.children.get(number).total());
+            self.children.change(number, |child| child.set_offer(shapes, classes));
+            self.total_resources.add_sum(self.children.get(number).total());
             self.census.add(&self.children.get(number).shapes);
             self.prefetched_count += self.children.get(number).prefetched_leases();
             self.exclude_unsupported(number);
@@ -109,8 +104,7 @@ impl Scheduler {
     pub fn remove_file(&mut self, child: ChildId, file: FileRef) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).files.remove(file);
-            self.estimates
-                .remove_file(self.children.get(number).site_number, file);
+            self.estimates.remove_file(self.children.get(number).site_number, file);
         }
     }
 
@@ -156,8 +150,7 @@ impl Scheduler {
             if entry.is_paused && (entry.kind == ChildKind::Foreman || entry.leases.length > 0) {
                 self.estimates.restart_link(self.now, entry.site_number);
             }
-            self.children
-                .change(number, |child| child.is_paused = false);
+            self.children.change(number, |child| child.is_paused = false);
         }
     }
 
@@ -173,11 +166,9 @@ impl Scheduler {
         }
         self.forget_quarantine(number);
         self.reservations.forget_child(number);
-        self.estimates
-            .remove_child(self.children.get(number).site_number);
+        self.estimates.remove_child(self.children.get(number).site_number);
         self.backlogged_foremen.remove(&child);
-        self.total_resources
-            .subtract_sum(self.children.get(number).total());
+        self.total_resources.subtract_sum(self.children.get(number).total());
         self.census.subtract(&self.children.get(number).shapes);
         self.foreman_count -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
         self.children.remove(number);

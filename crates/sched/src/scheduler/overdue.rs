@@ -33,10 +33,7 @@ pub(super) struct SearchTimer {
 
 impl SearchTimer {
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
-            at,
-            why: "another site may deliver a task sooner",
-        })
+        self.due.map(|at| Deadline { at, why: "another site may deliver a task sooner" })
     }
 
     /// Returns whether to search now. Otherwise sets the timer to the earliest allowed time.
@@ -90,12 +87,8 @@ impl Scheduler {
         let (mut targets, mut moved) =
             (self.open_children_with_shapes(), MovedDownloads::default());
         let fetching = self.fetching_tasks();
-        self.download_search.repeat(
-            self.now,
-            fetching
-                .first()
-                .map(|task| self.estimates.fetches[task].since),
-        );
+        self.download_search
+            .repeat(self.now, fetching.first().map(|task| self.estimates.fetches[task].since));
         for task in fetching {
             let fetch = self.estimates.fetches[&task].clone();
             let Some(holder) = self.tasks.get(task).state.child() else {
@@ -114,18 +107,8 @@ impl Scheduler {
                 && let Some(target) =
                     self.claim_target(self.tasks.get(task).class, &mut targets, is_better)
             {
-                self.add_move(
-                    &fetch,
-                    Some(self.children.get(target).site_number),
-                    &mut moved,
-                );
-                self.estimates.fetches.insert(
-                    task,
-                    Fetch {
-                        is_recalled: true,
-                        ..fetch
-                    },
-                );
+                self.add_move(&fetch, Some(self.children.get(target).site_number), &mut moved);
+                self.estimates.fetches.insert(task, Fetch { is_recalled: true, ..fetch });
                 recalled.push(self.recall_for(task, holder, target));
             }
         }
@@ -161,17 +144,9 @@ impl Scheduler {
         }
         let mut late = self.late_results();
         late.sort_unstable_by_key(|result| Reverse((result.since, result.key)));
-        self.result_search
-            .repeat(self.now, late.first().map(|result| result.since));
+        self.result_search.repeat(self.now, late.first().map(|result| result.since));
         let mut targets: Option<Vec<(u32, FreeShapes)>> = None;
-        for LateResult {
-            key,
-            class,
-            site,
-            since,
-            remaining,
-        } in late
-        {
+        for LateResult { key, class, site, since, remaining } in late {
             let is_better = |sched: &Scheduler, child: u32| {
                 let other = sched.children.get(child).site_number;
                 other != site
@@ -182,10 +157,7 @@ impl Scheduler {
                 && self.blocking_limit(class).is_none()
                 && let Some(target) = self.claim_target(class, targets, is_better)
             {
-                self.estimates
-                    .uploads
-                    .entry(key)
-                    .and_modify(|upload| upload.may_copy = false);
+                self.estimates.uploads.entry(key).and_modify(|upload| upload.may_copy = false);
                 copies.push(self.lease_copy(key, class, target));
             }
         }
@@ -194,23 +166,13 @@ impl Scheduler {
     /// Returns the candidates for a speculative copy: results that are being uploaded, and attempts
     /// that run on slow CPUs.
     fn late_results(&self) -> Vec<LateResult> {
-        let uploads = self
-            .estimates
-            .uploads
-            .iter()
-            .filter(|(_, upload)| upload.may_copy);
-        let mut late = Vec::from_iter(uploads.map(|(key, upload)| {
-            LateResult {
-                key: *key,
-                class: upload.class,
-                site: upload.site,
-                since: upload.since,
-                remaining: self
-                    .estimates
-                    .site(upload.site)
-                    .upload
-                    .remaining(self.now, upload.bytes),
-            }
+        let uploads = self.estimates.uploads.iter().filter(|(_, upload)| upload.may_copy);
+        let mut late = Vec::from_iter(uploads.map(|(key, upload)| LateResult {
+            key: *key,
+            class: upload.class,
+            site: upload.site,
+            since: upload.since,
+            remaining: self.estimates.site(upload.site).upload.remaining(self.now, upload.bytes),
         }));
         // These classes have running attempts that are watched for stragglers. An attempt is late
         // once it has run for `fast_abort_percent` of the typical run time.
@@ -223,27 +185,16 @@ impl Scheduler {
             else {
                 continue;
             };
-            let late_after = Span(scale(
-                self.typical_task(class).run_time.0,
-                percent.into(),
-                100,
-            ));
+            let late_after = Span(scale(self.typical_task(class).run_time.0, percent.into(), 100));
             let running = self.classes.get(class).watched.values().flatten();
             late.extend(running.filter_map(|attempt| {
-                let site = self
-                    .children
-                    .get(self.tasks.get(attempt.task).state.child()?)
-                    .site_number;
+                let site =
+                    self.children.get(self.tasks.get(attempt.task).state.child()?).site_number;
                 // Assume that a late task needs as much time again as it has run so far.
                 let age = self.now.since(attempt.since);
                 let remaining = if age > late_after { age } else { Span::ZERO };
-                let result = LateResult {
-                    key: attempt.key,
-                    class,
-                    site,
-                    since: attempt.since,
-                    remaining,
-                };
+                let result =
+                    LateResult { key: attempt.key, class, site, since: attempt.since, remaining };
                 self.has_slow_cpus(class, site).then_some(result)
             }));
         }
@@ -258,21 +209,12 @@ impl Scheduler {
     /// Returns the leases that wait for inputs. The newest come first, because their downloads have
     /// made the least progress.
     fn fetching_tasks(&self) -> Vec<u32> {
-        let not_recalled = self
-            .estimates
-            .fetches
-            .iter()
-            .filter(|(_, fetch)| !fetch.is_recalled);
+        let not_recalled = self.estimates.fetches.iter().filter(|(_, fetch)| !fetch.is_recalled);
         let mut tasks = Vec::from_iter(
             not_recalled.map(|(task, fetch)| (fetch.since, self.tasks.get(*task).key, *task)),
         );
         tasks.sort_unstable();
-        tasks
-            .into_iter()
-            .rev()
-            .take(FETCHES_SEARCHED_MAX)
-            .map(|(.., task)| task)
-            .collect()
+        tasks.into_iter().rev().take(FETCHES_SEARCHED_MAX).map(|(.., task)| task).collect()
     }
 
     /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
@@ -312,10 +254,7 @@ impl Scheduler {
         // The target must first download the inputs of the other tasks that this search has moved
         // there.
         let extra_bytes = moved.added.get(&target).map_or(0, |(files, bytes)| {
-            let task_files = fetch
-                .inputs
-                .iter()
-                .filter(|file| files.contains(&file.digest));
+            let task_files = fetch.inputs.iter().filter(|file| files.contains(&file.digest));
             bytes.saturating_sub(sum_bytes(task_files.copied()))
         });
         let target_site = target.map_or(&unmeasured_site, |site| self.estimates.site(site));
@@ -345,20 +284,14 @@ impl Scheduler {
     /// Records in `moved` that the download `fetch` moves to the `target` site.
     fn add_move(&self, fetch: &Fetch, target: Option<u32>, moved: &mut MovedDownloads) {
         let removed = moved.removed_bytes.entry(fetch.site).or_default();
-        *removed = removed.saturating_add(
-            self.estimates
-                .site(fetch.site)
-                .unshared_bytes(&fetch.inputs),
-        );
+        *removed =
+            removed.saturating_add(self.estimates.site(fetch.site).unshared_bytes(&fetch.inputs));
         let is_new = |file: &FileRef| {
             target.is_none_or(|site| self.estimates.site(site).unrequested_bytes(&[*file]) > 0)
         };
         let (files, bytes) = moved.added.entry(target).or_default();
-        let added = fetch
-            .inputs
-            .iter()
-            .copied()
-            .filter(|file| is_new(file) && files.insert(file.digest));
+        let added =
+            fetch.inputs.iter().copied().filter(|file| is_new(file) && files.insert(file.digest));
         *bytes = bytes.saturating_add(sum_bytes(added));
     }
 }

@@ -50,10 +50,7 @@ impl Scheduler {
         inputs: &[FileRef],
     ) -> Option<u32> {
         let class = self.classes.get(class);
-        let bytes = inputs
-            .iter()
-            .map(|file| file.bytes)
-            .fold(0, u64::saturating_add);
+        let bytes = inputs.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
         let costs = self.candidates.iter().map(|child_ref| {
             let child = self.children.get(child_ref.number);
             let candidate = Candidate {
@@ -71,8 +68,6 @@ impl Scheduler {
             };
             (policy.cost(&candidate), child_ref.number)
         });
-        costs
-            .min_by(|a, b| a.0.total_cmp(&b.0))
-            .map(|(_, number)| number)
+        costs.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, number)| number)
     }
 }

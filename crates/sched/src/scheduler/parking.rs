@@ -21,10 +21,8 @@ impl Scheduler {
             return;
         }
         let fitting = self.children.iter().find(|child| self.fits(class, child));
-        let fitting = fitting.map(|child| ChildRef {
-            joined: child.join_order,
-            number: child.number,
-        });
+        let fitting =
+            fitting.map(|child| ChildRef { joined: child.join_order, number: child.number });
         self.classes.get_mut(class).fitting_child = fitting;
         if fitting.is_none()
             && let Some(rank) = self.rank(class)
@@ -39,12 +37,8 @@ impl Scheduler {
             return;
         }
         for class in self.order.parked().clone() {
-            if changed
-                .iter()
-                .any(|child| self.fits(class, self.children.get(*child)))
-            {
-                self.order
-                    .unpark(class, self.rank(class), self.classes.get(class).spec.size());
+            if changed.iter().any(|child| self.fits(class, self.children.get(*child))) {
+                self.order.unpark(class, self.rank(class), self.classes.get(class).spec.size());
             }
         }
     }

@@ -64,20 +64,13 @@ impl Scheduler {
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         let changed_children = self.children.take_eligibility_changes();
-        changed_children
-            .iter()
-            .for_each(|child| self.reservations.release(*child));
+        changed_children.iter().for_each(|child| self.reservations.release(*child));
         self.unpark_fitting(&changed_children);
         self.update_supplies();
-        self.order
-            .update_ladders(|class| self.classes.get(class).spec.size());
+        self.order.update_ladders(|class| self.classes.get(class).spec.size());
         self.group_new_tasks(input_lookup);
-        self.classes
-            .projects
-            .charge_up_to(self.now, &self.total_resources);
-        self.classes
-            .submitters
-            .charge_up_to(self.now, &self.total_resources);
+        self.classes.projects.charge_up_to(self.now, &self.total_resources);
+        self.classes.submitters.charge_up_to(self.now, &self.total_resources);
         self.reservations.begin_pass(self.now);
         self.review_slow_sites();
         self.reopen_released();
@@ -94,12 +87,8 @@ impl Scheduler {
         if !self.hand_over(out_len_max, input_lookup, out) {
             progress = PlacementProgress::BudgetSpent;
         }
-        self.classes
-            .projects
-            .record_dominant_shares(&self.total_resources);
-        self.classes
-            .submitters
-            .record_dominant_shares(&self.total_resources);
+        self.classes.projects.record_dominant_shares(&self.total_resources);
+        self.classes.submitters.record_dominant_shares(&self.total_resources);
         progress
     }
 
@@ -125,11 +114,7 @@ impl Scheduler {
         // are blocked.
         let (blocked, classes) = (&self.pass.blocked, &self.classes);
         self.reservations.trim(|class| {
-            if blocked.contains(&class) {
-                classes.get(class).queue.length
-            } else {
-                0
-            }
+            if blocked.contains(&class) { classes.get(class).queue.length } else { 0 }
         });
         PlacementProgress::Complete
     }
@@ -144,11 +129,7 @@ impl Scheduler {
     ) -> PlacementProgress {
         let mut heads = Contenders(self.order.open()).heads(supply);
         let (mut misses, mut step_search) = (self.pass.blocked.len(), None);
-        let awaited = if heads.is_empty() {
-            None
-        } else {
-            self.awaited_master()
-        };
+        let awaited = if heads.is_empty() { None } else { self.awaited_master() };
         while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min() {
             if misses >= BLOCKED_MAX
                 && step_search.is_none()
@@ -187,11 +168,8 @@ impl Scheduler {
                 };
                 search.next.extend(next);
             }
-            let contenders = Contenders(
-                step_search
-                    .as_ref()
-                    .map_or(self.order.open(), |search| &search.next),
-            );
+            let contenders =
+                Contenders(step_search.as_ref().map_or(self.order.open(), |search| &search.next));
             if may_continue {
                 contenders.renew_head(&mut heads, index);
             } else {
@@ -225,10 +203,8 @@ impl Scheduler {
         if std::mem::take(&mut search.is_outdated) {
             search.free_sizes = self.leasable_sizes();
         }
-        let fits = self.should_visit(
-            &self.classes.get(missed.class).spec.size(),
-            &search.free_sizes,
-        );
+        let fits =
+            self.should_visit(&self.classes.get(missed.class).spec.size(), &search.free_sizes);
         // A class is parked if no child could run it, even with all resources free.
         let is_set_aside = self.pass.blocked.contains(&missed.class)
             || self.order.parked().contains(&missed.class);
@@ -239,11 +215,7 @@ impl Scheduler {
     }
 
     fn next_of_step(&self, search: &StepSearch, rank: Rank, from: Bound<Rank>) -> Option<Rank> {
-        self.first_fitting(
-            self.order.open_ladder()?.step_of(&rank)?,
-            &search.free_sizes,
-            from,
-        )
+        self.first_fitting(self.order.open_ladder()?.step_of(&rank)?, &search.free_sizes, from)
     }
 
     fn first_fitting(&self, step: &Step, free: &[Size], from: Bound<Rank>) -> Option<Rank> {
@@ -260,10 +232,7 @@ impl Scheduler {
     /// Returns a head's fair-share sort key. The head with the lowest key is served next.
     fn turn_of(&self, rank: &Rank) -> Turn<u128> {
         Turn {
-            project_usage: self
-                .classes
-                .projects
-                .expected_usage(rank.master, &self.total_resources),
+            project_usage: self.classes.projects.expected_usage(rank.master, &self.total_resources),
             project: rank.master.into(),
             priority: rank.priority,
             person_usage: self
@@ -281,10 +250,7 @@ impl Scheduler {
     /// queued at the moment when its slot becomes free. Without a short wait, a long task of
     /// another master would take the slot.
     fn awaited_master(&mut self) -> Option<(u128, Time)> {
-        let awaited = self
-            .classes
-            .projects
-            .likely_to_submit(&self.total_resources)?;
+        let awaited = self.classes.projects.likely_to_submit(&self.total_resources)?;
         self.may_hold().then_some(awaited)
     }
 
@@ -303,11 +269,7 @@ impl Scheduler {
     /// have changed.
     fn update_supplies(&mut self) {
         self.apply_census();
-        let scarce = self
-            .order
-            .open()
-            .iter()
-            .take_while(|rank| rank.supply == Supply::Scarce);
+        let scarce = self.order.open().iter().take_while(|rank| rank.supply == Supply::Scarce);
         self.census
             .set_waiting(scarce.map(|rank| self.classes.get(rank.class).spec.request.resources));
         self.apply_census();
@@ -341,8 +303,7 @@ impl Scheduler {
 
     /// Whether the tasks of a class run so long that a short wait for another master's task is negligible.
     fn has_long_tasks(&self, class: u32) -> bool {
-        self.typical_run_time(class)
-            .is_none_or(|typical| typical > LONG_RUN)
+        self.typical_run_time(class).is_none_or(|typical| typical > LONG_RUN)
     }
 
     /// Marks a class as waiting for a slot, so that later classes do not take the slots that it

@@ -102,11 +102,8 @@ impl Scheduler {
                 is_limited = true;
                 break;
             }
-            let Some(TaskMatch {
-                task: matched_task,
-                child,
-                kind,
-            }) = self.match_task(class, input_lookup, &mut inputs)
+            let Some(TaskMatch { task: matched_task, child, kind }) =
+                self.match_task(class, input_lookup, &mut inputs)
             else {
                 is_blocked = true;
                 break;
@@ -162,24 +159,16 @@ impl Scheduler {
         // because they are best placed late, when it is known which files the free worker has.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
-            holder
-                .class_leases(class, &spec.request)
-                .begin_probe(task, self.now);
+            holder.class_leases(class, &spec.request).begin_probe(task, self.now);
         }
         if follows_files || self.custom_policy.is_some() {
             // Assume that the child already has the inputs, so that the next task with the same
             // inputs follows this one even before the files arrive.
-            inputs
-                .iter()
-                .for_each(|file| holder.files.insert(*file, holder.kind.files_max()));
+            inputs.iter().for_each(|file| holder.files.insert(*file, holder.kind.files_max()));
         }
-        let placement = Placement {
-            key: self.tasks.get(task).key,
-            child: holder.id,
-        };
+        let placement = Placement { key: self.tasks.get(task).key, child: holder.id };
         if self.tracks_transfers() {
-            self.estimates
-                .begin_fetch(self.now, task, self.children.get(child), inputs);
+            self.estimates.begin_fetch(self.now, task, self.children.get(child), inputs);
         }
         placement
     }
@@ -309,10 +298,8 @@ impl Scheduler {
     ) -> Option<u32> {
         self.candidate_with_least(|sched, number| {
             let child = sched.children.get(number);
-            let download = sched
-                .estimates
-                .site(child.site_number)
-                .download_time(sched.now, inputs, 0);
+            let download =
+                sched.estimates.site(child.site_number).download_time(sched.now, inputs, 0);
             let site_delay = sched.turnaround(class, child.site_number).usual
                 - sched.typical_task(class).run_time;
             (
@@ -407,10 +394,8 @@ impl Scheduler {
         let mut after = None;
         while self.candidates.len() < candidates_max {
             let candidate_set = self.classes.get_mut(class).candidates(kind);
-            let Some(child) = candidate_set
-                .range((after.map_or(Unbounded, Excluded), Unbounded))
-                .next()
-                .copied()
+            let Some(child) =
+                candidate_set.range((after.map_or(Unbounded, Excluded), Unbounded)).next().copied()
             else {
                 return;
             };
@@ -468,23 +453,10 @@ impl Scheduler {
         let child = self.children.get_mut(child);
         // Do not prefetch if a blocked class could run on this child, because the prefetched task
         // would take the slot that the blocked class is waiting for.
-        let mut blocked_classes = self
-            .pass
-            .blocked
-            .iter()
-            .filter(|other| **other != class_number);
+        let mut blocked_classes = self.pass.blocked.iter().filter(|other| **other != class_number);
         !blocked_classes.any(|other| {
-            child
-                .class_leases(*other, &self.classes.get(*other).spec.request)
-                .slots
-                > 0
-        }) && child.may_prefetch(
-            class_number,
-            &class.spec.request,
-            mean,
-            queue_share,
-            is_contended,
-        )
+            child.class_leases(*other, &self.classes.get(*other).spec.request).slots > 0
+        }) && child.may_prefetch(class_number, &class.spec.request, mean, queue_share, is_contended)
     }
 }
 

@@ -111,11 +111,7 @@ impl Health {
     /// Adds a failure. Returns the length of the streak if it is too long to be the tasks' fault.
     fn add_failure(&mut self, category: u32, counts: EndCounts) -> Option<u64> {
         if self.streak.length == 0 || self.streak.category != category {
-            self.streak = FailureStreak {
-                category,
-                length: 0,
-                counts_at_start: counts,
-            };
+            self.streak = FailureStreak { category, length: 0, counts_at_start: counts };
         }
         self.streak.length += 1;
         // Count the failures on other children since the streak began, by subtracting the streak
@@ -130,10 +126,7 @@ impl Health {
 /// Whether a streak of `length` failures is unlikely, given how many other attempts `failed` and
 /// `succeeded`. The streak's probability is the failure rate to the power of `length`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
-    let (failed, succeeded) = (
-        failed.min(SAMPLE_COUNT_MAX),
-        succeeded.min(SAMPLE_COUNT_MAX),
-    );
+    let (failed, succeeded) = (failed.min(SAMPLE_COUNT_MAX), succeeded.min(SAMPLE_COUNT_MAX));
     let mut probability = 1 << PROBABILITY_BITS;
     for _ in 0..length.min(SAMPLE_COUNT_MAX) {
         // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.
@@ -202,8 +195,7 @@ impl Scheduler {
         while let Some((_, number)) = self.quarantined.first().filter(|(until, _)| *until <= now) {
             let number = *number;
             self.quarantined.pop_first();
-            self.children
-                .change(number, |child| child.health.quarantine = None);
+            self.children.change(number, |child| child.health.quarantine = None);
             released.push(self.children.get(number).id);
         }
         released
@@ -270,11 +262,7 @@ impl Scheduler {
         self.quarantined.iter().filter_map(|(_, number)| {
             let child = self.children.get(*number);
             let (until, cause) = child.health.quarantine?;
-            Some(Quarantine {
-                child: child.id,
-                until,
-                cause,
-            })
+            Some(Quarantine { child: child.id, until, cause })
         })
     }
 
@@ -303,8 +291,7 @@ impl Scheduler {
             return false;
         }
         self.forget_quarantine(number);
-        self.children
-            .change(number, |child| child.health = Health::default());
+        self.children.change(number, |child| child.health = Health::default());
         true
     }
 
@@ -340,19 +327,10 @@ mod tests {
         // The arguments are the streak's length, then the failures and successes elsewhere.
         assert!(is_unlikely(5, 0, 40), "no task fails on other children");
         assert!(!is_unlikely(4, 0, 20), "four failures may be a coincidence");
-        assert!(
-            !is_unlikely(15, 100, 100),
-            "half of the tasks fail elsewhere"
-        );
+        assert!(!is_unlikely(15, 100, 100), "half of the tasks fail elsewhere");
         assert!(is_unlikely(30, 100, 100));
-        assert!(
-            !is_unlikely(100, 900, 100),
-            "90 % of the tasks fail elsewhere"
-        );
-        assert!(
-            !is_unlikely(1_000, 1_000, 1),
-            "the tasks fail almost everywhere"
-        );
+        assert!(!is_unlikely(100, 900, 100), "90 % of the tasks fail elsewhere");
+        assert!(!is_unlikely(1_000, 1_000, 1), "the tasks fail almost everywhere");
         assert!(is_unlikely(u64::MAX, 0, u64::MAX));
     }
 }

@@ -126,10 +126,7 @@ impl Scheduler {
     pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
         let target = self.children.get(child);
         let has_known_free_slots = target.kind == ChildKind::Worker
-            || target
-                .report
-                .as_ref()
-                .is_some_and(|report| report.has_shapes);
+            || target.report.as_ref().is_some_and(|report| report.has_shapes);
         let recalled = self.recalled.get(&self.tasks.get(task).key);
         let returned_at = recalled.and_then(|recalled| recalled.returned_at);
         returned_at.is_none_or(|at| has_known_free_slots && at + MOVE_INTERVAL_MIN <= self.now)
@@ -139,20 +136,11 @@ impl Scheduler {
     /// Notes that a task is recalled from `holder` for a slot at `target`.
     pub(super) fn recall_for(&mut self, task: u32, holder: u32, target: u32) -> Placement {
         let (key, target) = (self.tasks.get(task).key, self.children.get(target).id);
-        self.recalled
-            .entry(key)
-            .or_insert(Recalled {
-                target,
-                returned_at: None,
-            })
-            .target = target;
+        self.recalled.entry(key).or_insert(Recalled { target, returned_at: None }).target = target;
         if self.recalled.len() > RECALLED_TASKS_MAX {
             self.recalled.pop_first();
         }
-        Placement {
-            key,
-            child: self.children.get(holder).id,
-        }
+        Placement { key, child: self.children.get(holder).id }
     }
 
     /// Removes a task that `child` has given back after a recall.
@@ -161,16 +149,12 @@ impl Scheduler {
     /// must be busy or slow.
     pub fn take_back(&mut self, key: TaskKey, child: ChildId) -> Option<ChildId> {
         self.remove(key);
-        self.recalled
-            .entry(key)
-            .and_modify(|recalled| recalled.returned_at = Some(self.now));
+        self.recalled.entry(key).and_modify(|recalled| recalled.returned_at = Some(self.now));
         self.is_foreman(child).then_some(child)
     }
 
     pub(super) fn was_returned(&self, key: TaskKey) -> bool {
-        self.recalled
-            .get(&key)
-            .is_some_and(|recalled| recalled.returned_at.is_some())
+        self.recalled.get(&key).is_some_and(|recalled| recalled.returned_at.is_some())
     }
 
     /// Returns the target of a task that was just returned after a recall, if the task would still
@@ -186,10 +170,7 @@ impl Scheduler {
         }
         let reference = self.children.reference(child);
         let mut kinds = [SlotKind::Running, SlotKind::Prefetched].into_iter();
-        Some((
-            child,
-            kinds.find(|kind| self.has_slot(class, reference, *kind))?,
-        ))
+        Some((child, kinds.find(|kind| self.has_slot(class, reference, *kind))?))
     }
 
     /// Returns the tasks of `key`'s class that may be waiting at the same child. All are recalled,
@@ -204,10 +185,7 @@ impl Scheduler {
         let tasks = self.possibly_unstarted_leases(holder).into_iter();
         let same_class =
             (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
-        let to_recall = Vec::from_iter(same_class.map(|task| Placement {
-            key: task.key,
-            child,
-        }));
+        let to_recall = Vec::from_iter(same_class.map(|task| Placement { key: task.key, child }));
         if !to_recall.is_empty() {
             self.stop_prefetching(class);
         }
@@ -228,15 +206,9 @@ impl Scheduler {
             let queue = &self.classes.get(rank.class).queue;
             self.tasks.iter(queue).take(per_class).for_each(&mut add);
         }
-        for child in self
-            .children
-            .iter()
-            .take_while(|_| self.may_have_unstarted())
-        {
+        for child in self.children.iter().take_while(|_| self.may_have_unstarted()) {
             if child.report.is_some() {
-                self.possibly_unstarted_leases(child.number)
-                    .into_iter()
-                    .for_each(&mut add);
+                self.possibly_unstarted_leases(child.number).into_iter().for_each(&mut add);
                 continue;
             }
             let mut remaining_by_class: BTreeMap<u32, u32> = child.prefetched_by_class().collect();

@@ -100,10 +100,7 @@ impl Reservations {
 
     pub fn deadline(&self) -> Option<Deadline> {
         let at = self.review_at.filter(|_| !self.by_worker.is_empty())?;
-        Some(Deadline {
-            at,
-            why: "reserved workers may have time for other tasks",
-        })
+        Some(Deadline { at, why: "reserved workers may have time for other tasks" })
     }
 
     /// Takes a worker whose reservation has ended, or that is due for another try at backfill.
@@ -118,11 +115,8 @@ impl Reservations {
         if was_reserved {
             self.insert(class, opening);
         }
-        let earlier_openings = self
-            .by_class
-            .get(&class)
-            .into_iter()
-            .flat_map(|openings| openings.range(..opening));
+        let earlier_openings =
+            self.by_class.get(&class).into_iter().flat_map(|openings| openings.range(..opening));
         let is_needed =
             self.count(class) < tasks_ahead || earlier_openings.count() < tasks_ahead as usize;
         if is_needed && !was_reserved {
@@ -170,9 +164,7 @@ impl Reservations {
     }
 
     pub fn count(&self, class: u32) -> u32 {
-        self.by_class
-            .get(&class)
-            .map_or(0, |openings| openings.len() as u32)
+        self.by_class.get(&class).map_or(0, |openings| openings.len() as u32)
     }
 }
 
@@ -196,14 +188,9 @@ impl Scheduler {
             let tasks_ahead = self.count_tasks_ahead(blocked, class, position).max(1);
             let (opening, used_at_opening) = self.forecast(blocked, child);
             if self.reserve(blocked, opening, tasks_ahead) {
-                self.reservations
-                    .review_at
-                    .get_or_insert(self.now + REVIEW_INTERVAL);
+                self.reservations.review_at.get_or_insert(self.now + REVIEW_INTERVAL);
                 let request = &self.classes.get(class).spec.request;
-                return self
-                    .children
-                    .get(child)
-                    .has_room_beside(&used_at_opening, request)
+                return self.children.get(child).has_room_beside(&used_at_opening, request)
                     || self
                         .backfill_time(class)
                         .is_some_and(|run_time_max| self.now + run_time_max <= opening.at);
@@ -227,12 +214,7 @@ impl Scheduler {
         {
             return;
         }
-        for child in self
-            .children
-            .numbers()
-            .into_iter()
-            .take(CHILDREN_SEARCHED_MAX)
-        {
+        for child in self.children.numbers().into_iter().take(CHILDREN_SEARCHED_MAX) {
             if self.children.get(child).prefetched_leases() == 0
                 || !self.is_larger_than_others(class, child)
                 || !self.waits_for_room(class, child)
@@ -256,10 +238,7 @@ impl Scheduler {
             for number in self.tasks.iter(&holder.leases) {
                 let task = self.tasks.get(number);
                 if task.class != class && !running.contains(&number) {
-                    self.reservations.to_recall.push(Placement {
-                        key: task.key,
-                        child: holder.id,
-                    });
+                    self.reservations.to_recall.push(Placement { key: task.key, child: holder.id });
                 }
             }
             let (opening, _) = self.forecast(class, child);
@@ -297,10 +276,7 @@ impl Scheduler {
                     && wide_count < slots
                     && self.could_run(class, child)
                 {
-                    self.reservations
-                        .planned_hand_overs
-                        .entry(class)
-                        .or_insert(foreman);
+                    self.reservations.planned_hand_overs.entry(class).or_insert(foreman);
                 }
             }
         }
@@ -312,8 +288,7 @@ impl Scheduler {
     /// `PROBED_GAP_MIN` to measure it. Without this probe, even a long gap might stay unused.
     fn backfill_time(&self, class: u32) -> Option<Span> {
         let may_probe = self.classes.get(class).leased == 0;
-        self.run_time_bound(class)
-            .or(may_probe.then_some(PROBED_GAP_MIN))
+        self.run_time_bound(class).or(may_probe.then_some(PROBED_GAP_MIN))
     }
 
     /// Takes the prefetched tasks that newly reserved workers should return.
@@ -371,25 +346,15 @@ impl Scheduler {
                     == (own.submitter_share, own.supply, own.category)
                 && other.spec.policy.priority >= own.spec.policy.priority
         };
-        let ahead = site
-            .prefetched_by_class()
-            .filter(|(other, _)| is_ahead(*other));
+        let ahead = site.prefetched_by_class().filter(|(other, _)| is_ahead(*other));
         let workers: u64 = site.shapes.iter().map(|(_, count)| u64::from(*count)).sum();
         (ahead.count() as u64) < workers
     }
 
     fn plan_hand_over(&mut self, class: u32, foreman: u32) {
         let request = &self.classes.get(class).spec.request;
-        if self
-            .children
-            .get_mut(foreman)
-            .class_leases(class, request)
-            .has_few_prefetched()
-        {
-            self.reservations
-                .planned_hand_overs
-                .entry(class)
-                .or_insert(foreman);
+        if self.children.get_mut(foreman).class_leases(class, request).has_few_prefetched() {
+            self.reservations.planned_hand_overs.entry(class).or_insert(foreman);
         }
     }
 
@@ -400,8 +365,7 @@ impl Scheduler {
             let (new_opening, _) = self.forecast(class, worker);
             self.reservations.insert(class, new_opening);
         }
-        self.reservations
-            .reserve_if_needed(class, opening, tasks_ahead)
+        self.reservations.reserve_if_needed(class, opening, tasks_ahead)
     }
 
     /// Counts the ready tasks in `class` that rank ahead of `rival`'s task at `position`. Stops
@@ -446,11 +410,7 @@ impl Scheduler {
         let mut ends = Vec::from_iter(running.map(|task| (self.expected_end(task), task)));
         ends.sort_unstable();
         let mut used = child.used().clone();
-        let mut opening = Opening {
-            at: self.now,
-            endings: 0,
-            worker,
-        };
+        let mut opening = Opening { at: self.now, endings: 0, worker };
         for (end, task) in ends {
             used.subtract(&self.classes.get(self.tasks.get(task).class).spec.request);
             (opening.at, opening.endings) = (end, opening.endings + 1);
@@ -487,11 +447,8 @@ impl Scheduler {
     /// `child`.
     fn is_larger_than_others(&self, class: u32, child: u32) -> bool {
         let request = &self.classes.get(class).spec.request;
-        let leased = self
-            .children
-            .get(child)
-            .leased_classes()
-            .map(|(other, _)| self.classes.get(other));
+        let leased =
+            self.children.get(child).leased_classes().map(|(other, _)| self.classes.get(other));
         leased.take(CLASSES_COMPARED_MAX).any(|other| {
             !request.resources.fits(&other.spec.request.resources)
                 || request.gpu_milli() > other.spec.request.gpu_milli()

@@ -91,21 +91,13 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
-        let SchedulingState::Ready {
-            mut position,
-            avoid,
-        } = self.tasks.get(task).state
-        else {
+        let SchedulingState::Ready { mut position, avoid } = self.tasks.get(task).state else {
             return;
         };
         self.reserved.remove(task);
         let goes_last = hint == Some(ReserveHint::Last);
         if goes_last != self.goes_last(task) {
-            position = if goes_last {
-                last_position(key)
-            } else {
-                default_position(key)
-            };
+            position = if goes_last { last_position(key) } else { default_position(key) };
             self.dequeue(task);
             self.file_groups.forget(task);
             self.tasks.get_mut(task).state = SchedulingState::Ready { position, avoid };
@@ -114,12 +106,7 @@ impl Scheduler {
         let step = self.classes.get(self.tasks.get(task).class).step;
         let staged = match hint {
             None => return,
-            Some(ReserveHint::InputsAt(child)) => Some(StagedTask {
-                child,
-                step,
-                position,
-                task,
-            }),
+            Some(ReserveHint::InputsAt(child)) => Some(StagedTask { child, step, position, task }),
             Some(ReserveHint::Anywhere | ReserveHint::Last) => None,
         };
         self.reserved.staged.extend(staged);
@@ -141,14 +128,8 @@ impl Scheduler {
 
     /// Whether a task needs a resource that is limited across the whole project, such as a licence.
     pub fn uses_project_resources(&self, key: TaskKey) -> bool {
-        let uses = |task| {
-            !self
-                .classes
-                .get(self.tasks.get(task).class)
-                .spec
-                .project_resources
-                .is_empty()
-        };
+        let uses =
+            |task| !self.classes.get(self.tasks.get(task).class).spec.project_resources.is_empty();
         !self.project_resources().is_empty() && self.tasks.find(key).is_some_and(uses)
     }
 
@@ -159,11 +140,7 @@ impl Scheduler {
         child: ChildId,
         offer: &ReserveOffer,
     ) -> ReserveSlots {
-        let Some(child) = self
-            .children
-            .find(child)
-            .map(|number| self.children.get(number))
-        else {
+        let Some(child) = self.children.find(child).map(|number| self.children.get(number)) else {
             return ReserveSlots::default();
         };
         let entry = self.classes.get(class.0);
@@ -178,10 +155,7 @@ impl Scheduler {
             return ReserveSlots::default();
         }
         let current_slots = child.class_slots(class.0, request);
-        let fitting = child
-            .shapes
-            .iter()
-            .filter(|(shape, _)| request.resources.fits(shape));
+        let fitting = child.shapes.iter().filter(|(shape, _)| request.resources.fits(shape));
         let workers: u32 = fitting.map(|(_, count)| count).sum();
         let slots_per_worker = (current_slots / workers.max(1)).max(1);
         let pool_slots = offer
@@ -191,10 +165,7 @@ impl Scheduler {
             .fold(0, u64::saturating_add);
         let slots_max = offer.cores_milli_max.unwrap_or(u64::MAX)
             / u64::from(request.resources.cores_milli.max(1));
-        ReserveSlots {
-            workers: current_slots.into(),
-            pools: pool_slots.min(slots_max),
-        }
+        ReserveSlots { workers: current_slots.into(), pools: pool_slots.min(slots_max) }
     }
 
     /// Returns the expected run time of a class at a site: the recent run time across all sites,
@@ -203,20 +174,13 @@ impl Scheduler {
     pub fn reserve_run_time(&self, class: ClassId, child: ChildId) -> Option<Span> {
         let category = self.classes.get(class.0).category;
         let times_everywhere = &self.categories.get(category).run_times;
-        let times_here = self
-            .children
-            .get(self.children.find(child)?)
-            .run_times
-            .get(category);
+        let times_here = self.children.get(self.children.find(child)?).run_times.get(category);
         let means = times_here
             .and_then(|times| times.mean(SPEED_SAMPLES_MIN))
             .zip(times_everywhere.mean(1));
-        let percent = means.map_or(100, |(here, everywhere)| {
-            here.0.saturating_mul(100) / everywhere.0
-        });
-        Some(Span(
-            times_everywhere.recent()?.0.saturating_mul(percent) / 100,
-        ))
+        let percent =
+            means.map_or(100, |(here, everywhere)| here.0.saturating_mul(100) / everywhere.0);
+        Some(Span(times_everywhere.recent()?.0.saturating_mul(percent) / 100))
     }
 
     /// Returns a task from `child`'s own reserve, if that task should be leased next.
@@ -260,37 +224,23 @@ impl Scheduler {
     /// with the same submitter and priority as `first` are counted.
     fn is_within_round(&self, first: u32, position: u64) -> bool {
         let class = self.tasks.get(first).class;
-        let cores_milli = self
-            .classes
-            .get(class)
-            .spec
-            .request
-            .resources
-            .cores_milli
-            .max(1);
+        let cores_milli = self.classes.get(class).spec.request.resources.cores_milli.max(1);
         let tasks_per_round = self.total_resources.to_resources().cores_milli / cores_milli;
         if position - self.tasks.position(first) <= tasks_per_round.into() {
             return true;
         }
         // The difference of the positions is only an upper bound. Count the tasks that really wait
         // before `position`, in this class and in the classes that follow it.
-        let followers = self
-            .rank(class)
-            .into_iter()
-            .flat_map(|rank| self.order.followers(rank));
-        let earlier = followers
-            .take_while(|rank| rank.position < position)
-            .map(|rank| rank.class);
+        let followers = self.rank(class).into_iter().flat_map(|rank| self.order.followers(rank));
+        let earlier = followers.take_while(|rank| rank.position < position).map(|rank| rank.class);
         let remaining =
-            std::iter::once(class)
-                .chain(earlier)
-                .try_fold(tasks_per_round, |remaining, class| {
-                    remaining.checked_sub(self.classes.get(class).queue.count_before(
-                        &self.tasks,
-                        position,
-                        remaining.saturating_add(1),
-                    ))
-                });
+            std::iter::once(class).chain(earlier).try_fold(tasks_per_round, |remaining, class| {
+                remaining.checked_sub(self.classes.get(class).queue.count_before(
+                    &self.tasks,
+                    position,
+                    remaining.saturating_add(1),
+                ))
+            });
         remaining.is_some()
     }
 }
@@ -324,21 +274,13 @@ impl<'a> QueueWalk<'a> {
     pub fn new(sched: &'a Scheduler) -> Self {
         let mut queues: BTreeMap<_, BinaryHeap<_>> = BTreeMap::new();
         for rank in sched.order.all().iter().take(RESERVED_TASKS_MAX) {
-            let turn = SubmitterTurn {
-                priority: rank.priority,
-                core_time: 0,
-                person: rank.person,
-            };
-            queues.entry(turn).or_default().push(Reverse((
-                rank.position,
-                sched.classes.get(rank.class).queue.first,
-            )));
+            let turn = SubmitterTurn { priority: rank.priority, core_time: 0, person: rank.person };
+            queues
+                .entry(turn)
+                .or_default()
+                .push(Reverse((rank.position, sched.classes.get(rank.class).queue.first)));
         }
-        Self {
-            sched,
-            queues,
-            skipped: BTreeSet::new(),
-        }
+        Self { sched, queues, skipped: BTreeSet::new() }
     }
 
     /// Leaves out the remaining tasks of a class.
@@ -363,17 +305,8 @@ impl Iterator for QueueWalk<'_> {
             if next != NO_TASK {
                 heads.push(Reverse((tasks.position(next), next)));
             }
-            let run_time = self
-                .sched
-                .typical_run_time(task.class)
-                .unwrap_or(UNKNOWN_RUN_TIME);
-            let cores_milli = classes
-                .get(task.class)
-                .spec
-                .request
-                .resources
-                .cores_milli
-                .max(1);
+            let run_time = self.sched.typical_run_time(task.class).unwrap_or(UNKNOWN_RUN_TIME);
+            let cores_milli = classes.get(task.class).spec.request.resources.cores_milli.max(1);
             turn.core_time += u128::from(run_time.0) * u128::from(cores_milli);
             self.queues.insert(turn, heads);
             // Skip tasks that have failed on some host, because the master must choose their next

@@ -16,19 +16,8 @@ pub(super) struct ResourceSum {
 
 impl From<&FreeShape> for ResourceSum {
     fn from(shape: &FreeShape) -> ResourceSum {
-        let FreeShape {
-            cores_milli,
-            gpus_milli,
-            memory_bytes,
-            disk_bytes,
-            ..
-        } = *shape;
-        ResourceSum {
-            cores_milli,
-            gpus_milli,
-            memory_bytes,
-            disk_bytes,
-        }
+        let FreeShape { cores_milli, gpus_milli, memory_bytes, disk_bytes, .. } = *shape;
+        ResourceSum { cores_milli, gpus_milli, memory_bytes, disk_bytes }
     }
 }
 
@@ -40,19 +29,8 @@ impl ResourceSum {
     }
 
     pub fn to_free_shape(self, workers: u32) -> FreeShape {
-        let ResourceSum {
-            cores_milli,
-            gpus_milli,
-            memory_bytes,
-            disk_bytes,
-        } = self;
-        FreeShape {
-            cores_milli,
-            gpus_milli,
-            memory_bytes,
-            disk_bytes,
-            workers,
-        }
+        let ResourceSum { cores_milli, gpus_milli, memory_bytes, disk_bytes } = self;
+        FreeShape { cores_milli, gpus_milli, memory_bytes, disk_bytes, workers }
     }
 
     /// Converts the sum to `Resources`, rounding a fractional GPU up.
@@ -101,11 +79,7 @@ impl ResourceSum {
             // Compare the two utilisations by cross-multiplying, to avoid division.
             let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);
             let filled_cores = u128::from(used.cores_milli) * u128::from(amount_of(total));
-            if filled < filled_cores {
-                0
-            } else {
-                amount_of(&self)
-            }
+            if filled < filled_cores { 0 } else { amount_of(&self) }
         };
         ResourceSum {
             memory_bytes: keep(|sum| sum.memory_bytes),

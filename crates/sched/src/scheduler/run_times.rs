@@ -108,10 +108,7 @@ impl Categories {
             estimate: CategoryEstimate::default(),
             ends: EndCounts::default(),
         };
-        let number = self
-            .free_numbers
-            .pop()
-            .unwrap_or(self.categories.len() as u32);
+        let number = self.free_numbers.pop().unwrap_or(self.categories.len() as u32);
         if number as usize == self.categories.len() {
             self.categories.push(None);
         }
@@ -144,15 +141,11 @@ impl Categories {
     }
 
     pub fn get(&self, number: u32) -> &Category {
-        self.categories[number as usize]
-            .as_ref()
-            .expect("a class's category is known")
+        self.categories[number as usize].as_ref().expect("a class's category is known")
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Category {
-        self.categories[number as usize]
-            .as_mut()
-            .expect("a class's category is known")
+        self.categories[number as usize].as_mut().expect("a class's category is known")
     }
 }
 

@@ -50,11 +50,7 @@ impl WorkerCensus {
 
     /// Recomputes `contested_shapes` from the requests of the waiting `Scarce` classes.
     pub fn set_waiting(&mut self, requests: impl Iterator<Item = Resources>) {
-        let needs = requests.map(|request| Resources {
-            cores_milli: 0,
-            disk_bytes: 0,
-            ..request
-        });
+        let needs = requests.map(|request| Resources { cores_milli: 0, disk_bytes: 0, ..request });
         let mut contested = BTreeSet::new();
         for need in needs.take(REQUESTS_MAX).filter(|need| self.is_scarce(need)) {
             contested.extend(self.workers.keys().filter(|shape| need.fits(shape)));
@@ -66,10 +62,7 @@ impl WorkerCensus {
     /// Returns `Scarce` if a request needs scarce GPUs or memory, or if it fits only on workers in
     /// `contested_shapes` (the special case in the module documentation).
     pub fn supply_for(&self, request: &Resources) -> Supply {
-        let request = Resources {
-            disk_bytes: 0,
-            ..*request
-        };
+        let request = Resources { disk_bytes: 0, ..*request };
         let mut fitting = self.workers.keys().filter(|shape| request.fits(shape));
         let is_contested = |shape| self.contested_shapes.contains(shape);
         if self.is_scarce(&request)
@@ -92,9 +85,7 @@ impl WorkerCensus {
                 .workers
                 .iter()
                 .filter(|(shape, _)| shape.gpus >= gpus && shape.memory_bytes >= memory_bytes);
-            suitable
-                .map(|(shape, count)| u128::from(shape.cores_milli) * u128::from(*count))
-                .sum()
+            suitable.map(|(shape, count)| u128::from(shape.cores_milli) * u128::from(*count)).sum()
         };
         // `cores_with(0, 0)` counts all cores. The ranges start at 1, so a resource that no worker
         // has is not scarce.
@@ -105,10 +96,7 @@ impl WorkerCensus {
 
     fn change(&mut self, shapes: &[(Resources, u32)], apply: fn(u64, u64) -> u64) {
         for (shape, count) in shapes {
-            let shape = Resources {
-                disk_bytes: 0,
-                ..*shape
-            };
+            let shape = Resources { disk_bytes: 0, ..*shape };
             let workers = self.workers.entry(shape).or_default();
             *workers = apply(*workers, u64::from(*count));
             if *workers == 0 {

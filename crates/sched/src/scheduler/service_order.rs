@@ -48,27 +48,17 @@ pub(super) struct Rank {
 impl Rank {
     /// Returns the greatest rank that has the same project, priority and person.
     fn end_of_person(self) -> Rank {
-        Rank {
-            position: u64::MAX,
-            class: u32::MAX,
-            ..self
-        }
+        Rank { position: u64::MAX, class: u32::MAX, ..self }
     }
 
     /// Returns the greatest rank that has the same project and priority.
     fn end_of_priority(self) -> Rank {
-        Rank {
-            person: u32::MAX,
-            ..self.end_of_person()
-        }
+        Rank { person: u32::MAX, ..self.end_of_person() }
     }
 
     /// Returns the greatest rank that has the same project.
     fn end_of_project(self) -> Rank {
-        Rank {
-            priority: Reverse(i32::MIN),
-            ..self.end_of_priority()
-        }
+        Rank { priority: Reverse(i32::MIN), ..self.end_of_priority() }
     }
 }
 
@@ -167,9 +157,7 @@ impl ServiceOrder {
 
     /// Returns the steps of both ladders, if the ladders are built.
     pub fn steps(&self) -> Option<impl Iterator<Item = &Step>> {
-        self.ladders
-            .as_ref()
-            .map(|ladders| ladders.open.steps().chain(ladders.parked.steps()))
+        self.ladders.as_ref().map(|ladders| ladders.open.steps().chain(ladders.parked.steps()))
     }
 
     /// Parks a class, so that passes skip it.
@@ -189,18 +177,12 @@ impl ServiceOrder {
     /// Returns the classes of the same person and priority that follow `rank` and are not parked.
     pub fn followers(&self, rank: Rank) -> impl Iterator<Item = &Rank> {
         let end = rank.end_of_person();
-        self.open
-            .range((Excluded(rank), Unbounded))
-            .take_while(move |next| **next <= end)
+        self.open.range((Excluded(rank), Unbounded)).take_while(move |next| **next <= end)
     }
 
     fn ladder_of(&mut self, class: u32) -> Option<&mut Ladder> {
         let ladders = self.ladders.as_mut()?;
-        Some(if self.parked.contains(&class) {
-            &mut ladders.parked
-        } else {
-            &mut ladders.open
-        })
+        Some(if self.parked.contains(&class) { &mut ladders.parked } else { &mut ladders.open })
     }
 }
 
@@ -231,10 +213,7 @@ impl Contenders<'_> {
 
     fn advance(&self, heads: &mut Heads, index: usize, from: Bound<Rank>) {
         let rank = heads[index];
-        if let Some(next) = self
-            .first_from(from)
-            .filter(|next| *next <= rank.end_of_person())
-        {
+        if let Some(next) = self.first_from(from).filter(|next| *next <= rank.end_of_person()) {
             heads[index] = next;
             return;
         }

@@ -177,14 +177,9 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
         let share = self.by_key.get(key).map(|number| self.get(*number));
         let (used, ended) = share.map_or((0, Time(0)), |share| {
-            (
-                share.used_everywhere().cores_milli,
-                share.last_task_ended_at,
-            )
+            (share.used_everywhere().cores_milli, share.last_task_ended_at)
         });
-        let scaled = used
-            .saturating_add(added_milli)
-            .saturating_mul(DEFAULT_WEIGHT.into());
+        let scaled = used.saturating_add(added_milli).saturating_mul(DEFAULT_WEIGHT.into());
         (scaled / u64::from(self.weight(key)), ended)
     }
 
@@ -192,10 +187,7 @@ impl<K: Ord + Clone> Shares<K> {
     /// tasks has just finished. If there are several, picks the one with the lowest usage. Returns
     /// that usage, and the time until which to wait for the new task.
     pub fn likely_to_submit(&self, total: &ResourceSum) -> Option<(u128, Time)> {
-        let holders = self
-            .by_key
-            .values()
-            .map(|number| (*number, self.get(*number)));
+        let holders = self.by_key.values().map(|number| (*number, self.get(*number)));
         holders
             .filter(|(_, share)| {
                 share.ready_classes == 0
@@ -203,10 +195,7 @@ impl<K: Ord + Clone> Shares<K> {
                     && share.last_task_ended_at + REPLY_WAIT > self.charged_until
             })
             .map(|(number, share)| {
-                (
-                    self.expected_usage(number, total),
-                    share.last_task_ended_at + REPLY_WAIT,
-                )
+                (self.expected_usage(number, total), share.last_task_ended_at + REPLY_WAIT)
             })
             .min()
     }
@@ -226,9 +215,8 @@ impl<K: Ord + Clone> Shares<K> {
         for share in self.holders.iter_mut().flatten() {
             used.add_sum(&share.used);
             share.accumulated_usage += share.charge(share.current_share, span);
-            self.longest_run_time = self
-                .longest_run_time
-                .max(share.run_times.recent().unwrap_or_default());
+            self.longest_run_time =
+                self.longest_run_time.max(share.run_times.recent().unwrap_or_default());
         }
         let groups = std::mem::take(&mut self.groups);
         for members in groups.values() {
@@ -270,23 +258,13 @@ impl<K: Ord + Clone> Shares<K> {
     /// holders. In addition, credit is limited to `CREDIT_UNITS_MAX` units for a holder with ready
     /// tasks, and to one unit otherwise. A unit is the use of all workers for `longest_run_time`.
     fn limit_credit(&mut self, now: Time, members: &[u32]) {
-        let active = || {
-            members
-                .iter()
-                .map(|number| self.get(*number))
-                .filter(|share| share.is_active)
-        };
+        let active =
+            || members.iter().map(|number| self.get(*number)).filter(|share| share.is_active);
         let leader = active().max_by_key(|share| share.accumulated_usage);
         let (max_usage, credit_unit) = leader.map_or((0, 0), |share| {
-            (
-                share.accumulated_usage,
-                share.charge(WHOLE, self.longest_run_time),
-            )
+            (share.accumulated_usage, share.charge(WHOLE, self.longest_run_time))
         });
-        let min_usage = active()
-            .map(|share| share.accumulated_usage)
-            .min()
-            .unwrap_or(0);
+        let min_usage = active().map(|share| share.accumulated_usage).min().unwrap_or(0);
         for number in members {
             let share = self.get_mut(*number);
             let has_tasks = share.ready_classes > 0 || share.used != ResourceSum::default();
@@ -334,9 +312,8 @@ impl<K: Ord + Clone> Shares<K> {
         request: &Request,
         total: &ResourceSum,
     ) -> u32 {
-        let lead = self
-            .expected_usage(rival, total)
-            .saturating_sub(self.expected_usage(number, total));
+        let lead =
+            self.expected_usage(rival, total).saturating_sub(self.expected_usage(number, total));
         let share = self.get(number);
         let charge_per_task = share.charge(
             share.dominant_share_of(ResourceSum::of(request), total),
@@ -348,20 +325,14 @@ impl<K: Ord + Clone> Shares<K> {
     /// Returns the actual and the fair share in percent for each active holder. Returns
     /// nothing unless several holders are active.
     pub fn share_percentages(&self, total: &ResourceSum) -> Vec<SharePercentages<K>> {
-        let holders = self
-            .by_key
-            .iter()
-            .map(|(key, number)| (key, self.get(*number)));
+        let holders = self.by_key.iter().map(|(key, number)| (key, self.get(*number)));
         let active = Vec::from_iter(holders.filter(|(_, share)| share.is_active));
         if active.len() < 2 {
             return Vec::new();
         }
         let share_of = |share: &Share| share.dominant_share_of(share.used_everywhere(), total);
         let used: u64 = active.iter().map(|(_, share)| share_of(share)).sum();
-        let weights: u64 = active
-            .iter()
-            .map(|(_, share)| u64::from(share.weight))
-            .sum();
+        let weights: u64 = active.iter().map(|(_, share)| u64::from(share.weight)).sum();
         let percentages = |(key, share): (&K, &Share)| SharePercentages {
             holder: key.clone(),
             used_percent: 100 * share_of(share) / used.max(1),
@@ -371,15 +342,11 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     pub fn get_mut(&mut self, number: u32) -> &mut Share {
-        self.holders[number as usize]
-            .as_mut()
-            .expect("a holder is used only while it has classes")
+        self.holders[number as usize].as_mut().expect("a holder is used only while it has classes")
     }
 
     fn get(&self, number: u32) -> &Share {
-        self.holders[number as usize]
-            .as_ref()
-            .expect("a holder is used only while it has classes")
+        self.holders[number as usize].as_ref().expect("a holder is used only while it has classes")
     }
 
     fn weight(&self, key: &K) -> u32 {
@@ -394,10 +361,7 @@ impl Scheduler {
     /// The list is empty if fewer than two submitters have tasks at that foreman.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.submitters;
-        let child = self
-            .children
-            .find(child)
-            .map(|number| self.children.get(number));
+        let child = self.children.find(child).map(|number| self.children.get(number));
         let Some(child) =
             child.filter(|child| child.kind == ChildKind::Foreman && people.is_contended())
         else {
@@ -416,9 +380,8 @@ impl Scheduler {
             }
         }
         let has_several_people = usage.len() > 1;
-        let listed = usage
-            .into_iter()
-            .filter(|(_, used)| has_several_people && used.cores_milli > 0);
+        let listed =
+            usage.into_iter().filter(|(_, used)| has_several_people && used.cores_milli > 0);
         listed
             .take(SHARING_PEOPLE_MAX)
             .map(|(name, used)| (name.clone(), used.to_resources()))
@@ -434,16 +397,9 @@ impl Scheduler {
         let share = self.classes.submitters.get(person);
         let mut usage = share.used_everywhere();
         usage.add_sum(&share.prefetched);
-        let others = self
-            .backlogged_foremen
-            .iter()
-            .filter(|other| **other != site);
+        let others = self.backlogged_foremen.iter().filter(|other| **other != site);
         let waiting = others.filter_map(|other| {
-            let report = self
-                .children
-                .get(self.children.find(*other)?)
-                .report
-                .as_ref()?;
+            let report = self.children.get(self.children.find(*other)?).report.as_ref()?;
             report.waiting_by_person.get(&person)
         });
         waiting.for_each(|(_, sum)| usage.subtract_sum(sum));
@@ -457,9 +413,8 @@ impl Scheduler {
             return;
         }
         people.elsewhere.retain(|(owner, _), _| *owner != master);
-        let usage = usage
-            .into_iter()
-            .map(|(name, used)| ((master, name), ResourceSum::of(&used.into())));
+        let usage =
+            usage.into_iter().map(|(name, used)| ((master, name), ResourceSum::of(&used.into())));
         people.elsewhere.extend(usage);
         for (key, number) in &people.by_key {
             if let Some(share) = &mut people.holders[*number as usize] {

@@ -61,10 +61,7 @@ impl SlowSites {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        self.review_at.map(|at| Deadline {
-            at,
-            why: "a slow site may now be fast enough",
-        })
+        self.review_at.map(|at| Deadline { at, why: "a slow site may now be fast enough" })
     }
 
     pub fn is_held(&self, child: ChildId) -> bool {
@@ -105,10 +102,7 @@ impl Scheduler {
         {
             return false;
         }
-        let (id, site) = (
-            self.children.get(child).id,
-            self.children.get(child).site_number,
-        );
+        let (id, site) = (self.children.get(child).id, self.children.get(child).site_number);
         let (typical_task, site_estimate) = (self.typical_task(class), self.estimates.site(site));
         // A site can only be slow because of its CPUs or its file transfers.
         if !self.has_slow_cpus(class, site)
@@ -121,9 +115,7 @@ impl Scheduler {
         // site until the upload ends, because a task cannot be moved once it has started.
         let is_link_unmeasured = typical_task.output_bytes >= LARGE_RESULT_BYTES_MIN
             && site_estimate.upload.pending_bytes > 0
-            && !site_estimate
-                .upload
-                .is_measured_for(typical_task.output_bytes);
+            && !site_estimate.upload.is_measured_for(typical_task.output_bytes);
         let turnaround = self.turnaround_with_inputs(class, site);
         // "Slower" means more than 50 % longer, plus a margin for noise.
         let is_slower_than = |other: Span| turnaround.usual > other + Span(other.0 / 2) + MARGIN;
@@ -136,21 +128,15 @@ impl Scheduler {
             return false;
         };
         let slow = &mut self.slow_sites;
-        let held_since = slow
-            .held
-            .get(&id)
-            .or(slow.held_before.get(&id))
-            .copied()
-            .unwrap_or(self.now);
+        let held_since =
+            slow.held.get(&id).or(slow.held_before.get(&id)).copied().unwrap_or(self.now);
         // Do not wait forever for other sites that have stalled. `stalled_for` is the time without
         // activity there, minus one normal turnaround. It is added to their estimate below, so
         // during a long stall the slow site eventually becomes the better choice.
         let stalled_for = self.now.since(held_since.max(others.active_at)) - others.fastest;
         // Use a pessimistic estimate for this site, because a late result costs much more than an
         // idle slot.
-        let worst_case = turnaround
-            .long
-            .max(turnaround.usual + Span(turnaround.usual.0 / 4));
+        let worst_case = turnaround.long.max(turnaround.usual + Span(turnaround.usual.0 / 4));
         let is_held = is_link_unmeasured
             || is_slower_than(others.fastest) && worst_case > others.finish_in + stalled_for;
         if is_held {
@@ -173,11 +159,7 @@ impl Scheduler {
     fn ignores_speed(&self, class: u32, child: u32) -> bool {
         let class = self.classes.get(class);
         let policy = &class.spec.policy;
-        let first = self
-            .tasks
-            .iter(&class.queue)
-            .next()
-            .map(|task| self.tasks.get(task).key);
+        let first = self.tasks.iter(&class.queue).next().map(|task| self.tasks.get(task).key);
         self.custom_policy.is_some()
             || policy.algorithm == Algorithm::PreferredHosts
                 && self.children.get(child).preference(&policy.preferred) < usize::MAX
@@ -198,10 +180,8 @@ impl Scheduler {
         let (mut queued, mut free, mut tasks_per_year) = (category.estimate.queued, 0, 0_u64);
         let (mut best_turnaround, mut active_at) = (None, Time(0));
         for (site, slots) in self.slots_by_site(class, own_site) {
-            let (work, turnaround) = (
-                self.work_at(class, site),
-                self.turnaround_with_inputs(class, site),
-            );
+            let (work, turnaround) =
+                (self.work_at(class, site), self.turnaround_with_inputs(class, site));
             // The slots that this category can count on: the slots it occupies, plus the free
             // slots.
             let usable = (u64::from(work.leased).saturating_sub(slots.waiting) + slots.free)
@@ -211,10 +191,8 @@ impl Scheduler {
                 free += slots.free;
                 let interval = self.result_interval(class, site, usable);
                 tasks_per_year = tasks_per_year.saturating_add(YEAR.0 / interval.0.max(1));
-                best_turnaround = best_turnaround
-                    .into_iter()
-                    .chain([(turnaround.usual, turnaround.long)])
-                    .min();
+                best_turnaround =
+                    best_turnaround.into_iter().chain([(turnaround.usual, turnaround.long)]).min();
                 active_at = active_at.max(work.active_at);
             }
         }

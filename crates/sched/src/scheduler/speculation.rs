@@ -34,10 +34,7 @@ impl Scheduler {
             // Stop watching the original for slowness, because another copy would hardly be faster.
             self.unwatch(task);
         }
-        let state = SchedulingState::Leased {
-            child: child_number,
-            since: self.now,
-        };
+        let state = SchedulingState::Leased { child: child_number, since: self.now };
         let copy = self.tasks.insert(copy_key(key), class, state);
         self.begin_lease(copy, child_number);
         self.speculated_tasks.insert(key);
@@ -48,14 +45,9 @@ impl Scheduler {
     /// Starts a speculative copy after the master has permitted it, if the task is still running
     /// and has no copy.
     pub fn speculate(&mut self, key: TaskKey) -> Option<Placement> {
-        let task = self
-            .tasks
-            .find(key)
-            .filter(|_| !self.speculated_tasks.contains(&key))?;
+        let task = self.tasks.find(key).filter(|_| !self.speculated_tasks.contains(&key))?;
         let is_running = matches!(self.tasks.get(task).state, SchedulingState::Running { .. });
-        is_running
-            .then(|| self.start_speculative_copy(task))
-            .flatten()
+        is_running.then(|| self.start_speculative_copy(task)).flatten()
     }
 
     /// Notes that the speculative copy of a task has started.

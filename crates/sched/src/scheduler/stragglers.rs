@@ -82,9 +82,7 @@ impl Scheduler {
         {
             if self.classes.get(class).spec.needs_permits {
                 if self.count_other_free_children(straggler.task, 1) > 0 {
-                    stragglers
-                        .permit_requests
-                        .push(self.tasks.get(straggler.task).key);
+                    stragglers.permit_requests.push(self.tasks.get(straggler.task).key);
                 }
                 self.extend_limit(class, &straggler);
                 continue;
@@ -144,14 +142,14 @@ impl Scheduler {
 
     /// Returns the earliest deadline among all of the scheduler's timers.
     pub fn deadline(&self) -> Option<Deadline> {
-        let quarantine = self.quarantined.first().map(|(until, _)| Deadline {
-            at: *until,
-            why: "a child's quarantine ends",
-        });
-        let held = self.pass.held_until.map(|at| Deadline {
-            at,
-            why: "another master gets the free slots",
-        });
+        let quarantine = self
+            .quarantined
+            .first()
+            .map(|(until, _)| Deadline { at: *until, why: "a child's quarantine ends" });
+        let held = self
+            .pass
+            .held_until
+            .map(|at| Deadline { at, why: "another master gets the free slots" });
         self.straggler_deadline()
             .into_iter()
             .chain(held)
@@ -168,15 +166,10 @@ impl Scheduler {
     }
 
     fn straggler_deadline(&self) -> Option<Deadline> {
-        let next_stragglers = self
-            .watched_classes
-            .iter()
-            .filter_map(|class| self.next_straggler(*class));
+        let next_stragglers =
+            self.watched_classes.iter().filter_map(|class| self.next_straggler(*class));
         let at = next_stragglers.map(|straggler| straggler.due).min()?;
-        Some(Deadline {
-            at,
-            why: "a running attempt may have become a straggler",
-        })
+        Some(Deadline { at, why: "a running attempt may have become a straggler" })
     }
 
     /// Marks a leased task as running, and starts watching it if its class has a straggler limit.

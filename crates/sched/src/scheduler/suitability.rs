@@ -31,8 +31,7 @@ impl Scheduler {
             inputs.clear();
             input_lookup.for_each_input(entry.key, &mut |file| inputs.push(file));
             let priority = std::cmp::Reverse(class.spec.policy.priority);
-            self.file_groups
-                .add(task, position, class.submitter_share, priority, &inputs);
+            self.file_groups.add(task, position, class.submitter_share, priority, &inputs);
         }
     }
 
@@ -124,10 +123,7 @@ impl Scheduler {
     /// Returns a class's run time on `child` relative to its overall run time, in thousandths.
     /// Returns 1000 if either is unknown.
     fn relative_run_time(&self, class: u32, child: u32) -> u64 {
-        match self
-            .run_time_at(class, child)
-            .zip(self.typical_run_time(class))
-        {
+        match self.run_time_at(class, child).zip(self.typical_run_time(class)) {
             Some((on_child, everywhere)) => on_child.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
         }
@@ -140,10 +136,7 @@ impl Scheduler {
             return false;
         };
         let entry = self.children.get(child);
-        let child_ref = ChildRef {
-            joined: entry.join_order,
-            number: child,
-        };
+        let child_ref = ChildRef { joined: entry.join_order, number: child };
         // A task avoids a child only until the child withdraws and renews its offer of resources,
         // which changes `offer_period_id`.
         avoid != Some(entry.offer_period_id)

@@ -21,10 +21,7 @@ pub(super) struct TaskQueue {
 }
 
 impl TaskQueue {
-    pub const EMPTY: TaskQueue = TaskQueue {
-        list: TaskList::EMPTY,
-        sample: BTreeSet::new(),
-    };
+    pub const EMPTY: TaskQueue = TaskQueue { list: TaskList::EMPTY, sample: BTreeSet::new() };
 
     /// Inserts a ready task, which must not be in any list. Costs O(1) at the end, and O(log n)
     /// elsewhere.
@@ -60,11 +57,7 @@ impl TaskQueue {
         if self.length == 0 || is_earlier(&self.last) {
             return self.length.min(limit);
         }
-        tasks
-            .iter(self)
-            .take(limit as usize)
-            .take_while(is_earlier)
-            .count() as u32
+        tasks.iter(self).take(limit as usize).take_while(is_earlier).count() as u32
     }
 }
 

@@ -78,11 +78,7 @@ pub(super) struct TaskList {
 }
 
 impl TaskList {
-    pub const EMPTY: TaskList = TaskList {
-        first: NO_TASK,
-        last: NO_TASK,
-        length: 0,
-    };
+    pub const EMPTY: TaskList = TaskList { first: NO_TASK, last: NO_TASK, length: 0 };
 }
 
 /// Every task, by number and by key.
@@ -98,12 +94,7 @@ pub(super) struct TaskTable {
 
 impl TaskTable {
     pub fn new() -> Self {
-        Self {
-            tasks: Vec::new(),
-            first_free: NO_TASK,
-            len: 0,
-            buckets: vec![NO_TASK; BUCKETS_MIN],
-        }
+        Self { tasks: Vec::new(), first_free: NO_TASK, len: 0, buckets: vec![NO_TASK; BUCKETS_MIN] }
     }
 
     pub fn get(&self, task: u32) -> &Task {
@@ -131,13 +122,7 @@ impl TaskTable {
         if (self.len + 1) * 4 > self.buckets.len() * 3 {
             self.rehash(self.buckets.len() * 2);
         }
-        let task = Task {
-            key,
-            state,
-            class,
-            previous: NO_TASK,
-            next: NO_TASK,
-        };
+        let task = Task { key, state, class, previous: NO_TASK, next: NO_TASK };
         let number = if self.first_free == NO_TASK {
             self.tasks.push(task);
             (self.tasks.len() - 1) as u32
@@ -229,9 +214,7 @@ impl TaskTable {
     /// The tasks of a list, in order.
     pub fn iter(&self, list: &TaskList) -> impl Iterator<Item = u32> {
         let to_option = |task: u32| (task != NO_TASK).then_some(task);
-        std::iter::successors(to_option(list.first), move |task| {
-            to_option(self.get(*task).next)
-        })
+        std::iter::successors(to_option(list.first), move |task| to_option(self.get(*task).next))
     }
 
     pub fn len(&self) -> usize {

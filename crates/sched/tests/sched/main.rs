@@ -1,9 +1,6 @@
 //! Scripted and randomized tests of the scheduler.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a script that cannot be read fails its test"
-)]
+#![allow(clippy::unwrap_used, reason = "a script that cannot be read fails its test")]
 
 mod property;
 mod script;

@@ -111,13 +111,8 @@ impl World {
             let preferred = vec!["h2".to_owned(), "h1".to_owned()];
             let fast_abort_percent = (n % 2 == 0).then_some(150);
             let priority = world.random_below(3) as i32;
-            let policy = Policy {
-                priority,
-                algorithm,
-                preferred,
-                fast_abort_percent,
-                ..Policy::default()
-            };
+            let policy =
+                Policy { priority, algorithm, preferred, fast_abort_percent, ..Policy::default() };
             let category = format!("c{}", n % 3);
             world.classes.push((
                 world.sched.acquire_class(ClassSpec {
@@ -180,13 +175,8 @@ impl World {
 
     fn join(&mut self) {
         let child = ChildId(self.random_below(8) as u32);
-        let kind = if child.0 % 4 == 3 {
-            ChildKind::Foreman
-        } else {
-            ChildKind::Worker
-        };
-        self.sched
-            .add_child(child, kind, "site", &format!("h{}", child.0));
+        let kind = if child.0 % 4 == 3 { ChildKind::Foreman } else { ChildKind::Worker };
+        self.sched.add_child(child, kind, "site", &format!("h{}", child.0));
         self.shapes.entry(child).or_default();
     }
 
@@ -207,11 +197,7 @@ impl World {
         for _ in 0..shape_count {
             let mut shape = Resources::cores(1 + self.random_below(8) as u32);
             shape.memory_bytes = self.random_below(6);
-            let count = if shape_count == 1 {
-                1
-            } else {
-                self.random_below(4) as u32
-            };
+            let count = if shape_count == 1 { 1 } else { self.random_below(4) as u32 };
             shapes.push((shape, count));
         }
         self.sched.set_offer(child, &shapes);
@@ -222,11 +208,7 @@ impl World {
         let Some(child) = self.random_child() else {
             return;
         };
-        if self.random_below(3) == 0 {
-            self.sched.pause(child)
-        } else {
-            self.sched.resume(child)
-        }
+        if self.random_below(3) == 0 { self.sched.pause(child) } else { self.sched.resume(child) }
     }
 
     fn leave(&mut self) {
@@ -241,10 +223,7 @@ impl World {
             .filter(|(_, (_, holder))| *holder == child)
             .map(|(key, _)| *key)
             .collect();
-        assert_eq!(
-            held, expected,
-            "removing a child returns exactly its leased tasks"
-        );
+        assert_eq!(held, expected, "removing a child returns exactly its leased tasks");
         for key in held {
             if !self.continue_with_copy(key) {
                 self.requeue(key, Some(child));
@@ -268,10 +247,7 @@ impl World {
 
     fn new_key(&mut self) -> TaskKey {
         self.tasks_created += 1;
-        TaskKey {
-            master: MasterId(self.tasks_created % 3),
-            task: TaskId(self.tasks_created),
-        }
+        TaskKey { master: MasterId(self.tasks_created % 3), task: TaskId(self.tasks_created) }
     }
 
     /// Tells the scheduler that a random child already holds a task, either a queued or a new one.
@@ -369,10 +345,7 @@ impl World {
         let progress = self.sched.place(budget, &OneFileEach, &mut out);
         assert!(out.len() <= budget, "placements stay within the budget");
         for placed in out {
-            let class = self
-                .ready
-                .remove(&placed.key)
-                .expect("a placed task was queued");
+            let class = self.ready.remove(&placed.key).expect("a placed task was queued");
             let (_, request) = self.classes[class];
             let fits = self.shapes[&placed.child]
                 .iter()
@@ -393,43 +366,31 @@ impl World {
                 continue;
             }
             let held = self.leased.values().filter(|(_, holder)| holder == child);
-            let used = held.fold(Resources::default(), |sum, (class, _)| {
-                sum.plus(&self.classes[*class].1)
-            });
+            let used = held
+                .fold(Resources::default(), |sum, (class, _)| sum.plus(&self.classes[*class].1));
             let times = |shape: &Resources, count| {
                 (0..count).fold(Resources::default(), |sum, _| sum.plus(shape))
             };
-            let total = shapes.iter().fold(Resources::default(), |sum, (shape, n)| {
-                sum.plus(&times(shape, *n))
-            });
-            assert!(
-                used.fits(&total),
-                "{child:?} of {shapes:?} is asked to run {used}"
-            );
+            let total = shapes
+                .iter()
+                .fold(Resources::default(), |sum, (shape, n)| sum.plus(&times(shape, *n)));
+            assert!(used.fits(&total), "{child:?} of {shapes:?} is asked to run {used}");
         }
     }
 
     /// Adds one large worker and completes all remaining tasks, each exactly once.
     fn finish(mut self) {
         let child = ChildId(99);
-        self.sched
-            .add_child(child, ChildKind::Worker, "site", "great");
-        let large_shape = Resources {
-            cores_milli: 64_000,
-            gpus: 0,
-            memory_bytes: 1_000,
-            disk_bytes: 0,
-        };
+        self.sched.add_child(child, ChildKind::Worker, "site", "great");
+        let large_shape =
+            Resources { cores_milli: 64_000, gpus: 0, memory_bytes: 1_000, disk_bytes: 0 };
         self.sched.set_offer(child, &[(large_shape, 1)]);
         self.shapes.insert(child, vec![(large_shape, 1)]);
         let mut ended = BTreeSet::new();
         while !self.ready.is_empty() || !self.leased.is_empty() {
             let before = self.leased.len();
             while self.place() == PlacementProgress::BudgetSpent {}
-            assert!(
-                before + self.leased.len() > 0,
-                "tasks are queued, but none was placed"
-            );
+            assert!(before + self.leased.len() > 0, "tasks are queued, but none was placed");
             for key in std::mem::take(&mut self.leased).into_keys() {
                 self.sched.complete(key, Span::millis(1));
                 assert!(ended.insert(key), "a task ends once");

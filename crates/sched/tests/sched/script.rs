@@ -65,10 +65,8 @@ use muster_sched::{
 #[test]
 fn every_script_gives_the_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let mut scripts: Vec<_> = fs::read_dir(folder)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut scripts: Vec<_> =
+        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     scripts.retain(|path| path.extension().is_some_and(|kind| kind == "txt"));
     scripts.sort();
     assert!(scripts.len() >= 15, "the scripts are found");
@@ -124,11 +122,7 @@ struct Inputs(BTreeMap<TaskKey, Vec<FileRef>>);
 
 impl TaskInputs for Inputs {
     fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef)) {
-        self.0
-            .get(&key)
-            .into_iter()
-            .flatten()
-            .for_each(|file| visit(*file));
+        self.0.get(&key).into_iter().flatten().for_each(|file| visit(*file));
     }
 }
 
@@ -149,17 +143,14 @@ impl World {
         let (verb, args) = (args.next().unwrap(), args.collect::<Vec<_>>());
         match verb {
             "child" => self.join(&args),
-            "offer" => self
-                .sched
-                .set_offer(self.child(args[0]), &shapes(&args[1..])),
+            "offer" => self.sched.set_offer(self.child(args[0]), &shapes(&args[1..])),
             "pause" => self.sched.pause(self.child(args[0])),
             "resume" => self.sched.resume(self.child(args[0])),
             "task" => self.submit(args[0], &args[1..]),
             "retry" => self.retry(&args),
             "adopt" => {
                 let class = self.class_of(args[0]);
-                self.sched
-                    .adopt(self.key(args[0]), class, self.child(args[1]));
+                self.sched.adopt(self.key(args[0]), class, self.child(args[1]));
             }
             "started" => {
                 self.for_each_task(&args, |world, key| world.sched.mark_started(world.now, key))
@@ -175,8 +166,7 @@ impl World {
             }
             "weight" => {
                 let [owner, weight] = [args[0], args[1]].map(|arg| arg.parse().unwrap());
-                self.sched
-                    .set_weight(MasterId(owner), 1_000 * weight as u32);
+                self.sched.set_weight(MasterId(owner), 1_000 * weight as u32);
             }
             _ => return self.run_query(verb, &args),
         }
@@ -191,9 +181,8 @@ impl World {
                 let budget = args.first().map_or(100_000, |arg| arg.parse().unwrap());
                 let placed = self.sched.place(budget, &self.inputs, &mut out);
                 let more = (placed == PlacementProgress::BudgetSpent).then(|| "more".to_owned());
-                let lines = out
-                    .iter()
-                    .map(|placed| self.format_placement(placed.key, placed.child));
+                let lines =
+                    out.iter().map(|placed| self.format_placement(placed.key, placed.child));
                 lines.chain(more).collect()
             }
             "stragglers" => {
@@ -225,10 +214,7 @@ impl World {
             }
             "forget" => {
                 let child = self.sched.forget(self.key(args[0]));
-                child
-                    .map(|child| self.child_name(child))
-                    .into_iter()
-                    .collect()
+                child.map(|child| self.child_name(child)).into_iter().collect()
             }
             "deadline" => {
                 let deadline = self.sched.deadline();
@@ -284,30 +270,17 @@ impl World {
         if !self.children.iter().any(|candidate| candidate == name) {
             self.children.push(name.to_owned());
         }
-        let value = |key| {
-            args.iter()
-                .find_map(|arg| arg.strip_prefix(key))
-                .unwrap_or("")
-        };
-        let kind = if args.contains(&"foreman") {
-            ChildKind::Foreman
-        } else {
-            ChildKind::Worker
-        };
+        let value = |key| args.iter().find_map(|arg| arg.strip_prefix(key)).unwrap_or("");
+        let kind = if args.contains(&"foreman") { ChildKind::Foreman } else { ChildKind::Worker };
         let child = self.child(name);
-        self.sched
-            .add_child(child, kind, value("site="), value("host="));
-        let offered: Vec<&str> = args[1..]
-            .iter()
-            .copied()
-            .filter(|arg| arg.starts_with("cores="))
-            .collect();
+        self.sched.add_child(child, kind, value("site="), value("host="));
+        let offered: Vec<&str> =
+            args[1..].iter().copied().filter(|arg| arg.starts_with("cores=")).collect();
         let offered = shapes(&offered);
         if !value("has=").is_empty() {
             let (shape, count) = offered[0];
             let counted = counted(Some(value("has=")));
-            self.sched
-                .set_counted_workers(child, &[(CountedWorker { shape, counted }, count)]);
+            self.sched.set_counted_workers(child, &[(CountedWorker { shape, counted }, count)]);
         }
         self.sched.set_offer(child, &offered);
     }
@@ -316,11 +289,8 @@ impl World {
         let value = |key| args.iter().find_map(|arg| arg.strip_prefix(key));
         let mut policy = Policy::default();
         if let Some(name) = value("algorithm=") {
-            policy.algorithm = Algorithm::ALL
-                .into_iter()
-                .find(|(_, candidate)| *candidate == name)
-                .unwrap()
-                .0;
+            policy.algorithm =
+                Algorithm::ALL.into_iter().find(|(_, candidate)| *candidate == name).unwrap().0;
         }
         policy.priority = value("priority=").map_or(0, |arg| arg.parse().unwrap());
         policy.fast_abort_percent = value("abort=").map(|arg| arg.parse().unwrap());
@@ -329,11 +299,8 @@ impl World {
             .flat_map(|list| list.split(','))
             .map(str::to_owned)
             .collect();
-        let request = args
-            .iter()
-            .find(|arg| arg.starts_with("cores="))
-            .copied()
-            .unwrap_or("cores=1");
+        let request =
+            args.iter().find(|arg| arg.starts_with("cores=")).copied().unwrap_or("cores=1");
         let category = value("category=").unwrap_or("").to_owned();
         let class = self.sched.acquire_class(ClassSpec {
             owner: MasterId(value("owner=").map_or(1, |arg| arg.parse().unwrap())),
@@ -363,20 +330,15 @@ impl World {
         for name in expand_names(names) {
             self.tasks.push((name.clone(), class));
             let key = self.key(&name);
-            let inputs = value("in=")
-                .into_iter()
-                .flat_map(|list| list.split(','))
-                .map(file);
+            let inputs = value("in=").into_iter().flat_map(|list| list.split(',')).map(file);
             self.inputs.0.insert(key, inputs.collect());
             self.sched.enqueue(key, class, None);
         }
     }
 
     fn retry(&mut self, args: &[&str]) {
-        let avoid = args
-            .iter()
-            .find_map(|arg| arg.strip_prefix("avoid="))
-            .map(|name| self.child(name));
+        let avoid =
+            args.iter().find_map(|arg| arg.strip_prefix("avoid=")).map(|name| self.child(name));
         let class = self.class_of(args[0]);
         self.sched.enqueue(self.key(args[0]), class, avoid);
     }
@@ -398,23 +360,13 @@ impl World {
     }
 
     fn key(&self, name: &str) -> TaskKey {
-        let index = self
-            .tasks
-            .iter()
-            .position(|(candidate, _)| candidate == name);
+        let index = self.tasks.iter().position(|(candidate, _)| candidate == name);
         let index = index.unwrap_or_else(|| panic!("no task {name}")) as u64;
-        TaskKey {
-            master: MasterId(1),
-            task: TaskId(index + 1),
-        }
+        TaskKey { master: MasterId(1), task: TaskId(index + 1) }
     }
 
     fn class_of(&self, name: &str) -> ClassId {
-        self.tasks
-            .iter()
-            .find(|(candidate, _)| candidate == name)
-            .unwrap()
-            .1
+        self.tasks.iter().find(|(candidate, _)| candidate == name).unwrap().1
     }
 
     fn name(&self, key: TaskKey) -> String {
@@ -437,9 +389,7 @@ fn expand_names(names: &str) -> Vec<String> {
     };
     let stem = first.trim_end_matches(|c: char| c.is_ascii_digit());
     let number = |name: &str| -> u32 { name.strip_prefix(stem).unwrap().parse().unwrap() };
-    (number(first)..=number(last))
-        .map(|n| format!("{stem}{n}"))
-        .collect()
+    (number(first)..=number(last)).map(|n| format!("{stem}{n}")).collect()
 }
 
 /// Parses worker shapes. For example, `cores=4,memory=8*16` means 16 workers, each with 4 cores and
@@ -467,9 +417,7 @@ fn shape(arg: &str) -> (Resources, u32) {
 fn counted(list: Option<&str>) -> Counted {
     let amounts = list.into_iter().flat_map(|list| list.split(','));
     let amounts = amounts.map(|arg| arg.split_once(':').unwrap());
-    amounts
-        .map(|(name, amount)| (name, amount.parse().unwrap()))
-        .collect()
+    amounts.map(|(name, amount)| (name, amount.parse().unwrap())).collect()
 }
 
 /// Parses a file such as `data:10`, which has 10 bytes and a digest derived from its name.
@@ -477,10 +425,7 @@ fn file(arg: &str) -> FileRef {
     let (name, bytes) = arg.split_once(':').unwrap();
     let mut digest = [0; 32];
     digest[..name.len()].copy_from_slice(name.as_bytes());
-    FileRef {
-        digest: Digest(digest),
-        bytes: bytes.parse().unwrap(),
-    }
+    FileRef { digest: Digest(digest), bytes: bytes.parse().unwrap() }
 }
 
 fn parse_duration(arg: &str) -> Span {

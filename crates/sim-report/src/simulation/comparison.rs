@@ -42,10 +42,7 @@ impl Comparison {
 
     pub fn new(sides: Vec<Side>) -> Comparison {
         let reports: Vec<Value> = sides.iter().flat_map(|side| side.runs.clone()).collect();
-        Comparison {
-            metrics: metrics::comparison_metrics(&reports),
-            sides,
-        }
+        Comparison { metrics: metrics::comparison_metrics(&reports), sides }
     }
 
     /// Returns the table for a terminal.
@@ -74,12 +71,8 @@ impl Comparison {
         let metric_rows = self.metrics.iter().map(|metric| {
             let estimates = self.sides.iter().map(|side| metric.estimate(&side.runs));
             let estimates: Vec<Option<Estimate>> = estimates.collect();
-            let values = estimates
-                .iter()
-                .map(|estimate| Some(estimate.as_ref()?.mean));
-            let half_widths = estimates
-                .iter()
-                .map(|estimate| estimate.as_ref()?.half_width);
+            let values = estimates.iter().map(|estimate| Some(estimate.as_ref()?.mean));
+            let half_widths = estimates.iter().map(|estimate| estimate.as_ref()?.half_width);
             let differs = self.sides.iter().map(|side| self.differs(metric, side));
             let ratios = self.sides.iter().map(|side| self.ratio(metric, side));
             json!({
@@ -140,10 +133,7 @@ impl Comparison {
             },
             [
                 section("Results", [self.table().html(), self.bottlenecks().html()]),
-                section(
-                    "Results over time",
-                    [self.progress().draw("progress").html()],
-                ),
+                section("Results over time", [self.progress().draw("progress").html()]),
                 section("Makespan", [makespan.draw("makespan").html()]),
                 section("Core time", [self.core_time().draw("core-time").html()]),
                 section(
@@ -196,9 +186,11 @@ impl Comparison {
                 row.push(metric.format(&side.runs));
                 if n > 0 {
                     let ratio = self.ratio(metric, side);
-                    row.push(ratio.map_or(amounts::UNKNOWN.to_owned(), |ratio| {
-                        amounts::ratio(ratio, 1.0)
-                    }));
+                    row.push(
+                        ratio.map_or(amounts::UNKNOWN.to_owned(), |ratio| {
+                            amounts::ratio(ratio, 1.0)
+                        }),
+                    );
                 }
                 if n > 0 && self.has_multiple_seeds() {
                     let differs = self.differs(metric, side);
@@ -214,11 +206,8 @@ impl Comparison {
     fn bottlenecks(&self) -> Table {
         let mut table = Table::new("Bottlenecks", ["side", "bottleneck", "CPU and disk costs"]);
         for side in &self.sides {
-            let costs = if side.first_report()["has_costs"] == true {
-                "counted"
-            } else {
-                "left out"
-            };
+            let costs =
+                if side.first_report()["has_costs"] == true { "counted" } else { "left out" };
             table.push([
                 side.name.clone(),
                 metrics::most_common_bottleneck(&side.runs),
@@ -229,10 +218,7 @@ impl Comparison {
     }
 
     fn largest_mean(&self, metric: &Metric) -> f64 {
-        let estimates = self
-            .sides
-            .iter()
-            .filter_map(|side| metric.estimate(&side.runs));
+        let estimates = self.sides.iter().filter_map(|side| metric.estimate(&side.runs));
         let means = estimates.map(|estimate| estimate.mean);
         means.fold(0.0, f64::max)
     }
@@ -243,10 +229,7 @@ impl Comparison {
         let rows = self.sides.iter().map(|side| StackedBar {
             name: side.name.clone(),
             lengths: vec![
-                metric
-                    .estimate(&side.runs)
-                    .map_or(0.0, |figure| figure.mean)
-                    / unit_size,
+                metric.estimate(&side.runs).map_or(0.0, |figure| figure.mean) / unit_size,
             ],
             note: metric.format(&side.runs),
         });
@@ -286,10 +269,7 @@ impl Comparison {
         let number_field =
             |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
         let points = |side: &Side| -> Vec<(f64, f64)> {
-            let timeline = side
-                .first_report()
-                .get("timeline")
-                .and_then(Value::as_array);
+            let timeline = side.first_report().get("timeline").and_then(Value::as_array);
             let points = timeline.into_iter().flatten();
             points
                 .map(|point| (number_field(point, "at_s"), number_field(point, "received")))
@@ -298,23 +278,14 @@ impl Comparison {
         let mut series: Vec<Series> = self
             .sides
             .iter()
-            .map(|side| Series {
-                name: side.name.clone(),
-                points: points(side),
-            })
+            .map(|side| Series { name: side.name.clone(), points: points(side) })
             .collect();
         let ends = series.iter().filter_map(|series| series.points.last());
         let (unit_s, unit) = amounts::time_unit(ends.map(|end| end.0).fold(0.0, f64::max));
         for series in &mut series {
             let step = series.points.len().div_ceil(POINTS_MAX).max(1);
             let last = series.points.last().copied();
-            series.points = series
-                .points
-                .iter()
-                .copied()
-                .step_by(step)
-                .chain(last)
-                .collect();
+            series.points = series.points.iter().copied().step_by(step).chain(last).collect();
             series.points.iter_mut().for_each(|point| point.0 /= unit_s);
         }
         Panels {
@@ -322,11 +293,7 @@ impl Comparison {
             description: "One line for each simulation; a steeper line means a higher throughput."
                 .to_owned(),
             x_title: format!("{unit} since the start"),
-            panels: vec![Panel {
-                y_title: "results".to_owned(),
-                style: PanelStyle::Lines,
-                series,
-            }],
+            panels: vec![Panel { y_title: "results".to_owned(), style: PanelStyle::Lines, series }],
             events: Vec::new(),
         }
     }
@@ -357,37 +324,26 @@ mod tests {
     fn ratios_are_relative_to_the_first_side() {
         let text = comparison().text();
         let makespan = text.lines().find(|line| line.contains("Makespan"));
-        let cells: Vec<&str> = makespan
-            .expect("the table has a makespan row")
-            .split_whitespace()
-            .collect();
+        let cells: Vec<&str> =
+            makespan.expect("the table has a makespan row").split_whitespace().collect();
         assert_eq!(cells, ["Makespan", "30.0", "d", "15.0", "d", "0.500"]);
         let json: Value = serde_json::from_str(&comparison().json()).expect("JSON");
         assert_eq!(json["schema"], "muster.sim.compare/1");
         let figures = json["figures"].as_array().expect("figures");
         let makespan = figures.iter().find(|figure| figure["name"] == "makespan_s");
-        assert_eq!(
-            makespan.expect("the JSON has a makespan")["ratios"],
-            json!([1.0, 0.5])
-        );
+        assert_eq!(makespan.expect("the JSON has a makespan")["ratios"], json!([1.0, 0.5]));
     }
 
     #[test]
     fn a_page_escapes_names() {
         let html = comparison().page();
-        assert!(
-            !html.contains("<b>two") && html.contains("&lt;b&gt;two"),
-            "{html}"
-        );
+        assert!(!html.contains("<b>two") && html.contains("&lt;b&gt;two"), "{html}");
         assert!(!html.contains("NaN"));
     }
 
     #[test]
     fn empty_report_shows_unknown_values() {
-        let side = |name: &str| Side {
-            name: name.to_owned(),
-            runs: vec![json!({})],
-        };
+        let side = |name: &str| Side { name: name.to_owned(), runs: vec![json!({})] };
         let comparison = Comparison::new(vec![side("a"), side("b")]);
         assert!(comparison.text().contains('-'));
         assert!(!comparison.page().contains("NaN"));

@@ -31,10 +31,7 @@ pub struct SweepTasks {
 impl SweepTasks {
     /// Returns the rows of a simulation. The first call also returns the header.
     pub fn next_lines(&mut self, report: &RunReport) -> String {
-        let settings = report
-            .set
-            .iter()
-            .filter_map(|setting| setting.split_once('='));
+        let settings = report.set.iter().filter_map(|setting| setting.split_once('='));
         let mut text = String::new();
         if !std::mem::replace(&mut self.has_header, true) {
             // Serialize a dummy row to obtain the column names.
@@ -44,11 +41,7 @@ impl SweepTasks {
             for (key, _) in settings.clone() {
                 // A setting named like an existing column gets a prefix: `seed` becomes `set.seed`.
                 let is_taken = names.iter().any(|name| name == key);
-                names.push(if is_taken {
-                    format!("set.{key}")
-                } else {
-                    key.to_owned()
-                });
+                names.push(if is_taken { format!("set.{key}") } else { key.to_owned() });
             }
             text = file([names]);
         }
@@ -85,22 +78,10 @@ fn losses(report: &RunReport) -> String {
 }
 
 fn files_on_links(report: &RunReport) -> String {
-    let columns = header(&[
-        "files",
-        "bytes",
-        "to_masters",
-        "to_foremen",
-        "to_workers",
-        "crossed_bytes",
-    ]);
+    let columns =
+        header(&["files", "bytes", "to_masters", "to_foremen", "to_workers", "crossed_bytes"]);
     let rows = report.files.iter().map(|row| {
-        let counts = [
-            row.bytes,
-            row.to_masters,
-            row.to_foremen,
-            row.to_workers,
-            row.crossed_bytes,
-        ];
+        let counts = [row.bytes, row.to_masters, row.to_foremen, row.to_workers, row.crossed_bytes];
         let counts = counts.map(|count| count.to_string());
         std::iter::once(row.name.clone()).chain(counts).collect()
     });
@@ -148,12 +129,7 @@ fn key_results(report: &RunReport) -> String {
             .map(|(simulated, published)| simulated / published)
             .filter(|ratio| ratio.is_finite());
         let to_cell = |number: Option<f64>| number.map_or(String::new(), |n| n.to_string());
-        vec![
-            name.to_owned(),
-            to_cell(simulated),
-            to_cell(published),
-            to_cell(ratio),
-        ]
+        vec![name.to_owned(), to_cell(simulated), to_cell(published), to_cell(ratio)]
     });
     let columns = header(&["figure", "emerged", "published", "ratio"]);
     file([columns].into_iter().chain(rows))

@@ -50,10 +50,7 @@ impl Estimate {
 
 /// Returns the 97.5 % quantile of Student's distribution.
 fn quantile(degrees_of_freedom: f64) -> f64 {
-    let row = QUANTILES
-        .iter()
-        .rev()
-        .find(|(from, _)| *from <= degrees_of_freedom);
+    let row = QUANTILES.iter().rev().find(|(from, _)| *from <= degrees_of_freedom);
     // Rounding the degrees of freedom down gives a larger, conservative quantile.
     let (_, quantile) = row.copied().unwrap_or(QUANTILES[0]);
     quantile
@@ -108,22 +105,10 @@ mod tests {
     fn differs_from_requires_statistical_significance() {
         let estimate = |values: &[f64]| Estimate::of(values).expect("the sample is not empty");
         let base = estimate(&[10.0, 11.0, 12.0]);
-        assert_eq!(
-            base.differs_from(&estimate(&[11.0, 12.0, 13.0])),
-            Some(false)
-        );
-        assert_eq!(
-            base.differs_from(&estimate(&[20.0, 21.0, 22.0])),
-            Some(true)
-        );
+        assert_eq!(base.differs_from(&estimate(&[11.0, 12.0, 13.0])), Some(false));
+        assert_eq!(base.differs_from(&estimate(&[20.0, 21.0, 22.0])), Some(true));
         assert_eq!(base.differs_from(&estimate(&[20.0])), None);
-        assert_eq!(
-            estimate(&[1.0, 1.0]).differs_from(&estimate(&[1.0, 1.0])),
-            Some(false)
-        );
-        assert_eq!(
-            estimate(&[1.0, 1.0]).differs_from(&estimate(&[2.0, 2.0])),
-            Some(true)
-        );
+        assert_eq!(estimate(&[1.0, 1.0]).differs_from(&estimate(&[1.0, 1.0])), Some(false));
+        assert_eq!(estimate(&[1.0, 1.0]).differs_from(&estimate(&[2.0, 2.0])), Some(true));
     }
 }

@@ -19,39 +19,25 @@ pub fn workers(report: &RunReport) -> Panels {
     let mut series: Vec<Series> = (0..individual_pools)
         .map(|pool| Series {
             name: report.pools[pool].clone(),
-            points: points
-                .iter()
-                .map(|point| (at(point), workers_in_pool(point, pool)))
-                .collect(),
+            points: points.iter().map(|point| (at(point), workers_in_pool(point, pool))).collect(),
         })
         .collect();
     if report.pools.len() > individual_pools {
         let others = |point: &TimelinePoint| {
-            (individual_pools..report.pools.len())
-                .map(|n| workers_in_pool(point, n))
-                .sum()
+            (individual_pools..report.pools.len()).map(|n| workers_in_pool(point, n)).sum()
         };
         series.push(Series {
             name: format!("{} other pools", report.pools.len() - individual_pools),
-            points: points
-                .iter()
-                .map(|point| (at(point), others(point)))
-                .collect(),
+            points: points.iter().map(|point| (at(point), others(point))).collect(),
         });
     }
-    let sums = points
-        .iter()
-        .map(|point| point.workers.iter().map(|n| u64::from(*n)).sum());
+    let sums = points.iter().map(|point| point.workers.iter().map(|n| u64::from(*n)).sum());
     let peak_workers: u64 = sums.max().unwrap_or(0);
     Panels {
         title: "Workers by pool over time.".to_owned(),
         description: format!(
             "Available workers, stacked by pool ({}); at most {} at once.{}",
-            series
-                .iter()
-                .map(|series| series.name.as_str())
-                .collect::<Vec<_>>()
-                .join(", "),
+            series.iter().map(|series| series.name.as_str()).collect::<Vec<_>>().join(", "),
             amounts::count(peak_workers),
             events_note(report),
         ),
@@ -77,11 +63,7 @@ pub fn tasks(report: &RunReport) -> Panels {
             .collect(),
     };
     let panel = |title: &str, series: Vec<Series>| {
-        in_thousands(Panel {
-            y_title: title.to_owned(),
-            style: PanelStyle::Lines,
-            series,
-        })
+        in_thousands(Panel { y_title: title.to_owned(), style: PanelStyle::Lines, series })
     };
     Panels {
         title: "Running and finished tasks over time.".to_owned(),
@@ -93,10 +75,7 @@ pub fn tasks(report: &RunReport) -> Panels {
         ),
         x_title: format!("{unit} since the start"),
         panels: vec![
-            panel(
-                "running attempts",
-                vec![series("running", |point| point.running)],
-            ),
+            panel("running attempts", vec![series("running", |point| point.running)]),
             panel(
                 "tasks",
                 vec![
@@ -125,21 +104,15 @@ pub fn run_times(report: &RunReport) -> Panels {
     let thresholds = report.abort_lines.iter();
     let (drawn, off_chart): (Vec<_>, Vec<_>) =
         thresholds.partition(|(_, threshold_s)| **threshold_s <= THRESHOLD_RATIO_MAX * longest_s);
-    let marks = drawn
-        .iter()
-        .enumerate()
-        .map(|(n, (category, threshold_s))| EventMark {
-            at: **threshold_s / unit_s,
-            label: letter(n),
-            description: describe_abort_threshold(category, **threshold_s),
-        });
+    let marks = drawn.iter().enumerate().map(|(n, (category, threshold_s))| EventMark {
+        at: **threshold_s / unit_s,
+        label: letter(n),
+        description: describe_abort_threshold(category, **threshold_s),
+    });
     let off_chart: String = off_chart
         .iter()
         .map(|(category, threshold_s)| {
-            format!(
-                " Off the figure: {}.",
-                describe_abort_threshold(category, **threshold_s)
-            )
+            format!(" Off the figure: {}.", describe_abort_threshold(category, **threshold_s))
         })
         .collect();
     let threshold_note = match (drawn.is_empty(), off_chart.is_empty()) {
@@ -158,20 +131,14 @@ pub fn run_times(report: &RunReport) -> Panels {
         panels: vec![Panel {
             y_title: "results".to_owned(),
             style: PanelStyle::StackedAreas,
-            series: vec![Series {
-                name: "results".to_owned(),
-                points,
-            }],
+            series: vec![Series { name: "results".to_owned(), points }],
         }],
         events: marks.collect(),
     }
 }
 
 fn describe_abort_threshold(category: &str, threshold_s: f64) -> String {
-    format!(
-        "fast abort of {category} beyond {}",
-        amounts::seconds(threshold_s)
-    )
+    format!("fast abort of {category} beyond {}", amounts::seconds(threshold_s))
 }
 
 /// A fast-abort threshold beyond this multiple of the longest run time is mentioned in the caption
@@ -181,11 +148,7 @@ const THRESHOLD_RATIO_MAX: f64 = 2.0;
 /// Charts core time as busy, lost and idle.
 pub fn core_time(report: &RunReport) -> StackedBarChart {
     let days = report.core_days;
-    let parts = [
-        ("busy", days.busy),
-        ("lost", days.lost),
-        ("idle", days.idle),
-    ];
+    let parts = [("busy", days.busy), ("lost", days.lost), ("idle", days.idle)];
     let total: f64 = parts.iter().map(|(_, amount)| *amount).sum();
     let segments = parts.map(|(name, amount)| {
         format!(
@@ -212,22 +175,13 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
 
 /// Charts the bytes that crossed each kind of link.
 pub fn links(report: &RunReport) -> StackedBarChart {
-    let byte_counts = report.links.iter().flat_map(|link| {
-        [
-            link.bytes_down,
-            link.bytes_up,
-            link.files_down,
-            link.files_up,
-        ]
-    });
+    let byte_counts = report
+        .links
+        .iter()
+        .flat_map(|link| [link.bytes_down, link.bytes_up, link.files_down, link.files_up]);
     let (size, unit) = byte_unit(byte_counts.max().unwrap_or(0));
     let rows = report.links.iter().map(|link| {
-        let parts = [
-            link.files_down,
-            link.files_up,
-            link.bytes_down,
-            link.bytes_up,
-        ];
+        let parts = [link.files_down, link.files_up, link.bytes_down, link.bytes_up];
         let total: f64 = parts.iter().map(|part| *part as f64).sum();
         StackedBar {
             name: tables::link_name(link),
@@ -321,11 +275,7 @@ pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
             }
             _ => marks.push(EventMark {
                 at,
-                label: if event.label.is_empty() {
-                    next_letter
-                } else {
-                    event.label.clone()
-                },
+                label: if event.label.is_empty() { next_letter } else { event.label.clone() },
                 description: format!("{}: {}", amounts::seconds(event.at_s as f64), event.what),
             }),
         }
@@ -334,11 +284,7 @@ pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
 }
 
 fn events_note(report: &RunReport) -> &'static str {
-    if report.marks.is_empty() {
-        ""
-    } else {
-        " Letters are events."
-    }
+    if report.marks.is_empty() { "" } else { " Letters are events." }
 }
 
 fn workers_in_pool(point: &TimelinePoint, pool: usize) -> f64 {
@@ -347,20 +293,14 @@ fn workers_in_pool(point: &TimelinePoint, pool: usize) -> f64 {
 
 /// Returns the length of the time axis.
 fn timeline_length_s(report: &RunReport) -> f64 {
-    report
-        .timeline
-        .last()
-        .map_or(0.0, |point| point.at_s as f64)
+    report.timeline.last().map_or(0.0, |point| point.at_s as f64)
 }
 
 /// Downsamples points to fit the axis, always keeping the last point.
 fn downsample(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let last = points.len().saturating_sub(1);
-    let kept = points
-        .iter()
-        .enumerate()
-        .filter(|(n, _)| n % step == 0 || *n == last);
+    let kept = points.iter().enumerate().filter(|(n, _)| n % step == 0 || *n == last);
     kept.map(|(_, point)| point).collect()
 }
 
@@ -369,11 +309,7 @@ fn in_thousands(mut panel: Panel) -> Panel {
     let points = panel.series.iter().flat_map(|series| &series.points);
     if points.map(|(_, y)| *y).fold(0.0, f64::max) >= 1e6 {
         panel.y_title += " (thousands)";
-        for (_, y) in panel
-            .series
-            .iter_mut()
-            .flat_map(|series| &mut series.points)
-        {
+        for (_, y) in panel.series.iter_mut().flat_map(|series| &mut series.points) {
             *y /= 1e3;
         }
     }
@@ -406,10 +342,7 @@ mod tests {
     fn excess_pools_are_merged_into_one_series() {
         let mut report = fixture::report();
         report.pools = (0..30).map(|n| format!("pool{n}")).collect();
-        report
-            .timeline
-            .iter_mut()
-            .for_each(|point| point.workers = vec![1; 30]);
+        report.timeline.iter_mut().for_each(|point| point.workers = vec![1; 30]);
         let panel = &workers(&report).panels[0];
         assert_eq!(panel.series.len(), POOLS_MAX + 1);
         let first: f64 = panel.series.iter().map(|series| series.points[0].1).sum();
@@ -421,12 +354,8 @@ mod tests {
     fn downsampling_keeps_last_point() {
         let mut report = fixture::report();
         let last = report.timeline[60].clone();
-        report.timeline = (0..=10_000)
-            .map(|n| TimelinePoint {
-                at_s: n * 60,
-                ..last.clone()
-            })
-            .collect();
+        report.timeline =
+            (0..=10_000).map(|n| TimelinePoint { at_s: n * 60, ..last.clone() }).collect();
         let points = downsample(&report.timeline);
         assert!(points.len() <= POINTS_MAX + 1, "{}", points.len());
         assert_eq!(points.last().map(|point| point.at_s), Some(600_000));
@@ -442,11 +371,7 @@ mod tests {
         let marks = event_marks(&report);
         let labels: Vec<&str> = marks.iter().map(|mark| mark.label.as_str()).collect();
         assert_eq!(labels, ["A", "B", "C"]);
-        assert!(
-            marks[1].description.ends_with("\"two\"; 40 in the cloud"),
-            "{:?}",
-            marks[1]
-        );
+        assert!(marks[1].description.ends_with("\"two\"; 40 in the cloud"), "{:?}", marks[1]);
     }
 
     #[test]
@@ -456,16 +381,11 @@ mod tests {
         // threshold of 1e6 s (11.6 days) does not fit.
         report.abort_lines.insert("rare".to_owned(), 1e6);
         let figure = run_times(&report);
-        let marks: Vec<&str> = figure
-            .events
-            .iter()
-            .map(|event| event.description.as_str())
-            .collect();
+        let marks: Vec<&str> =
+            figure.events.iter().map(|event| event.description.as_str()).collect();
         assert_eq!(marks, ["fast abort of md beyond 4.17 h"]);
         assert!(
-            figure
-                .description
-                .contains("Off the figure: fast abort of rare beyond 11.6 d."),
+            figure.description.contains("Off the figure: fast abort of rare beyond 11.6 d."),
             "{}",
             figure.description
         );
@@ -484,10 +404,7 @@ mod tests {
         assert!(files.iter().all(|(name, _)| *name != "links"));
         for (name, figure) in files {
             let svg = figure.svg_file();
-            assert!(
-                !svg.contains("NaN") && !svg.contains("inf"),
-                "{name}: {svg}"
-            );
+            assert!(!svg.contains("NaN") && !svg.contains("inf"), "{name}: {svg}");
         }
     }
 }

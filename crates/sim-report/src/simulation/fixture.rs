@@ -10,11 +10,7 @@ use muster_sim::run::{
 /// Returns a made-up report of a 30-day run. Its 283,830 attempts (`assigned`) are the sum of the
 /// 122,141 successes (`received`) and all `losses`.
 pub fn report() -> RunReport {
-    let core_days = CoreDays {
-        busy: 10_603.0,
-        lost: 2_100.5,
-        idle: 3_000.25,
-    };
+    let core_days = CoreDays { busy: 10_603.0, lost: 2_100.5, idle: 3_000.25 };
     RunReport {
         schema: RunReport::SCHEMA,
         scenario: "sample".to_owned(),
@@ -27,10 +23,7 @@ pub fn report() -> RunReport {
         assigned: 283_830,
         received: 122_141,
         failed: 17,
-        execution_minutes: MeanAndDeviation {
-            mean: 125.25,
-            sd: 87.5,
-        },
+        execution_minutes: MeanAndDeviation { mean: 125.25, sd: 87.5 },
         workers: 5000,
         machines: 370,
         losses: BTreeMap::from([
@@ -44,11 +37,7 @@ pub fn report() -> RunReport {
         busy_cpu_days: core_days.busy,
         goodput: 0.8347,
         makespan_s: 30.0 * 86_400.0,
-        done: DoneTimes {
-            p50_s: 10.0 * 86_400.0,
-            p95_s: 20.0 * 86_400.0,
-            p99_s: 28.0 * 86_400.0,
-        },
+        done: DoneTimes { p50_s: 10.0 * 86_400.0, p95_s: 20.0 * 86_400.0, p99_s: 28.0 * 86_400.0 },
         scaling: scaling(),
         groups: groups(),
         is_complete: false,
@@ -117,10 +106,7 @@ fn caches() -> Vec<CacheReport> {
         hit_bytes: hits * 1_000_000,
         fetched_bytes: misses * 1_000_000,
     };
-    vec![
-        cache("foreman", 283_000, 830),
-        cache("worker", 200_000, 83_830),
-    ]
+    vec![cache("foreman", 283_000, 830), cache("worker", 200_000, 83_830)]
 }
 
 fn files() -> Vec<FileReport> {
@@ -177,10 +163,7 @@ fn marks() -> Vec<Mark> {
 
 /// Returns bin `n` of the run time histogram. Each bin is 10 minutes wide.
 fn run_time_bin(n: u64) -> Bar {
-    Bar {
-        to_s: n * 600,
-        count: 7000 * n / (1 + n * n / 20),
-    }
+    Bar { to_s: n * 600, count: 7000 * n / (1 + n * n / 20) }
 }
 
 /// Returns values published for a real system, each with the simulated value (`emerged`).

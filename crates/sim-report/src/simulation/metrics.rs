@@ -31,11 +31,7 @@ enum Unit {
 
 impl Metric {
     fn new(pointer: &str, label: &str, unit: Unit) -> Metric {
-        Metric {
-            pointer: pointer.to_owned(),
-            label: label.to_owned(),
-            unit,
-        }
+        Metric { pointer: pointer.to_owned(), label: label.to_owned(), unit }
     }
 
     /// Returns the machine-readable name: the JSON pointer with dots as separators.
@@ -80,9 +76,7 @@ impl Metric {
         let Some(estimate) = self.estimate(runs) else {
             return amounts::UNKNOWN.to_owned();
         };
-        let Estimate {
-            mean, half_width, ..
-        } = estimate;
+        let Estimate { mean, half_width, .. } = estimate;
         match half_width {
             // Omit the interval if all runs agree, as they often do for task counts.
             None | Some(0.0) => self.format_one(mean),
@@ -93,11 +87,7 @@ impl Metric {
                 format!("{mean} ± {half_width} {unit}")
             }
             Some(half_width) => {
-                format!(
-                    "{} ± {}",
-                    self.format_one(mean),
-                    self.format_one(half_width)
-                )
+                format!("{} ± {}", self.format_one(mean), self.format_one(half_width))
             }
         }
     }
@@ -135,17 +125,14 @@ impl Metric {
             return None;
         }
         let difference = |run: &Value| {
-            let same_seed = base
-                .iter()
-                .find(|other| other["seed"] == run["seed"] && other["seed"].is_u64())?;
+            let same_seed =
+                base.iter().find(|other| other["seed"] == run["seed"] && other["seed"].is_u64())?;
             Some(self.value(run)? - self.value(same_seed)?)
         };
         match Estimate::of(&Vec::from_iter(runs.iter().filter_map(difference))) {
-            Some(Estimate {
-                mean,
-                half_width: Some(half_width),
-                ..
-            }) => Some(mean.abs() > half_width),
+            Some(Estimate { mean, half_width: Some(half_width), .. }) => {
+                Some(mean.abs() > half_width)
+            }
             Some(_) | None => self.estimate(runs)?.differs_from(&self.estimate(base)?),
         }
     }
@@ -173,11 +160,7 @@ pub fn master_bytes() -> Metric {
 
 /// The CPU time of the masters' state machines.
 pub fn master_cpu_time() -> Metric {
-    Metric::new(
-        "/top/brain_s",
-        "Time to simulate the masters",
-        Unit::Seconds,
-    )
+    Metric::new("/top/brain_s", "Time to simulate the masters", Unit::Seconds)
 }
 
 /// Returns throughput, speed-up, efficiency, and the loads of masters, foremen and workers.
@@ -234,16 +217,8 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/done/p95_s", "95 % of the outcomes after", Unit::Seconds),
         Metric::new("/done/p99_s", "99 % of the outcomes after", Unit::Seconds),
         Metric::new("/is_complete", "Complete", Unit::Boolean),
-        Metric::new(
-            "/execution_minutes/mean",
-            "Execution time, average (min)",
-            Unit::Number,
-        ),
-        Metric::new(
-            "/execution_minutes/sd",
-            "Execution time, std. dev. (min)",
-            Unit::Number,
-        ),
+        Metric::new("/execution_minutes/mean", "Execution time, average (min)", Unit::Number),
+        Metric::new("/execution_minutes/sd", "Execution time, std. dev. (min)", Unit::Number),
         Metric::new("/workers", "Workers", Unit::Count),
         Metric::new("/machines", "Machines", Unit::Count),
         goodput(),
@@ -277,11 +252,7 @@ fn loss_metrics(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
             "open" => "open at the end".to_owned(),
             cause => format!("{label_prefix}{}", super::tables::loss_label(cause)),
         };
-        Metric::new(
-            &format!("/losses/{}", escape_key(cause)),
-            &label,
-            Unit::Count,
-        )
+        Metric::new(&format!("/losses/{}", escape_key(cause)), &label, Unit::Count)
     });
     metrics.collect()
 }
@@ -309,9 +280,9 @@ fn latency_metrics(reports: &[Value]) -> Vec<Metric> {
 fn resolve_pointer<'a>(report: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut steps = pointer.split('/').skip(1).map(unescape_key);
     steps.try_fold(report, |node, step| match node {
-        Value::Array(hops) => hops
-            .iter()
-            .find(|hop| hop.get("hop").and_then(Value::as_str) == Some(&step)),
+        Value::Array(hops) => {
+            hops.iter().find(|hop| hop.get("hop").and_then(Value::as_str) == Some(&step))
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
             node.get(step)
         }
@@ -347,20 +318,14 @@ mod tests {
         assert!(names.contains(&"losses.evicted".to_owned()), "{names:?}");
         let hops = json!({"latency": [{"hop": "a to b", "p50_s": 2.0}]});
         let hop = comparison_metrics(&[old.clone(), hops.clone()]);
-        let hop = hop
-            .iter()
-            .find(|metric| metric.name() == "latency.a to b.p50_s");
+        let hop = hop.iter().find(|metric| metric.name() == "latency.a to b.p50_s");
         let hop = hop.expect("a hop is listed even if only one report has it");
         assert_eq!([hop.value(&old), hop.value(&hops)], [None, Some(2.0)]);
         // A cause that is absent from `losses` counts as 0. Without `losses`, it is unknown.
         let with_slash = metrics.iter().find(|metric| metric.name() == "losses.a/b");
         let with_slash = with_slash.expect("a loss cause with a slash in its name is listed");
         assert_eq!(
-            [
-                with_slash.value(&new),
-                with_slash.value(&old),
-                with_slash.value(&hops)
-            ],
+            [with_slash.value(&new), with_slash.value(&old), with_slash.value(&hops)],
             [Some(1.0), Some(0.0), None]
         );
     }
@@ -380,17 +345,11 @@ mod tests {
         // Seeds 3 to 5 form no pairs with `base`, and 5 s is lost in the spread between runs.
         assert_eq!(makespan().differs(&runs(3, better), &base), Some(false));
         // The seeds match, but the differences (-5, +4 and -1 s) have no common direction.
-        assert_eq!(
-            makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base),
-            Some(false)
-        );
+        assert_eq!(makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base), Some(false));
         let mut incomplete = runs(0, better);
         incomplete[1]["is_complete"] = json!(false);
         assert_eq!(
-            (
-                makespan().differs(&incomplete, &base),
-                makespan().ratio(&incomplete, &base)
-            ),
+            (makespan().differs(&incomplete, &base), makespan().ratio(&incomplete, &base)),
             (None, None)
         );
     }
@@ -400,10 +359,7 @@ mod tests {
         let report =
             serde_json::to_value(super::super::fixture::report()).expect("a report is JSON");
         let reports = [report.clone()];
-        for metric in sweep_metrics(&reports)
-            .iter()
-            .chain(&comparison_metrics(&reports))
-        {
+        for metric in sweep_metrics(&reports).iter().chain(&comparison_metrics(&reports)) {
             assert!(metric.value(&report).is_some(), "{metric:?}");
         }
     }

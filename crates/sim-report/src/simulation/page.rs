@@ -13,9 +13,7 @@ use muster_report::table::Table;
 pub fn page(report: &RunReport) -> String {
     let ledger = tables::ledger(report);
     let checks = checks(report, &ledger);
-    let checks = checks
-        .iter()
-        .map(|(check, sentence)| (*check, sentence.as_str()));
+    let checks = checks.iter().map(|(check, sentence)| (*check, sentence.as_str()));
     let sections = [
         headline_numbers(report),
         page::checks(checks),
@@ -36,14 +34,8 @@ pub fn page(report: &RunReport) -> String {
         ),
         waiting_section(report),
         workers(report),
-        section(
-            "Tasks over time",
-            [figures::tasks(report).draw("tasks").html()],
-        ),
-        section(
-            "Core time",
-            [figures::core_time(report).draw("core-time").html()],
-        ),
+        section("Tasks over time", [figures::tasks(report).draw("tasks").html()]),
+        section("Core time", [figures::core_time(report).draw("core-time").html()]),
         run_times(report),
         links(report),
         caches(report),
@@ -51,10 +43,7 @@ pub fn page(report: &RunReport) -> String {
         latency(report),
         section(
             "The run",
-            [side_by_side([
-                tables::provenance(report).html(),
-                tables::master_load(report).html(),
-            ])],
+            [side_by_side([tables::provenance(report).html(), tables::master_load(report).html()])],
         ),
     ];
     let lead = text::first_sentence(&report.about);
@@ -62,10 +51,7 @@ pub fn page(report: &RunReport) -> String {
 }
 
 fn headline_numbers(report: &RunReport) -> Markup {
-    let headline = |number: String, what: &str| Headline {
-        number,
-        label: what.to_owned(),
-    };
+    let headline = |number: String, what: &str| Headline { number, label: what.to_owned() };
     headlines(&[
         headline(amounts::count(report.assigned), "tasks assigned"),
         headline(amounts::count(report.received), "results received"),
@@ -110,23 +96,15 @@ fn paragraphs(description: &str) -> Vec<Markup> {
         }
     }
     let non_empty = paragraphs.iter().filter(|paragraph| !paragraph.is_empty());
-    non_empty
-        .map(|paragraph| tag("p").text(paragraph.trim_end()))
-        .collect()
+    non_empty.map(|paragraph| tag("p").text(paragraph.trim_end())).collect()
 }
 
 fn waiting_section(report: &RunReport) -> Markup {
-    let done = [
-        ("half", report.done.p50_s),
-        ("95 %", report.done.p95_s),
-        ("99 %", report.done.p99_s),
-    ];
+    let done =
+        [("half", report.done.p50_s), ("95 %", report.done.p95_s), ("99 %", report.done.p99_s)];
     let done = done.map(|(part, at_s)| format!("{part} after {}", amounts::seconds(at_s)));
     let done = format!("Outcomes: {}.", done.join(", "));
-    section(
-        "Waiting",
-        [tag("p").text(done), tables::groups(report).html()],
-    )
+    section("Waiting", [tag("p").text(done), tables::groups(report).html()])
 }
 
 fn workers(report: &RunReport) -> Markup {
@@ -136,15 +114,8 @@ fn workers(report: &RunReport) -> Markup {
         events => list_events(events),
     };
     let pool_times = tables::pool_times(report);
-    let pool_times = if pool_times.rows.is_empty() {
-        Markup::default()
-    } else {
-        pool_times.html()
-    };
-    section(
-        "Workers over time",
-        [figure.draw("workers").html(), event_legend, pool_times],
-    )
+    let pool_times = if pool_times.rows.is_empty() { Markup::default() } else { pool_times.html() };
+    section("Workers over time", [figure.draw("workers").html(), event_legend, pool_times])
 }
 
 fn run_times(report: &RunReport) -> Markup {
@@ -177,11 +148,8 @@ fn latency(report: &RunReport) -> Markup {
 
 /// Renders a section with a chart and a table, or with "None." if the table is empty.
 fn chart_and_table(heading: &str, table: &Table, figure: impl Fn() -> Markup) -> Markup {
-    let parts = if table.rows.is_empty() {
-        tag("p").text("None.")
-    } else {
-        all([figure(), table.html()])
-    };
+    let parts =
+        if table.rows.is_empty() { tag("p").text("None.") } else { all([figure(), table.html()]) };
     section(heading, [parts])
 }
 
@@ -198,15 +166,9 @@ mod tests {
         report.latency[0].hop = "<img src=x>".to_owned();
         let html = page(&report);
         // `<b>condor` and `<numbers>` come from the fixture's pool name and description.
-        for forbidden in [
-            "<script",
-            "<b>condor",
-            "<img",
-            "<numbers>",
-            "\" onload=\"",
-            "src=\"",
-            "href=",
-        ] {
+        for forbidden in
+            ["<script", "<b>condor", "<img", "<numbers>", "\" onload=\"", "src=\"", "href="]
+        {
             assert!(!html.contains(forbidden), "{forbidden}");
         }
         assert!(html.contains("&lt;b&gt;condor&lt;/b&gt;"));
@@ -228,10 +190,7 @@ mod tests {
 
     #[test]
     fn blank_lines_separate_paragraphs() {
-        let html: String = paragraphs("a\nb\n\n \nc")
-            .iter()
-            .map(Markup::as_str)
-            .collect();
+        let html: String = paragraphs("a\nb\n\n \nc").iter().map(Markup::as_str).collect();
         assert_eq!(html, "<p>a\nb</p>\n<p>c</p>\n");
     }
 }

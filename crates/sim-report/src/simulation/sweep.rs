@@ -56,17 +56,10 @@ impl Sweep {
         settings: Vec<Vec<Override>>,
         reports: Vec<Vec<RunReport>>,
     ) -> serde_json::Result<Sweep> {
-        let values = reports
-            .iter()
-            .map(|runs| runs.iter().map(serde_json::to_value).collect());
+        let values = reports.iter().map(|runs| runs.iter().map(serde_json::to_value).collect());
         let values: Result<Vec<Vec<Value>>, _> = values.collect();
         let keys = varying_keys(&settings);
-        Ok(Sweep {
-            json_reports: values?,
-            settings,
-            reports,
-            swept_keys: keys,
-        })
+        Ok(Sweep { json_reports: values?, settings, reports, swept_keys: keys })
     }
 
     /// Returns the table for a terminal.
@@ -96,9 +89,7 @@ impl Sweep {
         });
         let rows = runs.map(|(setting, json, report)| {
             let metric_cell = |metric: &Metric| {
-                metric
-                    .value(json)
-                    .map_or(String::new(), |number| number.to_string())
+                metric.value(json).map_or(String::new(), |number| number.to_string())
             };
             let provenance = [
                 report.seed.to_string(),
@@ -117,10 +108,7 @@ impl Sweep {
     /// Returns the sweep as a page.
     pub fn page(&self) -> String {
         let figures = self.figures().into_iter().map(|(_, figure)| figure.html());
-        let notes = self
-            .notes()
-            .into_iter()
-            .map(|note| tag("p").text(format!("Note: {note}.")));
+        let notes = self.notes().into_iter().map(|note| tag("p").text(format!("Note: {note}.")));
         let mut reports = self.reports.iter().flatten();
         let about = reports.next().map_or("", |report| &report.about);
         let runs = self.reports.iter().flatten().map(|report| {
@@ -154,27 +142,12 @@ impl Sweep {
         let [throughput, speedup, efficiency, master, foreman, worker] = metrics::scaling_metrics();
         // Each entry is `(name, metric, y title, divisor)`. A divisor of 0.01 gives percent.
         let plots = [
-            (
-                "sweep",
-                metrics::makespan(),
-                &*format!("Makespan ({unit})"),
-                unit_s,
-            ),
+            ("sweep", metrics::makespan(), &*format!("Makespan ({unit})"), unit_s),
             ("throughput", throughput, "Results in a second", 1.0),
             ("speedup", speedup, "Speed-up", 1.0),
             ("efficiency", efficiency, "Efficiency (%)", 0.01),
-            (
-                "master-load",
-                master,
-                "Load of the busiest master (%)",
-                0.01,
-            ),
-            (
-                "foreman-load",
-                foreman,
-                "Load of the busiest foreman (%)",
-                0.01,
-            ),
+            ("master-load", master, "Load of the busiest master (%)", 0.01),
+            ("foreman-load", foreman, "Load of the busiest foreman (%)", 0.01),
             ("worker-load", worker, "Occupied slots of workers (%)", 0.01),
             ("goodput", metrics::goodput(), "Goodput (%)", 0.01),
         ];
@@ -186,16 +159,8 @@ impl Sweep {
     }
 
     fn rows(&self) -> impl Iterator<Item = SettingRuns<'_>> {
-        let zipped = self
-            .settings
-            .iter()
-            .zip(&self.json_reports)
-            .zip(&self.reports);
-        zipped.map(|((setting, json), reports)| SettingRuns {
-            setting,
-            json,
-            reports,
-        })
+        let zipped = self.settings.iter().zip(&self.json_reports).zip(&self.reports);
+        zipped.map(|((setting, json), reports)| SettingRuns { setting, json, reports })
     }
 
     /// Returns a setting's value for each of the `swept_keys`.
@@ -256,19 +221,11 @@ impl Sweep {
             } else {
                 format!("{} ({unit})", self.swept_keys[key])
             };
-            Some((
-                BTreeSet::from_iter(values).len(),
-                SweepAxis {
-                    key_index: key,
-                    title,
-                    x_values,
-                },
-            ))
+            Some((BTreeSet::from_iter(values).len(), SweepAxis { key_index: key, title, x_values }))
         });
         // On a tie, `max_by_key` returns the last candidate, which is the first key because the
         // keys are reversed above.
-        axes.max_by_key(|(distinct_values, _)| *distinct_values)
-            .map(|(_, axis)| axis)
+        axes.max_by_key(|(distinct_values, _)| *distinct_values).map(|(_, axis)| axis)
     }
 
     /// Plots a metric, divided by `divisor`, against `axis`. Each combination of values of the
@@ -286,9 +243,7 @@ impl Sweep {
                 Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
             // Omit the point if the value is only a lower bound, as for an incomplete run's
             // makespan.
-            let estimate = metric
-                .estimate(runs)
-                .filter(|_| !metric.is_lower_bound(runs));
+            let estimate = metric.estimate(runs).filter(|_| !metric.is_lower_bound(runs));
             let point = estimate.map(|estimate| IntervalPoint {
                 x,
                 mean: estimate.mean / divisor,
@@ -302,11 +257,7 @@ impl Sweep {
         for (_, points) in &mut lines {
             points.sort_by(|a, b| a.x.total_cmp(&b.x));
         }
-        LinePlot {
-            x_title: axis.title.clone(),
-            y_title: y_title.to_owned(),
-            lines,
-        }
+        LinePlot { x_title: axis.title.clone(), y_title: y_title.to_owned(), lines }
     }
 
     fn scaling_table(&self) -> Table {
@@ -330,11 +281,7 @@ impl Sweep {
 
     /// Returns the deduplicated notes of all runs.
     fn notes(&self) -> BTreeSet<&str> {
-        self.reports
-            .iter()
-            .flatten()
-            .flat_map(text::notes)
-            .collect()
+        self.reports.iter().flatten().flat_map(text::notes).collect()
     }
 
     /// Returns the length in seconds and the name of the unit in which makespans are charted.
@@ -390,27 +337,15 @@ fn varying_keys(settings: &[Vec<Override>]) -> Vec<String> {
 /// rates become Mbit/s.
 fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     let in_unit = |unit: &str, parse: &dyn Fn(&str) -> Option<f64>| {
-        let numbers = values
-            .iter()
-            .map(|text| parse(text.trim_matches(['"', '\''])));
+        let numbers = values.iter().map(|text| parse(text.trim_matches(['"', '\''])));
         Some((unit.to_owned(), numbers.collect::<Option<_>>()?))
     };
     let (_, first_unit) = parse_quantity(values.first()?)?;
     in_unit(&first_unit, &|text| {
-        parse_quantity(text)
-            .filter(|(_, unit)| *unit == first_unit)
-            .map(|(number, _)| number)
+        parse_quantity(text).filter(|(_, unit)| *unit == first_unit).map(|(number, _)| number)
     })
-    .or_else(|| {
-        in_unit("s", &|text| {
-            Some(text.parse::<Duration>().ok()?.0.as_secs_f64())
-        })
-    })
-    .or_else(|| {
-        in_unit("MB", &|text| {
-            Some(text.parse::<Bytes>().ok()?.0 as f64 / 1e6)
-        })
-    })
+    .or_else(|| in_unit("s", &|text| Some(text.parse::<Duration>().ok()?.0.as_secs_f64())))
+    .or_else(|| in_unit("MB", &|text| Some(text.parse::<Bytes>().ok()?.0 as f64 / 1e6)))
     .or_else(|| {
         in_unit("Mbit/s", &|text| {
             // A `Rate` is in bytes per second, and 125,000 bytes are one megabit.
@@ -475,10 +410,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     fn key_with_most_values_becomes_x_axis() {
         let numbers = sweep(&[("1", "20ms"), ("1", "4s"), ("1", "1s"), ("2", "20ms")]);
         let axis = numbers.axis().expect("numbers");
-        assert_eq!(
-            (&*axis.title, &*axis.x_values),
-            ("latency (s)", &[0.02, 4.0, 1.0, 0.02][..])
-        );
+        assert_eq!((&*axis.title, &*axis.x_values), ("latency (s)", &[0.02, 4.0, 1.0, 0.02][..]));
         let plot = numbers.plot(&axis, &metrics::goodput(), "goodput", 1.0);
         let lines = plot
             .lines
@@ -486,19 +418,11 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
             .map(|line| (&*line.0, Vec::from_iter(line.1.iter().map(|point| point.x))));
         assert_eq!(
             Vec::from_iter(lines),
-            [
-                ("fast_abort=1", vec![0.02, 1.0, 4.0]),
-                ("fast_abort=2", vec![0.02])
-            ]
+            [("fast_abort=1", vec![0.02, 1.0, 4.0]), ("fast_abort=2", vec![0.02])]
         );
         // The x axis is logarithmic, so its labels are powers of ten.
         let svg = plot.draw("x").svg_file();
-        assert!(
-            [">0.01<", ">0.1<", ">10<"]
-                .iter()
-                .all(|label| svg.contains(label)),
-            "{svg}"
-        );
+        assert!([">0.01<", ">0.1<", ">10<"].iter().all(|label| svg.contains(label)), "{svg}");
 
         // Values that are not numbers give a bar chart.
         let bars = sweep(&[("1", "files"), ("1", "time")]).figures();
@@ -517,9 +441,6 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     #[test]
     fn a_page_escapes_settings() {
         let html = sweep(&[("<b>", "1"), ("</td>", "1")]).page();
-        assert!(
-            !html.contains("<b>") && !html.contains("</td></td>"),
-            "{html}"
-        );
+        assert!(!html.contains("<b>") && !html.contains("</td></td>"), "{html}");
     }
 }

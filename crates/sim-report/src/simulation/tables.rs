@@ -15,18 +15,14 @@ use muster_report::table::Table;
 /// whenever a site cannot run a task. In a simulation, that happens only when every worker would
 /// exit before the task could finish.
 pub(super) fn loss_label(cause: &str) -> String {
-    cause
-        .replace("no_directory", "no_time_left")
-        .replace('_', " ")
+    cause.replace("no_directory", "no_time_left").replace('_', " ")
 }
 
 /// Tabulates the key results, next to the published values if the scenario has any.
 pub fn key_results_table(report: &RunReport) -> Table {
     let caption = "Key results";
-    let mut rows: Vec<(String, &str)> = KEY_RESULTS
-        .iter()
-        .map(|(name, label)| ((*label).to_owned(), *name))
-        .collect();
+    let mut rows: Vec<(String, &str)> =
+        KEY_RESULTS.iter().map(|(name, label)| ((*label).to_owned(), *name)).collect();
     if report.claims.is_empty() {
         let mut table = Table::new(caption, ["what", "simulated"]);
         for (label, name) in rows {
@@ -43,10 +39,7 @@ pub fn key_results_table(report: &RunReport) -> Table {
     for (label, name) in rows {
         let claim = report.claims.iter().find(|claim| claim.name == name);
         let [published, ratio] = claim.map_or([amounts::UNKNOWN; 2].map(str::to_owned), |claim| {
-            [
-                format_value(claim.published),
-                amounts::ratio(claim.emerged, claim.published),
-            ]
+            [format_value(claim.published), amounts::ratio(claim.emerged, claim.published)]
         });
         table.push([label, simulated_value(report, name), published, ratio]);
     }
@@ -106,10 +99,7 @@ pub fn ledger(report: &RunReport) -> Ledger {
     let open = report.losses.get(OPEN);
     parts.extend(open.map(|count| ("open at the end".to_owned(), *count)));
     let sum: i128 = parts.iter().map(|(_, count)| i128::from(*count)).sum();
-    Ledger {
-        parts,
-        excess: sum - i128::from(report.assigned),
-    }
+    Ledger { parts, excess: sum - i128::from(report.assigned) }
 }
 
 /// The "cause of loss" of attempts that had no outcome when the simulation ended.
@@ -137,11 +127,7 @@ impl Ledger {
             let difference = self.excess.unsigned_abs().to_string();
             table.push([label.to_owned(), difference, String::new()]);
         }
-        table.push([
-            "= assigned".to_owned(),
-            amounts::count(assigned),
-            "100.0 %".to_owned(),
-        ]);
+        table.push(["= assigned".to_owned(), amounts::count(assigned), "100.0 %".to_owned()]);
         table
     }
 }
@@ -204,15 +190,7 @@ pub fn groups(report: &RunReport) -> Table {
 
 /// Messages and bytes that crossed links. "Down" is the direction away from the master.
 pub fn links(report: &RunReport) -> Table {
-    let columns = [
-        "link",
-        "messages down",
-        "up",
-        "bytes down",
-        "up",
-        "files down",
-        "up",
-    ];
+    let columns = ["link", "messages down", "up", "bytes down", "up", "files down", "up"];
     let mut table = Table::new("Links", columns);
     for link in &report.links {
         table.push([
@@ -235,14 +213,7 @@ pub fn link_name(link: &LinkReport) -> String {
 
 /// Hits and misses of the caches.
 pub fn caches(report: &RunReport) -> Table {
-    let columns = [
-        "cache of",
-        "hits",
-        "misses",
-        "hit share",
-        "hit bytes",
-        "fetched",
-    ];
+    let columns = ["cache of", "hits", "misses", "hit share", "hit bytes", "fetched"];
     let mut table = Table::new("Files that attempts needed", columns);
     for cache in &report.caches {
         let requests = cache.hits.saturating_add(cache.misses);
@@ -260,14 +231,7 @@ pub fn caches(report: &RunReport) -> Table {
 
 /// Files that crossed links, the most expensive first.
 pub fn files(report: &RunReport) -> Table {
-    let columns = [
-        "files",
-        "length",
-        "to masters",
-        "to foremen",
-        "to workers",
-        "crossed links",
-    ];
+    let columns = ["files", "length", "to masters", "to foremen", "to workers", "crossed links"];
     let mut table = Table::new("Files on links", columns);
     for file in &report.files {
         table.push([
@@ -287,13 +251,7 @@ pub fn files(report: &RunReport) -> Table {
 
 /// Tabulates the latency of each hop, that is, each stage of an attempt, such as "lease to start".
 pub fn latency(report: &RunReport) -> Table {
-    let columns = [
-        "from",
-        "measured",
-        "median",
-        "9 of 10 within",
-        "99 of 100 within",
-    ];
+    let columns = ["from", "measured", "median", "9 of 10 within", "99 of 100 within"];
     let mut table = Table::new("Latency by hop", columns);
     for hop in &report.latency {
         table.push([
@@ -314,19 +272,14 @@ pub fn master_load(report: &RunReport) -> Table {
     table.push(["messages".to_owned(), amounts::count(masters.messages)]);
     table.push(["bytes".to_owned(), amounts::bytes(masters.bytes as f64)]);
     table.push(["inputs handled".to_owned(), amounts::count(masters.inputs)]);
-    table.push([
-        "simulated in".to_owned(),
-        amounts::seconds(masters.processing_s),
-    ]);
+    table.push(["simulated in".to_owned(), amounts::seconds(masters.processing_s)]);
     table
 }
 
 /// Tabulates the most heavily loaded components.
 pub fn loads(report: &RunReport) -> Table {
-    let mut table = Table::new(
-        "Share of the run's time that each would need alone",
-        ["what", "load"],
-    );
+    let mut table =
+        Table::new("Share of the run's time that each would need alone", ["what", "load"]);
     for component in &report.scaling.loads {
         table.push([component.name.clone(), amounts::percent(component.load)]);
     }
@@ -359,11 +312,7 @@ pub fn provenance(report: &RunReport) -> Table {
 /// Formats the speed of the simulation.
 pub fn events_per_s(report: &RunReport) -> String {
     let speed = report.events as f64 / report.wall_s;
-    if speed.is_finite() {
-        amounts::count(speed as u64)
-    } else {
-        amounts::UNKNOWN.to_owned()
-    }
+    if speed.is_finite() { amounts::count(speed as u64) } else { amounts::UNKNOWN.to_owned() }
 }
 
 #[cfg(test)]

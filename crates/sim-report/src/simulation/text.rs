@@ -47,11 +47,8 @@ pub fn completion(report: &RunReport) -> String {
         let mut text = format!("complete: every task had its outcome after {makespan}");
         if report.failed > 0 {
             let (failed, submitted) = (report.failed, report.submitted);
-            text += &format!(
-                "; {} of {} failed",
-                amounts::count(failed),
-                amounts::count(submitted)
-            );
+            text +=
+                &format!("; {} of {} failed", amounts::count(failed), amounts::count(submitted));
         }
         return text;
     }
@@ -110,11 +107,7 @@ fn heading(report: &RunReport) -> String {
 }
 
 fn completion_summary(report: &RunReport) -> String {
-    let DoneTimes {
-        p50_s,
-        p95_s,
-        p99_s,
-    } = report.done;
+    let DoneTimes { p50_s, p95_s, p99_s } = report.done;
     format!(
         "goodput {}, makespan {}\n50 %, 95 % and 99 % of the outcomes after {}, {} and {}\n{}\n",
         amounts::percent(report.goodput),
@@ -138,11 +131,7 @@ fn simulator_statistics(report: &RunReport) -> String {
 
 /// Returns a table as text, or nothing if it has no rows.
 fn unless_empty(table: Table) -> String {
-    if table.rows.is_empty() {
-        String::new()
-    } else {
-        table.plain()
-    }
+    if table.rows.is_empty() { String::new() } else { table.plain() }
 }
 
 #[cfg(test)]
@@ -162,10 +151,7 @@ mod tests {
         let mut report = fixture::report();
         report.scenario = "a\u{1b}[2Jb".to_owned();
         let text = text(&report);
-        assert!(
-            !text.contains('\u{1b}') && text.starts_with("a\\u{1b}[2Jb, seed 7"),
-            "{text}"
-        );
+        assert!(!text.contains('\u{1b}') && text.starts_with("a\\u{1b}[2Jb, seed 7"), "{text}");
     }
 
     #[test]

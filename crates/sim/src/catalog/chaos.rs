@@ -72,20 +72,12 @@ struct ChaosRun {
 
 impl ChaosRun {
     fn new(seed: u64, target: CatalogMutant, mode: MutantMode) -> Self {
-        let mutant = if mode == MutantMode::Injected {
-            target
-        } else {
-            CatalogMutant::None
-        };
+        let mutant = if mode == MutantMode::Injected { target } else { CatalogMutant::None };
         let mut rng = Rng::new(seed ^ 0x5ca1_ab1e);
         let host_count = [1, 3, 3, 3, 5][rng.below(5) as usize];
         // Use three replicas when targeting a mutant, because a mutant is only visible if replicas
         // can disagree.
-        let host_count = if target == CatalogMutant::None {
-            host_count
-        } else {
-            3
-        };
+        let host_count = if target == CatalogMutant::None { host_count } else { 3 };
         let mut world = CatalogWorld::new(seed, host_count, mutant, GOOD);
         world.compact_entries = [20, 60, 200, 100_000][rng.below(4) as usize];
         if target == CatalogMutant::ForgetMembership {
@@ -124,16 +116,13 @@ impl ChaosRun {
         // All phases last longer if the hosts are far apart.
         let scaled_second = SECOND_US * self.world.geography.timeout_factor();
         let formation_deadline = self.world.now + 20 * scaled_second;
-        self.run_until(formation_deadline, |run| {
-            run.operator.is_membership_complete(&run.world)
-        })?;
+        self.run_until(formation_deadline, |run| run.operator.is_membership_complete(&run.world))?;
         self.require(
             self.operator.is_membership_complete(&self.world),
             "the replicas do not come together",
         )?;
         self.world.conditions = self.draw_conditions();
-        self.world
-            .schedule(self.world.now, CatalogEvent::Wake { client: FAULTS_ID });
+        self.world.schedule(self.world.now, CatalogEvent::Wake { client: FAULTS_ID });
         let end = self.world.now + 25 * scaled_second;
         self.run_until(end, |_| false)?;
         self.end_faults();
@@ -149,9 +138,7 @@ impl ChaosRun {
         // Let the clients run without faults, then wait for their last calls to return.
         self.run_until(self.world.now + 5 * scaled_second, |_| false)?;
         self.clients.is_closing = true;
-        self.run_until(self.world.now + 10 * scaled_second, |run| {
-            run.clients.are_idle()
-        })?;
+        self.run_until(self.world.now + 10 * scaled_second, |run| run.clients.are_idle())?;
         self.require(self.clients.are_idle(), "calls do not return after healing")?;
         self.run_until(self.world.now + 3 * scaled_second, |_| false)?;
         self.check_end_state()
@@ -169,8 +156,7 @@ impl ChaosRun {
             }
             for (request, response) in std::mem::take(&mut self.world.responses) {
                 self.operator.handle_response(request, &response);
-                self.clients
-                    .handle_response(&mut self.world, request, response);
+                self.clients.handle_response(&mut self.world, request, response);
             }
             if let Some(violation) = self.world.violation.take() {
                 return Err(violation);
@@ -188,26 +174,19 @@ impl ChaosRun {
             };
             let status = |host: &ReplicaHost| {
                 let id = short_ids(&[host.node_id]);
-                host.replica
-                    .as_ref()
-                    .map_or(format!("{id} is down"), |node| {
-                        let replica_status = node.status();
-                        let ReplicaStatus {
-                            term,
-                            committed,
-                            applied,
-                            ..
-                        } = replica_status;
-                        let leader = short_ids(&Vec::from_iter(replica_status.leader));
-                        let (voters, outgoing, learners) = (
-                            short_ids(&replica_status.voters),
-                            short_ids(&replica_status.outgoing),
-                            short_ids(&replica_status.learners),
-                        );
-                        let log = format!("{applied} of {committed}");
-                        let members = format!("[{voters}] [{outgoing}] [{learners}]");
-                        format!("{id} follows {leader} in {term}, {log}, {members}")
-                    })
+                host.replica.as_ref().map_or(format!("{id} is down"), |node| {
+                    let replica_status = node.status();
+                    let ReplicaStatus { term, committed, applied, .. } = replica_status;
+                    let leader = short_ids(&Vec::from_iter(replica_status.leader));
+                    let (voters, outgoing, learners) = (
+                        short_ids(&replica_status.voters),
+                        short_ids(&replica_status.outgoing),
+                        short_ids(&replica_status.learners),
+                    );
+                    let log = format!("{applied} of {committed}");
+                    let members = format!("[{voters}] [{outgoing}] [{learners}]");
+                    format!("{id} follows {leader} in {term}, {log}, {members}")
+                })
             };
             let statuses: Vec<String> = self.world.hosts.iter().map(status).collect();
             format!("{message}:\n{}", statuses.join("\n"))
@@ -229,10 +208,7 @@ impl ChaosRun {
             return;
         }
         let gap_us = self.rng.between(200, 2_500) * 1_000 * self.world.geography.timeout_factor();
-        self.world.schedule(
-            self.world.now + gap_us,
-            CatalogEvent::Wake { client: FAULTS_ID },
-        );
+        self.world.schedule(self.world.now + gap_us, CatalogEvent::Wake { client: FAULTS_ID });
         let host_count = self.world.hosts.len() as u64;
         let host = self.rng.below(host_count) as usize;
         let leader = self.world.current_leader();
@@ -246,11 +222,7 @@ impl ChaosRun {
             | CatalogMutant::ReferToLeader
             | CatalogMutant::FoundAfterWipe => 400,
         };
-        let host = if self.rng.permille(leader_permille) {
-            leader.unwrap_or(host)
-        } else {
-            host
-        };
+        let host = if self.rng.permille(leader_permille) { leader.unwrap_or(host) } else { host };
         // Choose only among faults that can expose the target mutant. A fault with several numbers
         // is more likely: 0-2 crash, 3-4 pause, 5-7 partition, 8 lose a disk, 9 replace a replica,
         // 10 kill a majority, 11 change the network and disk conditions.
@@ -335,8 +307,7 @@ impl ChaosRun {
         for host in 0..self.world.hosts.len() {
             self.world.resume(host);
             if self.world.hosts[host].replica.is_none() {
-                self.world
-                    .schedule(self.world.now, CatalogEvent::Restart { host });
+                self.world.schedule(self.world.now, CatalogEvent::Restart { host });
             }
         }
     }
@@ -355,17 +326,12 @@ impl ChaosRun {
             hashes.len() == self.world.hosts.len() && hashes.iter().all(|hash| *hash == hashes[0]);
         self.require(are_equal, "the replicas are not equal after healing")?;
         let query = Query::List {
-            filter: Filter {
-                kind: KeyKind::Setting,
-                names: Pattern::All,
-            },
+            filter: Filter { kind: KeyKind::Setting, names: Pattern::All },
             after: None,
             limit: 1_000,
         };
         let operation = CatalogOperation::Query(query, Freshness::Linearizable);
-        let found = self
-            .world
-            .request_and_wait(0, &identity(Role::User, "last"), operation);
+        let found = self.world.request_and_wait(0, &identity(Role::User, "last"), operation);
         let Some(Response::Found(found)) = found else {
             return Err(format!("the last list is {found:?}"));
         };
@@ -441,12 +407,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosRepor
                 (0, vec![failure])
             }
         };
-    crate::chaos::ChaosReport {
-        seeds: 1,
-        failures,
-        events,
-        ..crate::chaos::ChaosReport::default()
-    }
+    crate::chaos::ChaosReport { seeds: 1, failures, events, ..crate::chaos::ChaosReport::default() }
 }
 
 /// Returns a human-readable description of the simulation that a seed generates.

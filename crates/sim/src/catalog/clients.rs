@@ -87,10 +87,7 @@ impl Clients {
     /// Creates clients that work on `key_count` settings.
     pub fn new(world: &mut CatalogWorld, clients: usize, key_count: u64) -> Self {
         for client_id in 0..clients as u64 {
-            world.schedule(
-                world.now + client_id * 1_000,
-                CatalogEvent::Wake { client: client_id },
-            );
+            world.schedule(world.now + client_id * 1_000, CatalogEvent::Wake { client: client_id });
         }
         world.schedule(world.now, CatalogEvent::Wake { client: WATCHER_ID });
         let client = |index: usize| Client {
@@ -176,18 +173,11 @@ impl Clients {
         let client = &mut self.clients[index];
         let only_host = world.geography.only_host_of(index, world.hosts.len());
         let timeout = Span(REQUEST_TIMEOUT.0 * world.geography.timeout_factor());
-        let request = world.request(
-            only_host.unwrap_or(client.host),
-            &client.peer,
-            timeout,
-            operation,
-        );
+        let request =
+            world.request(only_host.unwrap_or(client.host), &client.peer, timeout, operation);
         (client.request, client.deadline) = (Some(request), world.now + timeout.0);
         self.requests.insert(request, index);
-        world.schedule(
-            world.now + timeout.0 + 50_000,
-            CatalogEvent::Wake { client: client_id },
-        );
+        world.schedule(world.now + timeout.0 + 50_000, CatalogEvent::Wake { client: client_id });
     }
 
     fn begin_call(&mut self, world: &mut CatalogWorld, client_index: usize) {
@@ -198,10 +188,7 @@ impl Clients {
         let expect = rng.permille(300).then(|| rng.below(4));
         let operation = match rng.below(10) {
             0..=4 => Operation::Get,
-            5..=8 => Operation::Put {
-                value: self.last_value,
-                expect,
-            },
+            5..=8 => Operation::Put { value: self.last_value, expect },
             _ => Operation::Delete { expect },
         };
         if operation != Operation::Get {
@@ -212,18 +199,9 @@ impl Clients {
         let index = calls.len();
         // The history uses the number of simulated events as its clock.
         let (begun, ended) = (world.event_count, None);
-        calls.push(Call {
-            operation,
-            begun,
-            ended,
-        });
+        calls.push(Call { operation, begun, ended });
         let begun_at = world.now;
-        client.pending = Some(PendingCall {
-            key,
-            index,
-            operation,
-            begun_at,
-        });
+        client.pending = Some(PendingCall { key, index, operation, begun_at });
     }
 
     fn next_operation(&self, index: usize) -> CatalogOperation {
@@ -237,10 +215,8 @@ impl Clients {
         match pending.operation {
             Operation::Get => CatalogOperation::Query(Query::Get(key), Freshness::Linearizable),
             Operation::Put { value, expect } => {
-                let (value, expect) = (
-                    Value::Setting(value.to_le_bytes().to_vec()),
-                    precondition(expect),
-                );
+                let (value, expect) =
+                    (Value::Setting(value.to_le_bytes().to_vec()), precondition(expect));
                 CatalogOperation::Command(command_id, CatalogCommand::Put { key, value, expect })
             }
             Operation::Delete { expect } => {
@@ -291,9 +267,8 @@ impl Clients {
             | Response::MembershipChanged => {
                 if let Some(pending) = client.pending.take() {
                     let outcome = to_call_result(&response);
-                    self.slowest_call_us = self
-                        .slowest_call_us
-                        .max(world.now - pending.begun_at.max(self.healed_at));
+                    self.slowest_call_us =
+                        self.slowest_call_us.max(world.now - pending.begun_at.max(self.healed_at));
                     let call = &mut self
                         .history
                         .get_mut(&pending.key)
@@ -303,26 +278,14 @@ impl Clients {
                 false
             }
         };
-        let pause_ms = if retry {
-            client.rng.between(5, 60)
-        } else {
-            client.rng.between(1, 250)
-        };
-        world.schedule(
-            world.now + pause_ms * 1_000,
-            CatalogEvent::Wake {
-                client: index as u64,
-            },
-        );
+        let pause_ms = if retry { client.rng.between(5, 60) } else { client.rng.between(1, 250) };
+        world.schedule(world.now + pause_ms * 1_000, CatalogEvent::Wake { client: index as u64 });
     }
 }
 
 impl CatalogWatcher {
     fn filter() -> Filter {
-        Filter {
-            kind: KeyKind::Setting,
-            names: Pattern::All,
-        }
+        Filter { kind: KeyKind::Setting, names: Pattern::All }
     }
 
     fn wake(&mut self, world: &mut CatalogWorld) {
@@ -361,9 +324,9 @@ impl CatalogWatcher {
                     self.revision = change.revision;
                     self.change_count += 1;
                     match &change.item {
-                        Some(item) => self
-                            .setting_revisions
-                            .insert(change.key.name.clone(), item.changed.0),
+                        Some(item) => {
+                            self.setting_revisions.insert(change.key.name.clone(), item.changed.0)
+                        }
                         None => self.setting_revisions.remove(&change.key.name),
                     };
                 }
@@ -376,11 +339,7 @@ impl CatalogWatcher {
                 self.relist_count += 1;
                 self.watch_request = None;
                 let host = world.rng.below(world.hosts.len() as u64) as usize;
-                let query = Query::List {
-                    filter: Self::filter(),
-                    after: None,
-                    limit: 1_000,
-                };
+                let query = Query::List { filter: Self::filter(), after: None, limit: 1_000 };
                 let operation = CatalogOperation::Query(query, Freshness::Linearizable);
                 self.list_request = Some(world.request(
                     host,
@@ -411,10 +370,7 @@ impl CatalogWatcher {
 
 /// Returns the revision of each item.
 pub fn revisions_by_name(items: &[NamedItem]) -> BTreeMap<String, u64> {
-    items
-        .iter()
-        .map(|named| (named.key.name.clone(), named.item.changed.0))
-        .collect()
+    items.iter().map(|named| (named.key.name.clone(), named.item.changed.0)).collect()
 }
 
 fn to_call_result(response: &Response) -> CallResult {
@@ -443,19 +399,13 @@ fn register_state(named: &NamedItem) -> RegisterState {
     let Value::Setting(bytes) = &named.item.value else {
         panic!("expected a setting, found {named:?}");
     };
-    let value = bytes
-        .iter()
-        .rev()
-        .fold(0, |value, byte| value << 8 | u64::from(*byte));
+    let value = bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte));
     Some((value, named.item.version))
 }
 
 /// Returns the key of a setting.
 pub fn setting_key(key: u64) -> Key {
-    Key {
-        kind: KeyKind::Setting,
-        name: format!("k{key}"),
-    }
+    Key { kind: KeyKind::Setting, name: format!("k{key}") }
 }
 
 fn precondition(expect: Option<u64>) -> Precondition {

@@ -33,9 +33,5 @@ pub struct Conditions {
 }
 
 /// Fault-free conditions with low latencies.
-pub const GOOD: Conditions = Conditions {
-    loss_permille: 0,
-    duplicate_permille: 0,
-    latency_ms: (1, 3),
-    sync_ms: (1, 2),
-};
+pub const GOOD: Conditions =
+    Conditions { loss_permille: 0, duplicate_permille: 0, latency_ms: (1, 3), sync_ms: (1, 2) };

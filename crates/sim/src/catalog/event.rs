@@ -19,12 +19,7 @@ pub enum CatalogEvent {
         planned_at: u64,
     },
     /// A message arrives.
-    Deliver {
-        host: usize,
-        boot: u64,
-        from: NodeId,
-        message: Message,
-    },
+    Deliver { host: usize, boot: u64, from: NodeId, message: Message },
     /// A journal sync completes.
     Synced {
         host: usize,
@@ -35,12 +30,7 @@ pub enum CatalogEvent {
     /// A journal is rewritten.
     RewriteJournal { host: usize, boot: u64 },
     /// Two replicas connect.
-    LinkUp {
-        host: usize,
-        boot: u64,
-        other: usize,
-        other_boot: u64,
-    },
+    LinkUp { host: usize, boot: u64, other: usize, other_boot: u64 },
     /// A link is lost.
     LinkDown {
         /// The host that loses the link.
@@ -55,15 +45,9 @@ pub enum CatalogEvent {
     /// A process restarts.
     Restart { host: usize },
     /// A request arrives.
-    Request {
-        host: usize,
-        request: IncomingRequest,
-    },
+    Request { host: usize, request: IncomingRequest },
     /// A response arrives.
-    Respond {
-        request: RequestId,
-        response: Response,
-    },
+    Respond { request: RequestId, response: Response },
     /// A client or the operator takes its next action.
     Wake { client: u64 },
 }

@@ -72,10 +72,7 @@ pub fn is_linearizable(calls: &[Call]) -> bool {
     // Sort invocations and returns by time. A missing return sorts last.
     let mut events: Vec<(u64, CallEvent)> = Vec::new();
     for (call_index, call) in calls.iter().enumerate() {
-        let event = |is_invocation| CallEvent {
-            call: call_index,
-            is_invocation,
-        };
+        let event = |is_invocation| CallEvent { call: call_index, is_invocation };
         events.push((call.begun, event(true)));
         events.push((call.ended.map_or(u64::MAX, |(at, _)| at), event(false)));
     }
@@ -120,9 +117,7 @@ impl<'a> Search<'a> {
             calls,
             events: events.iter().map(|(_, event)| *event).collect(),
             next: (0..=count).map(|index| (index + 1) % (count + 1)).collect(),
-            previous: (0..=count)
-                .map(|index| (index + count) % (count + 1))
-                .collect(),
+            previous: (0..=count).map(|index| (index + count) % (count + 1)).collect(),
             return_of,
             linearized: vec![0; calls.len().div_ceil(64)],
             seen: HashSet::new(),
@@ -139,17 +134,13 @@ impl<'a> Search<'a> {
             if at == head {
                 return true;
             }
-            let CallEvent {
-                call,
-                is_invocation,
-            } = self.events[at];
+            let CallEvent { call, is_invocation } = self.events[at];
             if is_invocation {
                 // Try this call as the next one in the order. If that fails, undo it and try a
                 // later call.
                 let (after, outcome) = run(state, self.calls[call].operation);
-                let result_matches = self.calls[call]
-                    .ended
-                    .is_none_or(|(_, expected)| expected == outcome);
+                let result_matches =
+                    self.calls[call].ended.is_none_or(|(_, expected)| expected == outcome);
                 self.linearized[call / 64] ^= 1 << (call % 64);
                 if result_matches && self.seen.insert((self.linearized.clone(), after)) {
                     stack.push((at, state));
@@ -202,18 +193,11 @@ mod tests {
 
     fn call(operation: Operation, begun: u64, ended: u64, outcome: CallResult) -> Call {
         let ended = Some((ended, outcome));
-        Call {
-            operation,
-            begun,
-            ended,
-        }
+        Call { operation, begun, ended }
     }
 
     /// Writes the value 7. On an empty key, this gives the state `(7, 1)`: value 7 at version 1.
-    const PUT_7: Operation = Operation::Put {
-        value: 7,
-        expect: None,
-    };
+    const PUT_7: Operation = Operation::Put { value: 7, expect: None };
 
     #[test]
     fn sequential_calls_see_earlier_writes() {
@@ -221,10 +205,7 @@ mod tests {
         let seen = call(Operation::Get, 3, 4, CallResult::Got(Some((7, 1))));
         let missed = call(Operation::Get, 3, 4, CallResult::Got(None));
         assert!(is_linearizable(&[put, seen]));
-        assert!(
-            !is_linearizable(&[put, missed]),
-            "a read after the write must see it"
-        );
+        assert!(!is_linearizable(&[put, missed]), "a read after the write must see it");
     }
 
     #[test]
@@ -242,16 +223,9 @@ mod tests {
 
     #[test]
     fn a_call_without_a_return_may_have_happened_or_not() {
-        let put = Call {
-            operation: PUT_7,
-            begun: 1,
-            ended: None,
-        };
+        let put = Call { operation: PUT_7, begun: 1, ended: None };
         for got in [None, Some((7, 1))] {
-            assert!(is_linearizable(&[
-                put,
-                call(Operation::Get, 5, 6, CallResult::Got(got))
-            ]));
+            assert!(is_linearizable(&[put, call(Operation::Get, 5, 6, CallResult::Got(got))]));
         }
         let before = call(Operation::Get, 5, 6, CallResult::Got(Some((7, 1))));
         let after = call(Operation::Get, 7, 8, CallResult::Got(None));
@@ -264,10 +238,7 @@ mod tests {
         // One write cannot produce version 2.
         let twice = call(Operation::Get, 3, 4, CallResult::Got(Some((7, 2))));
         assert!(!is_linearizable(&[put, twice]));
-        let swap = Operation::Put {
-            value: 8,
-            expect: Some(1),
-        };
+        let swap = Operation::Put { value: 8, expect: Some(1) };
         // The key is at version 1, so a write that expects version 1 must not be rejected.
         let rejected = call(swap, 3, 4, CallResult::Mismatch(1));
         assert!(!is_linearizable(&[put, rejected]));

@@ -31,16 +31,8 @@ pub struct CatalogOperator {
 impl CatalogOperator {
     /// Creates an operator for a catalog with this many voters.
     pub fn new(world: &mut CatalogWorld, voters_wanted: usize) -> Self {
-        world.schedule(
-            world.now,
-            CatalogEvent::Wake {
-                client: OPERATOR_ID,
-            },
-        );
-        Self {
-            voters_wanted,
-            ..Self::default()
-        }
+        world.schedule(world.now, CatalogEvent::Wake { client: OPERATOR_ID });
+        Self { voters_wanted, ..Self::default() }
     }
 
     pub fn handle_response(&mut self, request: RequestId, response: &Response) {
@@ -52,12 +44,7 @@ impl CatalogOperator {
 
     /// Requests the next membership change, if one is needed. Runs every 200 ms.
     pub fn wake(&mut self, world: &mut CatalogWorld) {
-        world.schedule(
-            world.now + 200_000,
-            CatalogEvent::Wake {
-                client: OPERATOR_ID,
-            },
-        );
+        world.schedule(world.now + 200_000, CatalogEvent::Wake { client: OPERATOR_ID });
         let Some(leader) = world.current_leader() else {
             return;
         };
@@ -85,30 +72,17 @@ impl CatalogOperator {
     /// and no change is in progress.
     pub fn is_membership_complete(&self, world: &CatalogWorld) -> bool {
         let is_settled = |membership: &Membership| {
-            let Membership {
-                voters,
-                outgoing,
-                learners,
-                ..
-            } = membership;
+            let Membership { voters, outgoing, learners, .. } = membership;
             voters.len() == self.voters_wanted
                 && outgoing.is_empty()
                 && learners.is_empty()
-                && world
-                    .hosts
-                    .iter()
-                    .all(|host| voters.contains(&host.node_id))
+                && world.hosts.iter().all(|host| voters.contains(&host.node_id))
         };
         let sees_settled = |host: &ReplicaHost| {
-            host.replica
-                .as_ref()
-                .map(|replica| is_settled(replica.membership()))
+            host.replica.as_ref().map(|replica| is_settled(replica.membership()))
         };
         world.current_leader().is_some()
-            && world
-                .hosts
-                .iter()
-                .all(|host| sees_settled(host) == Some(true))
+            && world.hosts.iter().all(|host| sees_settled(host) == Some(true))
     }
 
     /// Returns whether the target membership is durable on every host, which makes it safe to wipe
@@ -116,16 +90,10 @@ impl CatalogOperator {
     pub fn is_membership_durable(&self, world: &CatalogWorld) -> bool {
         let settled = |membership: &Membership| {
             membership.outgoing.is_empty()
-                && world
-                    .hosts
-                    .iter()
-                    .all(|host| membership.voters.contains(&host.node_id))
+                && world.hosts.iter().all(|host| membership.voters.contains(&host.node_id))
         };
-        let is_settled_on_disk = |host| {
-            world
-                .durable_membership(host)
-                .is_some_and(|membership| settled(&membership))
-        };
+        let is_settled_on_disk =
+            |host| world.durable_membership(host).is_some_and(|membership| settled(&membership));
         self.is_membership_complete(world) && (0..world.hosts.len()).all(is_settled_on_disk)
     }
 
@@ -134,33 +102,22 @@ impl CatalogOperator {
         world: &CatalogWorld,
         membership: &Membership,
     ) -> Option<MembershipChange> {
-        let Membership {
-            voters,
-            outgoing,
-            learners,
-            ..
-        } = membership;
+        let Membership { voters, outgoing, learners, .. } = membership;
         if !outgoing.is_empty() {
             return None;
         }
         // A host gets a new node ID when its disk is wiped. Its old ID stays in the membership as a
         // "lost" member, which must be removed or replaced.
         let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.node_id).collect();
-        let find_lost_member = |nodes: &[NodeId]| {
-            nodes
-                .iter()
-                .copied()
-                .find(|node| !current_ids.contains(node))
-        };
+        let find_lost_member =
+            |nodes: &[NodeId]| nodes.iter().copied().find(|node| !current_ids.contains(node));
         let is_member = |node: &NodeId| voters.contains(node) || learners.contains(node);
         let (new, old) = (learners.first().copied(), find_lost_member(voters));
         if let Some(node) = find_lost_member(learners) {
             return Some(MembershipChange::Remove(node));
         }
-        if let Some(host) = world
-            .hosts
-            .iter()
-            .position(|host| !is_member(&host.node_id) && host.replica.is_some())
+        if let Some(host) =
+            world.hosts.iter().position(|host| !is_member(&host.node_id) && host.replica.is_some())
         {
             return Some(MembershipChange::AddLearner(world.member_of(host)));
         }

@@ -146,8 +146,7 @@ impl CatalogWorld {
 
     pub fn schedule(&mut self, at: u64, event: CatalogEvent) {
         self.last_sequence_number += 1;
-        self.events
-            .insert((at.max(self.now), self.last_sequence_number), event);
+        self.events.insert((at.max(self.now), self.last_sequence_number), event);
     }
 
     /// Returns a new unique sequence number.
@@ -168,16 +167,10 @@ impl CatalogWorld {
     /// Returns the leader of the newest term.
     pub fn current_leader(&self) -> Option<usize> {
         let leader_term = |host: &usize| {
-            let node = self.hosts[*host]
-                .replica
-                .as_ref()
-                .filter(|node| node.is_leader())?;
+            let node = self.hosts[*host].replica.as_ref().filter(|node| node.is_leader())?;
             Some((node.status().term, *host))
         };
-        (0..self.hosts.len())
-            .filter_map(|host| leader_term(&host))
-            .max()
-            .map(|(_, host)| host)
+        (0..self.hosts.len()).filter_map(|host| leader_term(&host)).max().map(|(_, host)| host)
     }
 
     /// Returns the membership that a host would know after a restart from its durable records.
@@ -187,10 +180,8 @@ impl CatalogWorld {
         let records = host.records[..kept_count]
             .iter()
             .map(|bytes| CatalogRecord::decode(bytes).expect("journal records decode"));
-        let config = Config {
-            last_lsn: Lsn(host.last_durable_record),
-            ..self.config(host_index, 0)
-        };
+        let config =
+            Config { last_lsn: Lsn(host.last_durable_record), ..self.config(host_index, 0) };
         let mut node =
             CatalogReplica::new(Time(self.now), config, records.collect::<Vec<_>>()).ok()?;
         node.handle(Time(self.now), ReplicaInput::Tick, &mut Vec::new());
@@ -206,10 +197,7 @@ impl CatalogWorld {
             InitialRole::Joiner
         };
         Config {
-            new_storage: NewStorage {
-                node: host.node_id,
-                role,
-            },
+            new_storage: NewStorage { node: host.node_id, role },
             peer: host.identity.clone(),
             seed: self.seed,
             process_run,
@@ -239,19 +227,14 @@ impl CatalogWorld {
     /// if `until` is reached first.
     pub fn run_until_due(&mut self, until: u64) -> bool {
         while self.responses.is_empty() && self.due_clients.is_empty() && self.violation.is_none() {
-            let Some(((at, _), _)) = self
-                .events
-                .first_key_value()
-                .filter(|((at, _), _)| *at <= until)
+            let Some(((at, _), _)) =
+                self.events.first_key_value().filter(|((at, _), _)| *at <= until)
             else {
                 self.now = self.now.max(until);
                 return false;
             };
             self.now = self.now.max(*at);
-            let (_, event) = self
-                .events
-                .pop_first()
-                .expect("the event queue is not empty");
+            let (_, event) = self.events.pop_first().expect("the event queue is not empty");
             self.process_event(event);
         }
         true
@@ -266,42 +249,24 @@ impl CatalogWorld {
             return self.schedule(until, event);
         }
         match event {
-            CatalogEvent::Tick {
-                host,
-                boot,
-                planned_at,
-            } => {
+            CatalogEvent::Tick { host, boot, planned_at } => {
                 // Ignore this tick if the process has restarted, or if the tick was rescheduled.
                 if self.hosts[host].boot == boot && self.hosts[host].tick_at == Some(planned_at) {
                     self.hosts[host].tick_at = None;
                     self.handle_input(host, ReplicaInput::Tick);
                 }
             }
-            CatalogEvent::Deliver {
-                host,
-                boot,
-                from,
-                message,
-            } => {
+            CatalogEvent::Deliver { host, boot, from, message } => {
                 if self.hosts[host].boot == boot {
                     self.handle_input(host, ReplicaInput::Message { from, message });
                 }
             }
             CatalogEvent::Synced { host, boot, lsn } => self.sync_done(host, boot, lsn),
             CatalogEvent::RewriteJournal { host, boot } => self.rewrite_journal(host, boot),
-            CatalogEvent::LinkUp {
-                host,
-                boot,
-                other,
-                other_boot,
-            } => self.link_up(host, boot, other, other_boot),
-            CatalogEvent::LinkDown {
-                host,
-                boot,
-                other,
-                other_boot,
-                other_host,
-            } => {
+            CatalogEvent::LinkUp { host, boot, other, other_boot } => {
+                self.link_up(host, boot, other, other_boot)
+            }
+            CatalogEvent::LinkDown { host, boot, other, other_boot, other_host } => {
                 if self.hosts[host].boot == boot
                     // The kill added 1 to `boot`. More than 1 means that the other host is back.
                     && self.hosts[other_host].boot == other_boot + 1
@@ -326,10 +291,7 @@ impl CatalogWorld {
 
     /// Applies the `LeaseRead` bug, if enabled, by downgrading a leader's reads to stale reads.
     fn mutate_request(&self, host: usize, mut request: IncomingRequest) -> IncomingRequest {
-        let is_leader = self.hosts[host]
-            .replica
-            .as_ref()
-            .is_some_and(CatalogReplica::is_leader);
+        let is_leader = self.hosts[host].replica.as_ref().is_some_and(CatalogReplica::is_leader);
         if self.mutant == CatalogMutant::LeaseRead
             && is_leader
             && let CatalogOperation::Query(_, freshness) = &mut request.operation
@@ -366,12 +328,7 @@ impl CatalogWorld {
                 let other_boot = self.hosts[other].boot;
                 self.schedule(
                     at,
-                    CatalogEvent::LinkUp {
-                        host: host_index,
-                        boot,
-                        other,
-                        other_boot,
-                    },
+                    CatalogEvent::LinkUp { host: host_index, boot, other, other_boot },
                 );
                 self.schedule(
                     at,
@@ -392,10 +349,7 @@ impl CatalogWorld {
         if !are_boots_current || self.hosts[other].replica.is_none() {
             return;
         }
-        let (node, peer) = (
-            self.hosts[other].node_id,
-            self.hosts[other].identity.clone(),
-        );
+        let (node, peer) = (self.hosts[other].node_id, self.hosts[other].identity.clone());
         // If `other` restarted before its old link was reported as down, report that first.
         if !self.hosts[host].linked_hosts.insert(other) {
             self.handle_input(host, ReplicaInput::LinkDown { node });
@@ -416,11 +370,8 @@ impl CatalogWorld {
         }
         let unsynced_count =
             self.hosts[host_index].last_record() - self.hosts[host_index].last_durable_record;
-        let surviving_unsynced = if unsynced_count > 0 {
-            self.rng.below(unsynced_count + 1)
-        } else {
-            0
-        };
+        let surviving_unsynced =
+            if unsynced_count > 0 { self.rng.below(unsynced_count + 1) } else { 0 };
         let host = &mut self.hosts[host_index];
         let kept_count =
             (host.last_durable_record + surviving_unsynced + 1 - host.first_record) as usize;
@@ -446,10 +397,7 @@ impl CatalogWorld {
                 },
             );
         }
-        self.schedule(
-            self.now + downtime_us,
-            CatalogEvent::Restart { host: host_index },
-        );
+        self.schedule(self.now + downtime_us, CatalogEvent::Restart { host: host_index });
     }
 
     /// Kills a process and wipes its disk. The host comes back as a new replica.
@@ -495,14 +443,7 @@ impl CatalogWorld {
         if host.tick_at.is_none_or(|planned| planned > planned_at) {
             host.tick_at = Some(planned_at);
             let boot = host.boot;
-            self.schedule(
-                planned_at,
-                CatalogEvent::Tick {
-                    host: host_index,
-                    boot,
-                    planned_at,
-                },
-            );
+            self.schedule(planned_at, CatalogEvent::Tick { host: host_index, boot, planned_at });
         }
     }
 
@@ -514,11 +455,7 @@ impl CatalogWorld {
                     record.encode(&mut bytes);
                     self.hosts[host_index].records.push(bytes);
                 }
-                ReplicaOutput::Send {
-                    node,
-                    message,
-                    gate,
-                } => {
+                ReplicaOutput::Send { node, message, gate } => {
                     let host = &mut self.hosts[host_index];
                     match gate {
                         Gate::Durable(lsn)
@@ -542,13 +479,7 @@ impl CatalogWorld {
                     if !std::mem::replace(&mut host.is_rewriting, true) {
                         let boot = host.boot;
                         let at = self.now + self.rng.between(1, 300) * 1_000;
-                        self.schedule(
-                            at,
-                            CatalogEvent::RewriteJournal {
-                                host: host_index,
-                                boot,
-                            },
-                        );
+                        self.schedule(at, CatalogEvent::RewriteJournal { host: host_index, boot });
                     }
                 }
                 // A removed replica comes back after 2 s with an empty disk, and can rejoin.
@@ -570,10 +501,7 @@ impl CatalogWorld {
             if let Some(node) = self.hosts[host_index].replica.as_mut() {
                 node.handle(Time(self.now), ReplicaInput::Durable { lsn }, &mut out);
             }
-            assert!(
-                out.is_empty(),
-                "a `Durable` input produces no immediate output"
-            );
+            assert!(out.is_empty(), "a `Durable` input produces no immediate output");
         }
     }
 
@@ -588,14 +516,7 @@ impl CatalogWorld {
         // A sync takes between 0.3 * `low` and `high` ms, and 1 % of syncs stall for 150 ms more.
         let stall_us = if self.rng.permille(10) { 150_000 } else { 0 };
         let at = self.now + self.rng.between(low * 300, high * 1_000) + stall_us;
-        self.schedule(
-            at,
-            CatalogEvent::Synced {
-                host: host_index,
-                boot,
-                lsn,
-            },
-        );
+        self.schedule(at, CatalogEvent::Synced { host: host_index, boot, lsn });
     }
 
     fn sync_done(&mut self, host_index: usize, boot: u64, lsn: Lsn) {
@@ -659,10 +580,8 @@ impl CatalogWorld {
         let Some(host) = self.host_of(to) else {
             return;
         };
-        let is_cut = self
-            .partitioned_until
-            .get(&(from, host))
-            .is_some_and(|until| *until > self.now);
+        let is_cut =
+            self.partitioned_until.get(&(from, host)).is_some_and(|until| *until > self.now);
         if is_cut
             || self.rng.permille(self.conditions.loss_permille)
             || self.hosts[host].replica.is_none()
@@ -674,9 +593,7 @@ impl CatalogWorld {
         {
             part.membership = self.initial_membership.clone();
             part.membership.learners = vec![to];
-            part.membership
-                .learners
-                .retain(|node| !self.initial_membership.voters.contains(node));
+            part.membership.learners.retain(|node| !self.initial_membership.voters.contains(node));
         }
         let copies = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
         let from_id = self.hosts[from].node_id;
@@ -689,15 +606,7 @@ impl CatalogWorld {
             *last = at.max(*last);
             let (at, boot) = (*last, self.hosts[host].boot);
             let message = message.clone();
-            self.schedule(
-                at,
-                CatalogEvent::Deliver {
-                    host,
-                    boot,
-                    from: from_id,
-                    message,
-                },
-            );
+            self.schedule(at, CatalogEvent::Deliver { host, boot, from: from_id, message });
         }
     }
 
@@ -708,10 +617,7 @@ impl CatalogWorld {
         };
         let status = node.status();
         if node.is_leader() {
-            let first_leader = *self
-                .leader_of_term
-                .entry(status.term)
-                .or_insert(status.node);
+            let first_leader = *self.leader_of_term.entry(status.term).or_insert(status.node);
             if first_leader != status.node {
                 self.violation = Some(format!(
                     "{first_leader:?} and {:?} lead in term {}",
@@ -719,15 +625,10 @@ impl CatalogWorld {
                 ));
             }
         }
-        let hash = *self
-            .hash_after_entry
-            .entry(status.applied)
-            .or_insert(status.hash);
+        let hash = *self.hash_after_entry.entry(status.applied).or_insert(status.hash);
         if status.applied > 0 && hash != status.hash {
-            self.violation = Some(format!(
-                "host {host_index} has another state after entry {}",
-                status.applied
-            ));
+            self.violation =
+                Some(format!("host {host_index} has another state after entry {}", status.applied));
         }
     }
 
@@ -746,12 +647,7 @@ impl CatalogWorld {
             at,
             CatalogEvent::Request {
                 host,
-                request: IncomingRequest {
-                    id: request,
-                    requester,
-                    timeout,
-                    operation,
-                },
+                request: IncomingRequest { id: request, requester, timeout, operation },
             },
         );
         request
@@ -783,10 +679,7 @@ impl CatalogWorld {
 
     /// Checks the internal invariants of every replica.
     pub fn check_replicas(&self) {
-        self.hosts
-            .iter()
-            .filter_map(|host| host.replica.as_ref())
-            .for_each(|node| node.check());
+        self.hosts.iter().filter_map(|host| host.replica.as_ref()).for_each(|node| node.check());
     }
 }
 

@@ -32,10 +32,9 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
                 is_resubmit: false,
                 lists_followers: false,
             };
-            script.actions.push((
-                Time(rng.between(0, duration.0)),
-                UserAction::Update(Box::new(request)),
-            ));
+            script
+                .actions
+                .push((Time(rng.between(0, duration.0)), UserAction::Update(Box::new(request))));
         }
         // Release all held tasks. Do this after the last fault, because restoring a master from a
         // backup may put released tasks on hold again.
@@ -44,10 +43,9 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
             hold: Some(false),
             ..UpdateTasks::default()
         };
-        script.actions.push((
-            Time(0) + duration + Span::secs(30),
-            UserAction::Update(Box::new(release)),
-        ));
+        script
+            .actions
+            .push((Time(0) + duration + Span::secs(30), UserAction::Update(Box::new(release))));
         script.actions.sort_by_key(|(at, _)| *at);
     }
 }

@@ -36,12 +36,8 @@ struct LinkCut {
 
 impl FaultInjector {
     pub fn new(rng: Rng, fault_plan: FaultPlan) -> Self {
-        let mut faults = Self {
-            rng,
-            plan: fault_plan,
-            next_fault_at: Time(0),
-            planned_cuts: BTreeSet::new(),
-        };
+        let mut faults =
+            Self { rng, plan: fault_plan, next_fault_at: Time(0), planned_cuts: BTreeSet::new() };
         faults.schedule_next(Time(0));
         faults
     }
@@ -55,12 +51,7 @@ impl FaultInjector {
     /// Injects every fault that is due.
     pub fn inject_due<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let now = world.now();
-        while let Some((_, cut)) = self
-            .planned_cuts
-            .first()
-            .copied()
-            .filter(|(at, _)| *at <= now)
-        {
+        while let Some((_, cut)) = self.planned_cuts.first().copied().filter(|(at, _)| *at <= now) {
             self.planned_cuts.pop_first();
             cut_link(world, cut);
         }
@@ -94,12 +85,7 @@ impl FaultInjector {
     }
 
     fn pick_kind(&mut self) -> Option<FaultKind> {
-        let sum = self
-            .plan
-            .weighted_kinds
-            .iter()
-            .map(|(_, weight)| weight)
-            .sum();
+        let sum = self.plan.weighted_kinds.iter().map(|(_, weight)| weight).sum();
         let mut remaining = self.rng.below(sum);
         for (kind, weight) in &self.plan.weighted_kinds {
             match remaining.checked_sub(*weight) {
@@ -145,9 +131,8 @@ impl FaultInjector {
     /// the only copy of its queue.
     fn lose_foreman_disk<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let live = world.actors().filter(|actor| world.is_running(*actor));
-        let foremen: Vec<ActorId> = live
-            .filter(|actor| world.identity(*actor).role == Role::Foreman)
-            .collect();
+        let foremen: Vec<ActorId> =
+            live.filter(|actor| world.identity(*actor).role == Role::Foreman).collect();
         if !foremen.is_empty() {
             let victim = *self.rng.pick(&foremen);
             self.kill_process(world, victim, true);
@@ -158,10 +143,8 @@ impl FaultInjector {
     /// Corrupts a file in a random foreman's store. Picks only among the files that a parent also
     /// has, so that the foreman can fetch the file again.
     fn corrupt_foreman_content<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
-        let foremen: Vec<ActorId> = world
-            .actors()
-            .filter(|actor| world.identity(*actor).role == Role::Foreman)
-            .collect();
+        let foremen: Vec<ActorId> =
+            world.actors().filter(|actor| world.identity(*actor).role == Role::Foreman).collect();
         if !foremen.is_empty() {
             let victim = *self.rng.pick(&foremen);
             world.corrupt_content(victim, |bound| self.rng.below(bound));
@@ -205,10 +188,8 @@ impl FaultInjector {
 
     /// Picks an actor and one of its parents.
     fn pick_link<O: Observer>(&mut self, world: &World<RoleMachine, O>) -> (ActorId, ActorId) {
-        let children: Vec<ActorId> = world
-            .actors()
-            .filter(|actor| !world.parents(*actor).is_empty())
-            .collect();
+        let children: Vec<ActorId> =
+            world.actors().filter(|actor| !world.parents(*actor).is_empty()).collect();
         let child = *self.rng.pick(&children);
         (child, *self.rng.pick(world.parents(child)))
     }
@@ -224,10 +205,8 @@ impl FaultInjector {
         let is_long = |run: &SimulatedRun| {
             run.started + run_result(run).measured.wall > now + duration + REDIAL_MAX
         };
-        let busy: Vec<ActorId> = world
-            .actors()
-            .filter(|actor| world.running(*actor).any(is_long))
-            .collect();
+        let busy: Vec<ActorId> =
+            world.actors().filter(|actor| world.running(*actor).any(is_long)).collect();
         if busy.is_empty() {
             return;
         }
@@ -240,15 +219,7 @@ impl FaultInjector {
             (worker_parent, duration + FOREMAN_GRACE)
         };
         let parent = *self.rng.pick(world.parents(child));
-        cut_link(
-            world,
-            LinkCut {
-                child,
-                parent,
-                heals_at: now + duration,
-                directions: 2,
-            },
-        );
+        cut_link(world, LinkCut { child, parent, heals_at: now + duration, directions: 2 });
     }
 
     /// Cuts a link in one direction or both.
@@ -259,12 +230,7 @@ impl FaultInjector {
         let heals_at = world.now() + Span::millis(self.rng.between(short, long));
         // The values 2 and 3 both mean both directions, so half of all cuts are two-way.
         let directions = self.rng.below(4);
-        let cut = LinkCut {
-            child,
-            parent,
-            heals_at,
-            directions,
-        };
+        let cut = LinkCut { child, parent, heals_at, directions };
         cut_link(world, cut);
     }
 
@@ -276,12 +242,7 @@ impl FaultInjector {
         let mut at = world.now();
         for _ in 0..self.rng.between(2, 10) {
             let heals_at = at + Span::millis(self.rng.between(20, longest_ms));
-            let cut = LinkCut {
-                child,
-                parent,
-                heals_at,
-                directions,
-            };
+            let cut = LinkCut { child, parent, heals_at, directions };
             self.planned_cuts.insert((at, cut));
             at = heals_at + Span::millis(self.rng.between(1, longest_ms));
         }
@@ -300,15 +261,7 @@ impl FaultInjector {
         if world.is_running(parent) && self.rng.permille(500) {
             world.pause_process(parent, span);
         } else {
-            cut_link(
-                world,
-                LinkCut {
-                    child,
-                    parent,
-                    heals_at: world.now() + span,
-                    directions: 2,
-                },
-            );
+            cut_link(world, LinkCut { child, parent, heals_at: world.now() + span, directions: 2 });
         }
     }
 
@@ -319,9 +272,7 @@ impl FaultInjector {
         start_stall: fn(&mut World<RoleMachine, O>, ActorId, Span),
     ) {
         if let Some(victim) = self.pick_victim(world) {
-            let (low, high) = *self
-                .rng
-                .pick(&[(20, 2_000), (2_000, 40_000), (40_000, 150_000)]);
+            let (low, high) = *self.rng.pick(&[(20, 2_000), (2_000, 40_000), (40_000, 150_000)]);
             start_stall(world, victim, Span::millis(self.rng.between(low, high)));
         }
     }
@@ -331,16 +282,11 @@ impl FaultInjector {
     fn pick_victim<O: Observer>(&mut self, world: &World<RoleMachine, O>) -> Option<ActorId> {
         let running_with_role = |roles: &[Role]| -> Vec<ActorId> {
             let live = world.actors().filter(|actor| world.is_running(*actor));
-            live.filter(|actor| roles.contains(&world.identity(*actor).role))
-                .collect()
+            live.filter(|actor| roles.contains(&world.identity(*actor).role)).collect()
         };
         let schedulers = running_with_role(&[Role::Master, Role::Foreman]);
         let workers = running_with_role(&[Role::Worker]);
-        let candidates = if self.rng.permille(600) {
-            &schedulers
-        } else {
-            &workers
-        };
+        let candidates = if self.rng.permille(600) { &schedulers } else { &workers };
         (!candidates.is_empty()).then(|| *self.rng.pick(candidates))
     }
 }
@@ -349,12 +295,8 @@ impl FaultInjector {
 fn lose_site_files<O: Observer>(world: &mut World<RoleMachine, O>) {
     for actor in world.actors() {
         if let Some(RoleMachine::Foreman(foreman)) = world.state_machine(actor) {
-            let retained: Vec<_> = foreman
-                .spool()
-                .retained
-                .keys()
-                .map(|(_, digest)| *digest)
-                .collect();
+            let retained: Vec<_> =
+                foreman.spool().retained.keys().map(|(_, digest)| *digest).collect();
             world.lose_contents(actor, &retained);
         }
     }
@@ -362,20 +304,14 @@ fn lose_site_files<O: Observer>(world: &mut World<RoleMachine, O>) {
 
 fn running_workers<O: Observer>(world: &World<RoleMachine, O>) -> Vec<ActorId> {
     let live = world.actors().filter(|actor| world.is_running(*actor));
-    live.filter(|actor| world.identity(*actor).role == Role::Worker)
-        .collect()
+    live.filter(|actor| world.identity(*actor).role == Role::Worker).collect()
 }
 
 /// The maximum number of worker pairs to choose from. A large world has many more.
 const SIBLINGS_MAX: usize = 1_000;
 
 fn cut_link<O: Observer>(world: &mut World<RoleMachine, O>, cut: LinkCut) {
-    let LinkCut {
-        child,
-        parent,
-        heals_at,
-        directions,
-    } = cut;
+    let LinkCut { child, parent, heals_at, directions } = cut;
     if directions != 0 {
         world.cut_direction(child, parent, heals_at);
     }

@@ -151,12 +151,7 @@ impl FaultPlan {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => *rng.pick(choices),
             Quality::Degraded | Quality::Good => healthy,
         };
-        let AllowedFaults {
-            kinds: _,
-            links,
-            disks,
-            clocks,
-        } = *allowed;
+        let AllowedFaults { kinds: _, links, disks, clocks } = *allowed;
         let loss_permille = pick(links, 0, &[10, 100, 200, 300]);
         let duplicate_permille = pick(links, 0, &[5, 50, 300]);
         let jitter_percent = pick(links, 20, &[0, 200, 1_000]);
@@ -196,11 +191,8 @@ impl FaultPlan {
 
 /// Picks some of the allowed kinds; at least one if any is allowed.
 fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, u64)> {
-    let mut chosen: Vec<FaultKind> = allowed_kinds
-        .iter()
-        .copied()
-        .filter(|_| rng.permille(FAULT_USED_PERMILLE))
-        .collect();
+    let mut chosen: Vec<FaultKind> =
+        allowed_kinds.iter().copied().filter(|_| rng.permille(FAULT_USED_PERMILLE)).collect();
     if chosen.is_empty() && !allowed_kinds.is_empty() {
         chosen.push(*rng.pick(allowed_kinds));
     }
@@ -226,15 +218,9 @@ impl fmt::Display for FaultPlan {
             write!(f, ", none injected")?;
         } else {
             let kinds = self.weighted_kinds.iter();
-            let kinds: Vec<String> = kinds
-                .map(|(kind, weight)| format!("{kind:?} {weight}"))
-                .collect();
-            write!(
-                f,
-                ", one each {} of: {}",
-                self.mean_interval,
-                kinds.join(", ")
-            )?;
+            let kinds: Vec<String> =
+                kinds.map(|(kind, weight)| format!("{kind:?} {weight}")).collect();
+            write!(f, ", one each {} of: {}", self.mean_interval, kinds.join(", "))?;
         }
         write!(
             f,

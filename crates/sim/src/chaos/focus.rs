@@ -7,10 +7,7 @@
 //! The generator repeats its ordinary random draws until they favour both features (rejection
 //! sampling). Every generated test could thus also come from the `default` profile.
 
-#![allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "most features need no steering"
-)]
+#![allow(clippy::wildcard_enum_match_arm, reason = "most features need no steering")]
 
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
@@ -38,11 +35,7 @@ impl Focus {
 
     /// Returns `favourable` if any of `features` is in focus, and `drawn` otherwise.
     pub fn prefer<T>(self, features: &[Feature], favourable: T, drawn: T) -> T {
-        if self.has_any(features) {
-            favourable
-        } else {
-            drawn
-        }
+        if self.has_any(features) { favourable } else { drawn }
     }
 
     /// Repeats `draw` until its value favours both features, or [`DRAWS_MAX`] times.
@@ -57,9 +50,7 @@ impl Focus {
     }
 
     fn features(self) -> impl Iterator<Item = Feature> {
-        self.0
-            .into_iter()
-            .flat_map(|FeaturePair(one, other)| [one, other])
+        self.0.into_iter().flat_map(|FeaturePair(one, other)| [one, other])
     }
 }
 
@@ -89,11 +80,7 @@ pub const DEPENDENCY_FEATURES: &[Feature] = &[
 
 /// Returns whether the faults that a test injects favour a feature.
 pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
-    let injects = |fault_kind| {
-        plan.weighted_kinds
-            .iter()
-            .any(|(kind, _)| *kind == fault_kind)
-    };
+    let injects = |fault_kind| plan.weighted_kinds.iter().any(|(kind, _)| *kind == fault_kind);
     // Every feature needs a long period of fault injection, because the simulated operator acts
     // only during that period. The faults must be infrequent, or tasks would hardly run.
     let allows_progress = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);

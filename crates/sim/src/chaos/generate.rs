@@ -68,16 +68,11 @@ impl fmt::Display for GeneratedWorld {
 pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
     // `fork(n)` derives a separate random stream. The number only tells the streams apart.
     let mut rng = Rng::new(seed).fork(1);
-    let focus = if profile.is_steered {
-        Focus::of_seed(seed)
-    } else {
-        Focus::default()
-    };
+    let focus = if profile.is_steered { Focus::of_seed(seed) } else { Focus::default() };
     let fault_rng = &mut rng.fork(5);
     // Draw fault plans until one suits the features in `focus`.
-    let mut fault_plan = focus.redraw(faults_favour, || {
-        FaultPlan::draw(fault_rng, &profile.allowed_faults)
-    });
+    let mut fault_plan =
+        focus.redraw(faults_favour, || FaultPlan::draw(fault_rng, &profile.allowed_faults));
     if profile.topology == Topology::Sites {
         fault_plan.duration = Span::ZERO;
     }
@@ -164,11 +159,7 @@ impl TopologyBuilder {
         latency_us: u64,
     ) -> ActorId {
         let actor = ActorId(self.actors.len());
-        let peer = Peer {
-            role,
-            site: site_of(actor.0),
-            name: format!("{role}{}", actor.0),
-        };
+        let peer = Peer { role, site: site_of(actor.0), name: format!("{role}{}", actor.0) };
         self.actors_by_role.peers.push(peer.clone());
         self.actors_by_role.parents.push(parents.clone());
         self.actors.push(ActorSpec {
@@ -254,16 +245,13 @@ impl TopologyBuilder {
             };
             let shape = Resources {
                 cores_milli: 1_000 * rng.between(1, 4) as u32,
-                gpus: self
-                    .focus
-                    .prefer(&[Feature::GpuShare], 1, *rng.pick(&[0, 0, 0, 1, 2])),
+                gpus: self.focus.prefer(&[Feature::GpuShare], 1, *rng.pick(&[0, 0, 0, 1, 2])),
                 memory_bytes: rng.between(2, 8) << 30,
                 disk_bytes: 100 << 30,
             };
             // Every worker supports CPU microarchitecture level 2, and some also support level 3.
-            let mut features: BTreeSet<String> = (2..=rng.between(2, 3))
-                .map(|level| format!("{PROCESSOR}{level}"))
-                .collect();
+            let mut features: BTreeSet<String> =
+                (2..=rng.between(2, 3)).map(|level| format!("{PROCESSOR}{level}")).collect();
             if self.masters.get(n as usize).is_some() || rng.permille(400) {
                 features.insert(LICENCE.to_owned());
             }
@@ -282,19 +270,11 @@ impl TopologyBuilder {
         shape: Resources,
         features: BTreeSet<String>,
     ) -> ActorId {
-        let advertised = if self.advertises_double {
-            shape.plus(&shape)
-        } else {
-            shape
-        };
+        let advertised = if self.advertises_double { shape.plus(&shape) } else { shape };
         let name = format!("worker{}", self.actors.len());
         // Tasks request up to two units of the custom resource `CARD`. Each master's first worker
         // must fit every task. It always has `LICENCE`, so give all such workers at least two.
-        let cards = if features.contains(LICENCE) {
-            rng.between(2, 3)
-        } else {
-            rng.below(3)
-        };
+        let cards = if features.contains(LICENCE) { rng.between(2, 3) } else { rng.below(3) };
         let counted = Counted::from_iter([(CARD, cards as u32)]);
         let config = RoleConfig::Worker {
             time_limit: None,
@@ -317,17 +297,10 @@ impl TopologyBuilder {
     fn record_grace_periods(&mut self, foreman: ActorId) {
         let spec = &self.actors[foreman.0];
         for parent in &spec.parents {
-            if let RoleConfig::Master {
-                settings: OperatorSettings { site_grace, .. },
-                ..
-            }
+            if let RoleConfig::Master { settings: OperatorSettings { site_grace, .. }, .. }
             | RoleConfig::Foreman { site_grace, .. } = &self.actors[parent.0].config
             {
-                let grace = site_grace
-                    .sites
-                    .get(&spec.peer.site)
-                    .copied()
-                    .or(site_grace.all);
+                let grace = site_grace.sites.get(&spec.peer.site).copied().or(site_grace.all);
                 self.actors_by_role
                     .site_graces
                     .extend(grace.map(|grace| ((*parent, foreman), grace)));
@@ -342,10 +315,7 @@ fn site_of(actor: usize) -> String {
 
 /// Draws how long a parent waits for a disconnected site: a default, and an override for `site1`.
 fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
-    let mut draw = || {
-        rng.permille(250)
-            .then(|| Span::secs(*rng.pick(&[2, 15, 120])))
-    };
+    let mut draw = || rng.permille(250).then(|| Span::secs(*rng.pick(&[2, 15, 120])));
     SiteGrace {
         all: draw(),
         sites: BTreeMap::from_iter(draw().map(|grace| ("site1".to_owned(), grace))),
@@ -353,11 +323,7 @@ fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
 }
 
 fn pick_nonempty_subset(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
-    let mut subset: Vec<ActorId> = actors
-        .iter()
-        .copied()
-        .filter(|_| rng.permille(600))
-        .collect();
+    let mut subset: Vec<ActorId> = actors.iter().copied().filter(|_| rng.permille(600)).collect();
     if subset.is_empty() {
         subset.push(*rng.pick(actors));
     }

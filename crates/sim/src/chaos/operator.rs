@@ -131,10 +131,7 @@ impl Operator {
         };
         self.terminating.insert(
             actor,
-            (
-                world.incarnation(actor),
-                world.now() + TERMINATION_TIMEOUT + checkpoint_time,
-            ),
+            (world.incarnation(actor), world.now() + TERMINATION_TIMEOUT + checkpoint_time),
         );
         world.report_operator_action(actor, &OperatorAction::Terminate);
         world.drain_process(actor);
@@ -143,9 +140,8 @@ impl Operator {
     /// Kills the terminating processes that have drained or timed out, and schedules their restart.
     fn finish_terminations(&mut self, world: &mut ChaosWorld, now: Time) {
         self.terminating.retain(|actor, (incarnation, kill_at)| {
-            let Some(machine) = world
-                .state_machine(*actor)
-                .filter(|_| world.incarnation(*actor) == *incarnation)
+            let Some(machine) =
+                world.state_machine(*actor).filter(|_| world.incarnation(*actor) == *incarnation)
             else {
                 return false;
             };
@@ -201,14 +197,8 @@ impl Operator {
         let rng = &mut self.rng;
         let owner = || vec![OWNER.to_owned()];
         let people = [
-            ServedPeople {
-                served: owner(),
-                banned: Vec::new(),
-            },
-            ServedPeople {
-                served: Vec::new(),
-                banned: owner(),
-            },
+            ServedPeople { served: owner(), banned: Vec::new() },
+            ServedPeople { served: Vec::new(), banned: owner() },
         ];
         let rules = SiteRules {
             budgets: Vec::from_iter(self.sets_budgets.then(|| draw_budget(rng))),
@@ -238,14 +228,9 @@ impl Operator {
             }),
             drains: Vec::new(),
             weights: [("master0".to_owned(), *rng.pick(&[250, 1_000, 4_000]))].into(),
-            note: rng
-                .permille(500)
-                .then_some(NoteKind::SiteClosed { contact: None }),
+            note: rng.permille(500).then_some(NoteKind::SiteClosed { contact: None }),
         };
-        self.restricted_until.insert(
-            foreman,
-            world.now() + Span::millis(rng.between(100, 40_000)),
-        );
+        self.restricted_until.insert(foreman, world.now() + Span::millis(rng.between(100, 40_000)));
         set_rules(world, foreman, rules);
     }
 
@@ -285,9 +270,7 @@ fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
 /// Compacts the durable part of a journal, while its process appends to it.
 fn compact(world: &mut ChaosWorld, actor: ActorId) {
     let durable = world.journal(actor).durable_records();
-    if let Some(records) = world
-        .state_machine(actor)
-        .and_then(|machine| machine.compact(durable))
+    if let Some(records) = world.state_machine(actor).and_then(|machine| machine.compact(durable))
         && world.compact_journal(actor, records)
     {
         world.report_operator_action(actor, &OperatorAction::Compact);

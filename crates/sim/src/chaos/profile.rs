@@ -134,12 +134,7 @@ impl Profile {
     }
 
     fn feature_pairs() -> Profile {
-        Profile {
-            name: "pairs",
-            is_steered: true,
-            foremen_min: 2,
-            ..Profile::default()
-        }
+        Profile { name: "pairs", is_steered: true, foremen_min: 2, ..Profile::default() }
     }
 
     /// Returns a profile in which masters are often unreachable and many tasks wait for few
@@ -154,14 +149,7 @@ impl Profile {
             tasks_max: 80,
             allowed_faults: AllowedFaults {
                 // Listing a kind twice makes it more likely.
-                kinds: &[
-                    LongAbsence,
-                    LongAbsence,
-                    Crash,
-                    Crash,
-                    Partition,
-                    CutLongRun,
-                ],
+                kinds: &[LongAbsence, LongAbsence, Crash, Crash, Partition, CutLongRun],
                 ..AllowedFaults::ALL
             },
             ..Profile::default()
@@ -191,11 +179,7 @@ impl Profile {
     }
 
     fn with_topology(name: &'static str, topology: Topology) -> Profile {
-        Profile {
-            name,
-            topology,
-            ..Profile::default()
-        }
+        Profile { name, topology, ..Profile::default() }
     }
 
     /// Looks up a profile by name.
@@ -204,8 +188,7 @@ impl Profile {
     /// Fails if the name is unknown. The error lists the known names.
     pub fn named(name: &str) -> Result<Profile, UnknownProfile> {
         let mut all = Self::all().into_iter();
-        all.find(|profile| profile.name == name)
-            .ok_or_else(|| UnknownProfile(name.to_owned()))
+        all.find(|profile| profile.name == name).ok_or_else(|| UnknownProfile(name.to_owned()))
     }
 
     /// Lists the names of all profiles.

@@ -79,23 +79,13 @@ pub struct FailedSeed {
 
 impl fmt::Display for FailedSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FailedSeed {
-            seed,
-            profile,
-            checker,
-            at,
-            description,
-            world: generated,
-            transcript,
-        } = self;
+        let FailedSeed { seed, profile, checker, at, description, world: generated, transcript } =
+            self;
         writeln!(f, "seed {seed}: {generated}")?;
         for line in transcript {
             writeln!(f, "{line}")?;
         }
         writeln!(f, "seed {seed} broke {checker} at {at:.6} s: {description}")?;
-        writeln!(
-            f,
-            "again: muster sim chaos --profile {profile} --first {seed} --seeds 1"
-        )
+        writeln!(f, "again: muster sim chaos --profile {profile} --first {seed} --seeds 1")
     }
 }

@@ -46,17 +46,12 @@ fn steered_seeds_reach_every_feature_and_pair() {
     for (first_seed, pair) in (0..).zip(FeaturePair::all()) {
         let is_rare = RARE_FEATURES.contains(&pair.0) || RARE_FEATURES.contains(&pair.1);
         // A pair has an exclusion reason if its features cannot both affect one task.
-        let scope = if is_rare || pair.exclusion_reason().is_some() {
-            Scope::World
-        } else {
-            Scope::Task
-        };
+        let scope =
+            if is_rare || pair.exclusion_reason().is_some() { Scope::World } else { Scope::Task };
         // Seed `n` is steered towards pair number `n % pair_count`.
         let mut seeds = (first_seed..).step_by(pair_count).take(SEEDS_PER_PAIR_MAX);
         while !report.coverage.contains(scope, pair) {
-            let seed = seeds
-                .next()
-                .unwrap_or_else(|| panic!("{pair} is not reached"));
+            let seed = seeds.next().unwrap_or_else(|| panic!("{pair} is not reached"));
             println!("seed {seed} for {pair}");
             report.merge(assert_seeds_pass(seed..seed + 1, &profile));
         }
@@ -104,36 +99,18 @@ fn every_profile_passes_a_few_seeds() {
         let is_expensive = profile.name == "large" || profile.name == "fair";
         let seeds = if is_expensive { 1 } else { 5 };
         let report = run_seeds(0..seeds, &profile);
-        assert!(
-            report.failures.is_empty(),
-            "{}",
-            describe_first_failure(&report)
-        );
+        assert!(report.failures.is_empty(), "{}", describe_first_failure(&report));
     }
 }
 
 #[test]
 fn each_seed_has_its_own_description_and_faults() {
     let profile = Profile::default();
-    let first_line = |seed| {
-        describe_seed(seed, &profile)
-            .lines()
-            .next()
-            .map(str::to_owned)
-    };
+    let first_line = |seed| describe_seed(seed, &profile).lines().next().map(str::to_owned);
     assert_eq!(first_line(7), first_line(7));
     let descriptions: std::collections::BTreeSet<_> = (0..20).map(first_line).collect();
-    assert_eq!(
-        descriptions.len(),
-        20,
-        "each seed has a different description"
-    );
-    let fault_kind_count = |seed| {
-        generate_world(seed, &profile)
-            .fault_plan
-            .weighted_kinds
-            .len()
-    };
+    assert_eq!(descriptions.len(), 20, "each seed has a different description");
+    let fault_kind_count = |seed| generate_world(seed, &profile).fault_plan.weighted_kinds.len();
     // Seeds with a single fault kind are rare, because all other kinds must be left out by chance.
     // Search many seeds to find one.
     assert!(
@@ -154,16 +131,11 @@ fn unknown_profile_error_lists_the_valid_names() {
 
 #[test]
 fn failure_report_ends_with_the_command_to_reproduce_it() {
-    let profile = Profile {
-        mutant: Some(crate::world::Mutant::OfferTooMuch),
-        ..Profile::default()
-    };
+    let profile =
+        Profile { mutant: Some(crate::world::Mutant::OfferTooMuch), ..Profile::default() };
     let report = run_seeds(0..1, &profile);
     let failure = report.failures.first().expect("the mutant is detected");
-    assert!(
-        !failure.transcript.is_empty(),
-        "the failure has a transcript"
-    );
+    assert!(!failure.transcript.is_empty(), "the failure has a transcript");
     let text = failure.to_string();
     assert!(
         text.ends_with("again: muster sim chaos --profile default --first 0 --seeds 1\n"),
@@ -177,11 +149,7 @@ fn failure_report_ends_with_the_command_to_reproduce_it() {
 fn q1_masters_that_share_a_foreman_starve_no_one() {
     let fair = Profile::named("fair").expect("the profile exists");
     let report = run_seeds(0..4, &fair);
-    assert!(
-        report.failures.is_empty(),
-        "{}",
-        describe_first_failure(&report)
-    );
+    assert!(report.failures.is_empty(), "{}", describe_first_failure(&report));
     let share = report.share.expect("the shares were measured");
     assert!(share.least_share > 0.3, "{share:?}");
 }
@@ -190,11 +158,7 @@ fn q1_masters_that_share_a_foreman_starve_no_one() {
 /// impossible.
 fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
     let report = run_seeds(seeds.clone(), profile);
-    assert!(
-        report.failures.is_empty(),
-        "{}",
-        describe_first_failure(&report)
-    );
+    assert!(report.failures.is_empty(), "{}", describe_first_failure(&report));
     for pair in FeaturePair::all().filter(|pair| pair.exclusion_reason().is_some()) {
         assert!(
             !report.coverage.contains(Scope::Task, pair),
@@ -205,12 +169,7 @@ fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
 }
 
 fn describe_first_failure(report: &ChaosReport) -> String {
-    report
-        .failures
-        .iter()
-        .take(1)
-        .map(ToString::to_string)
-        .collect()
+    report.failures.iter().take(1).map(ToString::to_string).collect()
 }
 
 /// Runs seeds that have exposed rare bugs. The bugs involved:
@@ -227,9 +186,9 @@ fn describe_first_failure(report: &ChaosReport) -> String {
 #[test]
 fn regression_seeds_pass() {
     let profile = super::Profile::named("default").expect("the default profile exists");
-    for seed in [
-        57, 431, 1_345, 2_457, 2_587, 2_845, 6_087, 6_891, 7_380, 10_009, 15_259, 16_891, 16_915,
-    ] {
+    for seed in
+        [57, 431, 1_345, 2_457, 2_587, 2_845, 6_087, 6_891, 7_380, 10_009, 15_259, 16_891, 16_915]
+    {
         let report = super::run_seeds(seed..seed + 1, &profile);
         assert!(report.failures.is_empty(), "{}", report.failures[0]);
     }

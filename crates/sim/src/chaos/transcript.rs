@@ -95,9 +95,7 @@ impl Transcript {
             return None;
         }
         let (last, settled) = (inventory.last, inventory.settled);
-        Some(format!(
-            "{kind:?} without it, last={last} settled={settled}"
-        ))
+        Some(format!("{kind:?} without it, last={last} settled={settled}"))
     }
 
     /// Describes what a master's journal record says about the selected tasks, if anything.
@@ -110,29 +108,17 @@ impl Transcript {
                 if submitted.session == muster_master::RECOMPUTE_SESSION =>
             {
                 vec![
-                    (
-                        submitted.first,
-                        format!("recomputes t{}", submitted.sequence),
-                    ),
-                    (
-                        TaskId(submitted.sequence),
-                        format!("is recomputed by {}", submitted.first),
-                    ),
+                    (submitted.first, format!("recomputes t{}", submitted.sequence)),
+                    (TaskId(submitted.sequence), format!("is recomputed by {}", submitted.first)),
                 ]
             }
             MasterEvent::Accounted(outcomes) => outcomes
                 .iter()
-                .map(|outcome| {
-                    (
-                        outcome.task,
-                        format!("has ended, done={}", outcome.is_done()),
-                    )
-                })
+                .map(|outcome| (outcome.task, format!("has ended, done={}", outcome.is_done())))
                 .collect(),
-            MasterEvent::Retried(tasks) => tasks
-                .iter()
-                .map(|(task, new)| (*new, format!("retries {task}")))
-                .collect(),
+            MasterEvent::Retried(tasks) => {
+                tasks.iter().map(|(task, new)| (*new, format!("retries {task}"))).collect()
+            }
             MasterEvent::Received(task, inputs) => inputs
                 .iter()
                 .map(|input| (task, format!("gets {} of {}", input.output, input.producer)))
@@ -142,41 +128,28 @@ impl Transcript {
             }
             _ => Vec::new(),
         };
-        let relevant = lines
-            .iter()
-            .filter(|(task, _)| self.tasks.iter().any(|key| key.task == *task));
-        let relevant: Vec<String> = relevant
-            .map(|(task, description)| format!("{task} {description}"))
-            .collect();
+        let relevant =
+            lines.iter().filter(|(task, _)| self.tasks.iter().any(|key| key.task == *task));
+        let relevant: Vec<String> =
+            relevant.map(|(task, description)| format!("{task} {description}")).collect();
         (!relevant.is_empty()).then(|| relevant.join(", "))
     }
 
     fn actor_line(&self, actor: ActorId, event: &str) -> Option<String> {
-        self.is_relevant(&[actor])
-            .then(|| format!("{} {event}", actor.0))
+        self.is_relevant(&[actor]).then(|| format!("{} {event}", actor.0))
     }
 
     fn is_relevant(&self, actors: &[ActorId]) -> bool {
-        self.tasks.is_empty()
-            || actors
-                .iter()
-                .all(|actor| self.involved_actors.contains(actor))
+        self.tasks.is_empty() || actors.iter().all(|actor| self.involved_actors.contains(actor))
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "most frames name no attempts"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most frames name no attempts")]
     fn attempts_in_frame(&self, frame: &Frame) -> Vec<String> {
         let is_selected =
             |master: MasterId, task: TaskId| self.tasks.contains(&TaskKey { master, task });
         let format_attempts = |master, attempts: &[(TaskId, AttemptNo)]| -> Vec<String> {
-            let selected = attempts
-                .iter()
-                .filter(|(task, _)| is_selected(master, *task));
-            selected
-                .map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
-                .collect()
+            let selected = attempts.iter().filter(|(task, _)| is_selected(master, *task));
+            selected.map(|(task, attempt_no)| format!("{task}#{attempt_no}")).collect()
         };
         // Compares only the task ID, whichever master the task belongs to.
         let is_selected_id = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
@@ -186,10 +159,8 @@ impl Transcript {
         };
         match frame {
             Frame::Assign(assign) => {
-                let selected = assign
-                    .tasks
-                    .iter()
-                    .filter(|task| is_selected(assign.master, task.task));
+                let selected =
+                    assign.tasks.iter().filter(|task| is_selected(assign.master, task.task));
                 selected
                     .map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
                     .collect()
@@ -209,13 +180,9 @@ impl Transcript {
             Frame::Recall(recall) => format_attempts(recall.master, &recall.attempts),
             Frame::Started(started) => format_attempts(started.master, &started.attempts),
             Frame::Inventory(inventory) => {
-                let selected = inventory
-                    .held
-                    .iter()
-                    .filter(|held| self.tasks.contains(&held.attempt.key));
-                selected
-                    .map(|held| format!("{} after {}", held.attempt, held.run_time))
-                    .collect()
+                let selected =
+                    inventory.held.iter().filter(|held| self.tasks.contains(&held.attempt.key));
+                selected.map(|held| format!("{} after {}", held.attempt, held.run_time)).collect()
             }
             Frame::Outcomes(outcomes) => {
                 format_tasks(&mut outcomes.outcomes.iter().map(|outcome| outcome.task))
@@ -245,59 +212,41 @@ impl Observer for Transcript {
             Observation::LinkDown { actor, peer } => self
                 .is_relevant(&[*actor, *peer])
                 .then(|| format!("{} lost its link to {}", actor.0, peer.0)),
-            Observation::FrameSent {
-                from, to, frame, ..
-            } => self
+            Observation::FrameSent { from, to, frame, .. } => self
                 .describe_frame(frame, [*from, *to])
                 .map(|summary| format!("{} sends {} {summary}", from.0, to.0)),
-            Observation::FrameReceived {
-                from, to, frame, ..
-            } => self
+            Observation::FrameReceived { from, to, frame, .. } => self
                 .describe_frame(frame, [*from, *to])
                 .map(|summary| format!("{} hears {} {summary}", to.0, from.0)),
             Observation::RunStarted { actor, run } => self
                 .includes(run.attempt.key)
                 .then(|| format!("{} starts {}", actor.0, run.attempt)),
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result: ran,
-            } => self
+            Observation::RunEnded { actor, attempt, result: ran } => self
                 .includes(attempt.key)
                 .then(|| format!("{} ends {attempt}: {:?}", actor.0, ran.result)),
-            Observation::RunKilled { actor, attempt, .. } => self
-                .includes(attempt.key)
-                .then(|| format!("{} cuts {attempt} short", actor.0)),
-            Observation::FetchEnded {
-                actor,
-                digest,
-                result,
-                ..
-            } => self
-                .tasks
-                .is_empty()
-                .then(|| format!("{} fetched {digest:?}: {result:?}", actor.0)),
-            Observation::DataWritten {
-                place,
-                file,
-                writer,
-            } => Some(format!("{writer} wrote {:?} to {place}", file.digest)),
-            Observation::ContentDeleted { actor, digest } => self
-                .tasks
-                .is_empty()
-                .then(|| format!("{} forgot {digest:?}", actor.0)),
+            Observation::RunKilled { actor, attempt, .. } => {
+                self.includes(attempt.key).then(|| format!("{} cuts {attempt} short", actor.0))
+            }
+            Observation::FetchEnded { actor, digest, result, .. } => {
+                self.tasks.is_empty().then(|| format!("{} fetched {digest:?}: {result:?}", actor.0))
+            }
+            Observation::DataWritten { place, file, writer } => {
+                Some(format!("{writer} wrote {:?} to {place}", file.digest))
+            }
+            Observation::ContentDeleted { actor, digest } => {
+                self.tasks.is_empty().then(|| format!("{} forgot {digest:?}", actor.0))
+            }
 
             Observation::Operated { actor, action } => {
                 self.actor_line(*actor, &describe_action(action))
             }
-            Observation::RecordDurable { actor, record } if self.masters.contains(actor) => self
-                .describe_record(record)
-                .map(|summary| format!("{} records {summary}", actor.0)),
+            Observation::RecordDurable { actor, record } if self.masters.contains(actor) => {
+                self.describe_record(record).map(|summary| format!("{} records {summary}", actor.0))
+            }
             Observation::RecordDurable { .. } => None,
-            Observation::InvariantBroken {
-                checker,
-                description,
-            } => Some(format!("{checker}: {description}")),
+            Observation::InvariantBroken { checker, description } => {
+                Some(format!("{checker}: {description}"))
+            }
         };
         if let Some(line) = line {
             self.add_line(now, &line);

@@ -44,17 +44,11 @@ impl Invocation<'_> {
     pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
         // An input that another task made may arrive only as an archive (`pack`). The archive then
         // counts as the input file.
-        let packed = run
-            .made_inputs
-            .iter()
-            .filter(|input| input.files.is_empty());
+        let packed = run.made_inputs.iter().filter(|input| input.files.is_empty());
         let packed =
             packed.filter_map(|input| Some((input.name.clone(), input.pack.as_ref()?.file)));
-        let files = run
-            .inputs
-            .iter()
-            .chain(&run.software)
-            .map(|input| (input.name.clone(), input.file));
+        let files =
+            run.inputs.iter().chain(&run.software).map(|input| (input.name.clone(), input.file));
         Invocation {
             argv: &run.argv,
             template: &run.template,
@@ -99,10 +93,7 @@ impl WrittenFiles {
             let saved = checkpoint.files.iter().find(|saved| saved.name == name);
             file.file = saved.map_or(file.file, |saved| saved.file);
         }
-        let HashAndSteps {
-            hash: stdout,
-            steps: printed_steps,
-        } = checkpoint
+        let HashAndSteps { hash: stdout, steps: printed_steps } = checkpoint
             .stdout
             .as_ref()
             .map(|stdout| hash_and_steps(stdout.file))
@@ -134,10 +125,8 @@ impl WrittenFiles {
             let step_hash =
                 mix(self.invocation_hash ^ mix(2 * self.steps + u64::from(self.has_deleted_input)));
             for (file, _) in &mut self.files {
-                let previous_hash = hash(
-                    hash_and_steps(file.file).hash,
-                    file.name.as_str().as_bytes(),
-                );
+                let previous_hash =
+                    hash(hash_and_steps(file.file).hash, file.name.as_str().as_bytes());
                 file.file = fake_file(mix(previous_hash ^ step_hash), self.steps);
             }
             self.stdout = mix(self.stdout ^ step_hash);
@@ -175,11 +164,7 @@ impl WrittenFiles {
 
     /// Returns the standard output.
     pub fn stdout(&self) -> CapturedStream {
-        CapturedStream {
-            bytes: 8,
-            tail: self.stdout.to_le_bytes().to_vec(),
-            file: None,
-        }
+        CapturedStream { bytes: 8, tail: self.stdout.to_le_bytes().to_vec(), file: None }
     }
 
     /// Returns a checkpoint of these files, taken after `run_time`.
@@ -206,10 +191,7 @@ impl WrittenFiles {
     }
 
     fn outputs(&self, is_returned: impl Fn(ReturnWhen) -> bool) -> Vec<ReturnedFile> {
-        let files = self
-            .files
-            .iter()
-            .filter(|(_, when)| self.steps > 0 && is_returned(*when));
+        let files = self.files.iter().filter(|(_, when)| self.steps > 0 && is_returned(*when));
         files.map(|(file, _)| file.clone()).collect()
     }
 }
@@ -248,20 +230,10 @@ pub fn path(name: &str) -> RelPath {
 
 /// Returns the files of a declared output, all empty.
 fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
-    let file = |name| {
-        (
-            ReturnedFile::new(name, fake_file(0, 0), output.location),
-            output.when,
-        )
-    };
+    let file = |name| (ReturnedFile::new(name, fake_file(0, 0), output.location), output.when);
     match output.name.as_str() {
-        DIRECTORY => ["a", "b"]
-            .map(|name| file(path(&format!("{DIRECTORY}/{name}"))))
-            .into(),
-        PACK => vec![(
-            ReturnedFile::archive(output.name.clone(), fake_file(0, 0)),
-            output.when,
-        )],
+        DIRECTORY => ["a", "b"].map(|name| file(path(&format!("{DIRECTORY}/{name}")))).into(),
+        PACK => vec![(ReturnedFile::archive(output.name.clone(), fake_file(0, 0)), output.when)],
         _ => vec![file(output.name.clone())],
     }
 }
@@ -270,19 +242,12 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
 /// prefers an input that another task produced.
 fn choose_copied_input(invocation: &Invocation<'_>) -> Option<FileRef> {
     let is_filter = hash(0, invocation.argv.as_str().as_bytes()).is_multiple_of(6);
-    let files = invocation
-        .files
-        .iter()
-        .filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
+    let files = invocation.files.iter().filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
     files
         // Files that tasks produced sort first, because their digests store a small step count.
         // Other digests are random, so their "step count" is almost surely above 255.
         .min_by_key(|(name, file)| {
-            (
-                hash_and_steps(*file).steps > u64::from(u8::MAX),
-                name,
-                file.digest,
-            )
+            (hash_and_steps(*file).steps > u64::from(u8::MAX), name, file.digest)
         })
         .map(|(_, file)| *file)
 }
@@ -298,16 +263,11 @@ fn hash_invocation(invocation: &Invocation<'_>) -> u64 {
         .environment
         .iter()
         .map(|(name, value)| hash(hash(0, name.as_bytes()), value.as_bytes()));
-    files.chain(variables).fold(
-        hash(0, invocation.argv.as_str().as_bytes()),
-        u64::wrapping_add,
-    )
+    files.chain(variables).fold(hash(0, invocation.argv.as_str().as_bytes()), u64::wrapping_add)
 }
 
 fn hash(seed: u64, bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(seed, |state, byte| mix(state ^ u64::from(*byte)))
+    bytes.iter().fold(seed, |state, byte| mix(state ^ u64::from(*byte)))
 }
 
 /// Builds a fake file whose digest stores a hash `value` and a number of steps.
@@ -315,10 +275,7 @@ fn fake_file(value: u64, steps: u64) -> FileRef {
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&value.to_le_bytes());
     digest[8..16].copy_from_slice(&steps.to_le_bytes());
-    FileRef {
-        digest: Digest(digest),
-        bytes: 1_000 + value % 20_000,
-    }
+    FileRef { digest: Digest(digest), bytes: 1_000 + value % 20_000 }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -330,8 +287,5 @@ struct HashAndSteps {
 /// Returns the hash value and the number of steps that `fake_file` stored.
 fn hash_and_steps(file: FileRef) -> HashAndSteps {
     let (words, _) = file.digest.0.as_chunks();
-    HashAndSteps {
-        hash: u64::from_le_bytes(words[0]),
-        steps: u64::from_le_bytes(words[1]),
-    }
+    HashAndSteps { hash: u64::from_le_bytes(words[0]), steps: u64::from_le_bytes(words[1]) }
 }

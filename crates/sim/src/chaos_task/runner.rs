@@ -35,16 +35,9 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let mut written = WrittenFiles::restored(&Invocation::of(run), previous_checkpoint);
     let resumed_steps = written.steps;
     let attempt = run.attempt;
-    let seed_parts = [
-        attempt.key.task.0,
-        attempt.attempt_no.epoch.0.into(),
-        attempt.attempt_no.n.into(),
-    ];
-    let mut rng = Rng::new(
-        seed_parts
-            .into_iter()
-            .fold(task.task_uid, |sum, n| mix(sum ^ mix(n))),
-    );
+    let seed_parts =
+        [attempt.key.task.0, attempt.attempt_no.epoch.0.into(), attempt.attempt_no.n.into()];
+    let mut rng = Rng::new(seed_parts.into_iter().fold(task.task_uid, |sum, n| mix(sum ^ mix(n))));
     let is_straggler = rng.below(STRAGGLER_ONE_IN) == 0;
     let slowness = if is_straggler { 10 } else { 1 };
     let step_time = Span((task.run_time_us * slowness / task.steps).max(1));
@@ -83,11 +76,8 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     };
     RunResult {
         // `run.checkpoint` is `None` for a task that does not use checkpoints.
-        interruption: (is_interrupted && run.checkpoint.is_some()).then(|| {
-            Box::new(Interruption {
-                checkpoint: checkpoint(),
-            })
-        }),
+        interruption: (is_interrupted && run.checkpoint.is_some())
+            .then(|| Box::new(Interruption { checkpoint: checkpoint() })),
         measured: ResourceUsage {
             wall: exit.wall,
             cpu: exit.wall,
@@ -114,11 +104,7 @@ fn unsignalled_exit(
     step_time: Span,
     rng: &mut Rng,
 ) -> Exit {
-    let fail_early = |failure| Exit {
-        wall: step_time,
-        steps: resumed_steps,
-        result: Err(failure),
-    };
+    let fail_early = |failure| Exit { wall: step_time, steps: resumed_steps, result: Err(failure) };
     if task.quirk == Quirk::NeedsProgram && run.lacks_program {
         return Exit {
             wall: step_time.min(Span::millis(3)),
@@ -138,10 +124,7 @@ fn unsignalled_exit(
         });
     }
     if task.quirk == Quirk::NeedsCorrection
-        && run
-            .inputs
-            .iter()
-            .all(|input| input.name.as_str() != CORRECTION)
+        && run.inputs.iter().all(|input| input.name.as_str() != CORRECTION)
     {
         return fail_early(Failure::Exit(2));
     }
@@ -156,11 +139,7 @@ fn unsignalled_exit(
     } else {
         Ok(())
     };
-    Exit {
-        wall: Span((steps.saturating_sub(resumed_steps) * step_time.0).max(1)),
-        steps,
-        result,
-    }
+    Exit { wall: Span((steps.saturating_sub(resumed_steps) * step_time.0).max(1)), steps, result }
 }
 
 /// Returns the run time at which a program is first signalled, and the resulting failure.
@@ -182,10 +161,9 @@ fn exit_after_signal(
     let (wall, steps) = match on_signal {
         OnSignal::Exits => (signal_time + Span(1), resumed_steps),
         // Saving the completed steps takes a quarter of the grace period.
-        OnSignal::Saves => (
-            signal_time + Span(run.grace.0 / 4 + 1),
-            resumed_steps + signal_time.0 / step_time.0,
-        ),
+        OnSignal::Saves => {
+            (signal_time + Span(run.grace.0 / 4 + 1), resumed_steps + signal_time.0 / step_time.0)
+        }
         OnSignal::Ignores if unsignalled.wall <= signal_time + run.grace => {
             (unsignalled.wall, unsignalled.steps)
         }

@@ -127,30 +127,20 @@ impl CacheChecker {
         held: &BTreeMap<Digest, u64>,
     ) -> BTreeMap<Digest, u64> {
         // The smallest possible key, at which the entries of `actor` begin.
-        let first_task = TaskKey {
-            master: MasterId(0),
-            task: TaskId(0),
-        };
+        let first_task = TaskKey { master: MasterId(0), task: TaskId(0) };
         let leases = self.leases.range((actor, first_task)..);
-        let inputs = leases
-            .take_while(|((holder, _), _)| *holder == actor)
-            .flat_map(|(_, lease)| {
+        let inputs =
+            leases.take_while(|((holder, _), _)| *holder == actor).flat_map(|(_, lease)| {
                 let predecessor_outputs = lease.predecessors.iter();
                 let predecessor_outputs =
                     predecessor_outputs.filter_map(|key| self.outputs.get(&(actor, *key)));
                 lease.inputs.iter().chain(predecessor_outputs.flatten())
             });
-        let first_attempt = AttemptId {
-            key: first_task,
-            attempt_no: AttemptNo {
-                epoch: Epoch(0),
-                n: 0,
-            },
-        };
+        let first_attempt =
+            AttemptId { key: first_task, attempt_no: AttemptNo { epoch: Epoch(0), n: 0 } };
         let results = self.unacknowledged_results.range((actor, first_attempt)..);
-        let outputs = results
-            .take_while(|((holder, _), _)| *holder == actor)
-            .flat_map(|(_, files)| files);
+        let outputs =
+            results.take_while(|((holder, _), _)| *holder == actor).flat_map(|(_, files)| files);
         let site_outputs = self.site_outputs.iter();
         let site_outputs =
             site_outputs.filter_map(|output| (output.holder == actor).then_some(&output.digest));
@@ -167,27 +157,12 @@ impl CacheChecker {
 
     pub(super) fn observe_writes(&mut self, observation: &Observation<'_>) {
         match observation {
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::WriteData(request),
-                ..
-            } => {
-                let files = self
-                    .pending_writes
-                    .entry((*to, *from, request.ask))
-                    .or_default();
+            Observation::FrameReceived { from, to, frame: Frame::WriteData(request), .. } => {
+                let files = self.pending_writes.entry((*to, *from, request.ask)).or_default();
                 files.extend(request.write.iter().map(|write| write.version.file.digest));
             }
-            Observation::FrameSent {
-                from,
-                to,
-                frame: Frame::DataWritten(answer),
-                ..
-            } => {
-                self.pending_writes
-                    .get_mut(&(*from, *to, answer.ask))
-                    .and_then(Vec::pop);
+            Observation::FrameSent { from, to, frame: Frame::DataWritten(answer), .. } => {
+                self.pending_writes.get_mut(&(*from, *to, answer.ask)).and_then(Vec::pop);
             }
             _ => {}
         }
@@ -196,45 +171,25 @@ impl CacheChecker {
     pub(super) fn observe(&mut self, observation: &Observation<'_>, findings: &mut Findings<'_>) {
         match observation {
             Observation::FrameReceived { to, frame, .. } => self.frame_received(*to, frame),
-            Observation::FrameSent {
-                from,
-                frame: Frame::Reports(reports),
-                ..
-            } => {
+            Observation::FrameSent { from, frame: Frame::Reports(reports), .. } => {
                 for report in &reports.reports {
-                    let key = TaskKey {
-                        master: reports.master,
-                        task: report.task,
-                    };
+                    let key = TaskKey { master: reports.master, task: report.task };
                     self.lease_ended(*from, key, report.attempt_no);
                 }
             }
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result: ran,
-            } => {
+            Observation::RunEnded { actor, attempt, result: ran } => {
                 self.lease_ended(*actor, attempt.key, attempt.attempt_no);
                 self.result_held(*actor, *attempt, ran);
             }
-            Observation::RunKilled {
-                actor,
-                attempt,
-                loss,
-            } => self.run_killed(*actor, *attempt, *loss),
-            Observation::FetchEnded {
-                actor,
-                result: FetchResult::DiskFull,
-                ..
-            } => {
+            Observation::RunKilled { actor, attempt, loss } => {
+                self.run_killed(*actor, *attempt, *loss)
+            }
+            Observation::FetchEnded { actor, result: FetchResult::DiskFull, .. } => {
                 self.actors_with_full_disk.insert(*actor);
             }
-            Observation::FetchEnded {
-                actor,
-                digest,
-                result,
-                ..
-            } if *result != FetchResult::Stored => {
+            Observation::FetchEnded { actor, digest, result, .. }
+                if *result != FetchResult::Stored =>
+            {
                 self.mark_uncertain(*actor, |lease| lease.inputs.contains(digest));
             }
             Observation::LinkDown { actor, .. } if self.foremen.contains(actor) => {
@@ -248,8 +203,7 @@ impl CacheChecker {
                 self.record_durable(*actor, record);
             }
             Observation::DiskLost { actor } => {
-                self.unacknowledged_results
-                    .retain(|(holder, _), _| holder != actor);
+                self.unacknowledged_results.retain(|(holder, _), _| holder != actor);
                 self.site_outputs.retain(|output| output.holder != *actor);
             }
             Observation::ContentDeleted { actor, digest } => {
@@ -282,8 +236,7 @@ impl CacheChecker {
         self.leases.retain(|(holder, _), _| holder != actor);
         self.epochs.retain(|(holder, _), _| holder != actor);
         if self.workers.contains(actor) {
-            self.unacknowledged_results
-                .retain(|(holder, _), _| holder != actor);
+            self.unacknowledged_results.retain(|(holder, _), _| holder != actor);
         }
     }
 
@@ -295,11 +248,7 @@ impl CacheChecker {
             // The default rules lift all restrictions. Ignore `reserve`, which only says how much
             // work the site holds in case its master becomes unreachable.
             OperatorAction::SetRules(rules)
-                if **rules
-                    == (SiteRules {
-                        reserve: rules.reserve,
-                        ..SiteRules::default()
-                    }) =>
+                if **rules == (SiteRules { reserve: rules.reserve, ..SiteRules::default() }) =>
             {
                 self.refusing_actors.remove(&actor);
             }
@@ -342,11 +291,7 @@ impl CacheChecker {
             }
             Ok(SpoolEvent::Freed(master, files)) => {
                 for digest in files {
-                    self.site_outputs.remove(&RetainedOutput {
-                        holder: actor,
-                        master,
-                        digest,
-                    });
+                    self.site_outputs.remove(&RetainedOutput { holder: actor, master, digest });
                 }
             }
             // `frame_received` has already added these results, but a late `Released` record may
@@ -380,9 +325,7 @@ impl CacheChecker {
             for task in &batch.tasks {
                 let attempt = AttemptId::new(master, task.task, task.attempt_no);
                 if self.assigned_attempts.contains(&(actor, attempt)) {
-                    let inputs = batch.templates[&task.template]
-                        .files()
-                        .chain(task.body.files());
+                    let inputs = batch.templates[&task.template].files().chain(task.body.files());
                     self.restart_files
                         .entry((actor, attempt.key))
                         .or_default()
@@ -390,10 +333,7 @@ impl CacheChecker {
                 }
             }
         } else if let ReserveEvent::Saved(task, _, saved) = event {
-            let files = self
-                .restart_files
-                .entry((actor, TaskKey { master, task }))
-                .or_default();
+            let files = self.restart_files.entry((actor, TaskKey { master, task })).or_default();
             files.extend(saved.ran.files().map(|file| file.digest));
         }
     }
@@ -406,27 +346,14 @@ impl CacheChecker {
             Frame::Assign(assign) => self.tasks_assigned(to, assign),
             Frame::Revise(revise) => self.tasks_revised(to, revise),
             Frame::Inventory(inventory) => {
-                let running = inventory
-                    .held
-                    .iter()
-                    .filter(|held| held.run_time > Span::ZERO);
-                self.reported_running
-                    .extend(running.map(|held| (to, held.attempt.key)));
+                let running = inventory.held.iter().filter(|held| held.run_time > Span::ZERO);
+                self.reported_running.extend(running.map(|held| (to, held.attempt.key)));
             }
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
-                    let key = TaskKey {
-                        master: cancel.master,
-                        task: *task,
-                    };
+                    let key = TaskKey { master: cancel.master, task: *task };
                     self.lease_ended(to, key, *attempt_no);
-                    self.result_acknowledged(
-                        to,
-                        AttemptId {
-                            key,
-                            attempt_no: *attempt_no,
-                        },
-                    );
+                    self.result_acknowledged(to, AttemptId { key, attempt_no: *attempt_no });
                 }
             }
             // Mark these leases as uncertain: a waiting attempt ends immediately, but a running
@@ -437,32 +364,18 @@ impl CacheChecker {
                 for (task, _) in attempts {
                     let (master, task) = (*master, *task);
                     let lease = self.leases.get_mut(&(to, TaskKey { master, task }));
-                    lease
-                        .into_iter()
-                        .for_each(|lease| lease.certainty = Certainty::Uncertain);
+                    lease.into_iter().for_each(|lease| lease.certainty = Certainty::Uncertain);
                 }
             }
             Frame::Ack(ack) => {
                 for (task, attempt_no) in &ack.attempts {
-                    let key = TaskKey {
-                        master: ack.master,
-                        task: *task,
-                    };
-                    self.result_acknowledged(
-                        to,
-                        AttemptId {
-                            key,
-                            attempt_no: *attempt_no,
-                        },
-                    );
+                    let key = TaskKey { master: ack.master, task: *task };
+                    self.result_acknowledged(to, AttemptId { key, attempt_no: *attempt_no });
                 }
             }
             Frame::Reports(reports) => {
                 for report in &reports.reports {
-                    let key = TaskKey {
-                        master: reports.master,
-                        task: report.task,
-                    };
+                    let key = TaskKey { master: reports.master, task: report.task };
                     if let AttemptEnd::Ran(ran) = &report.end {
                         let attempt_no = report.attempt_no;
                         self.result_held(to, AttemptId { key, attempt_no }, ran);
@@ -477,10 +390,7 @@ impl CacheChecker {
     /// the foreman or worker drops them at once but reports that only later.
     fn tasks_revised(&mut self, to: ActorId, revise: &muster_proto::wire::Revise) {
         for &(task, attempt_no) in &revise.attempts {
-            let key = TaskKey {
-                master: revise.master,
-                task,
-            };
+            let key = TaskKey { master: revise.master, task };
             if let Some(lease) = self.leases.get_mut(&(to, key))
                 && lease.attempt_no == attempt_no
                 && !lease.has_started
@@ -497,22 +407,12 @@ impl CacheChecker {
         }
         *epoch = assign.epoch;
         for (id, template) in &assign.templates {
-            self.templates
-                .insert((to, assign.master, *id), template.clone());
+            self.templates.insert((to, assign.master, *id), template.clone());
         }
         for task in &assign.tasks {
-            let key = TaskKey {
-                master: assign.master,
-                task: task.task,
-            };
+            let key = TaskKey { master: assign.master, task: task.task };
             if self.foremen.contains(&to) {
-                self.assigned_attempts.insert((
-                    to,
-                    AttemptId {
-                        key,
-                        attempt_no: task.attempt_no,
-                    },
-                ));
+                self.assigned_attempts.insert((to, AttemptId { key, attempt_no: task.attempt_no }));
             }
             let existing = self.leases.get(&(to, key));
             if existing.is_some_and(|existing| existing.attempt_no >= task.attempt_no) {
@@ -526,10 +426,7 @@ impl CacheChecker {
             let may_be_refused = self.reported_running.remove(&(to, key))
                 || self.refusing_actors.contains(&to)
                 || self.terminating_actors.contains(&to)
-                || self
-                    .worker_labels
-                    .get(&to)
-                    .is_some_and(|features| !suffice(features, template));
+                || self.worker_labels.get(&to).is_some_and(|features| !suffice(features, template));
             let inputs = template.files().chain(task.body.files());
             let dependencies = task.body.dependencies.iter();
             let lease = Lease {
@@ -537,10 +434,7 @@ impl CacheChecker {
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
                 predecessors: dependencies
-                    .map(|dependency| TaskKey {
-                        task: dependency.last,
-                        ..key
-                    })
+                    .map(|dependency| TaskKey { task: dependency.last, ..key })
                     .collect(),
                 // A task that waits for predecessors may lose its lease when one of them ends.
                 certainty: if may_be_refused || !task.body.dependencies.is_empty() {
@@ -574,10 +468,7 @@ impl CacheChecker {
     fn result_held(&mut self, actor: ActorId, attempt: AttemptId, ran: &RunResult) {
         let files: Vec<Digest> = ran.files().map(|file| file.digest).collect();
         if !files.is_empty() {
-            self.outputs
-                .entry((actor, attempt.key))
-                .or_default()
-                .extend(&files);
+            self.outputs.entry((actor, attempt.key)).or_default().extend(&files);
             self.unacknowledged_results.insert((actor, attempt), files);
         }
     }
@@ -588,16 +479,11 @@ impl CacheChecker {
         let lease = self.leases.get(&lease_key);
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
             self.leases.remove(&lease_key);
-            self.leases
-                .extend(self.replaced_leases.remove(&lease_key).map(|lease| {
-                    (
-                        lease_key,
-                        Lease {
-                            certainty: Certainty::Uncertain,
-                            ..lease
-                        },
-                    )
-                }));
+            self.leases.extend(
+                self.replaced_leases
+                    .remove(&lease_key)
+                    .map(|lease| (lease_key, Lease { certainty: Certainty::Uncertain, ..lease })),
+            );
         } else if self
             .replaced_leases
             .get(&lease_key)
@@ -630,10 +516,8 @@ impl CacheChecker {
         let is_this_file =
             |output: &&RetainedOutput| output.holder == actor && output.digest == digest;
         if let Some(RetainedOutput { master, .. }) = self.site_outputs.iter().find(is_this_file) {
-            let description = format!(
-                "actor {} gives {digest:?} up, which stays for {master}",
-                actor.0
-            );
+            let description =
+                format!("actor {} gives {digest:?} up, which stays for {master}", actor.0);
             findings.add("cache", description, Vec::new());
         }
     }

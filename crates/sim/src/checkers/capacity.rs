@@ -37,18 +37,9 @@ impl CapacityChecker {
     pub(super) fn observe(&mut self, observation: &Observation<'_>, findings: &mut Findings<'_>) {
         match observation {
             Observation::RunStarted { actor, run } => {
-                let request = Request {
-                    resources: run.resources,
-                    ..run.template.request()
-                };
-                let occupied = Occupied {
-                    request,
-                    gpus: run.gpus.clone(),
-                };
-                self.running
-                    .entry(*actor)
-                    .or_default()
-                    .insert(run.attempt, occupied);
+                let request = Request { resources: run.resources, ..run.template.request() };
+                let occupied = Occupied { request, gpus: run.gpus.clone() };
+                self.running.entry(*actor).or_default().insert(run.attempt, occupied);
                 if let Some(description) = self.find_excess(*actor) {
                     findings.add(
                         "capacity",
@@ -77,23 +68,14 @@ impl CapacityChecker {
             if gpus.len() != request.resources.gpus as usize {
                 return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
             }
-            used_resources = used_resources.plus(&Resources {
-                gpus: 0,
-                ..request.resources
-            });
+            used_resources = used_resources.plus(&Resources { gpus: 0, ..request.resources });
             counted.add(&request.counted, 1);
             for gpu in gpus {
                 *gpu_use.entry(*gpu).or_default() += request.milli_of_each_gpu();
             }
         }
-        let gpus_fit = gpu_use
-            .iter()
-            .all(|(gpu, used)| *gpu < capacity.gpus && *used <= WHOLE_GPU);
-        let available = self
-            .counted_capacities
-            .get(&worker)
-            .cloned()
-            .unwrap_or_default();
+        let gpus_fit = gpu_use.iter().all(|(gpu, used)| *gpu < capacity.gpus && *used <= WHOLE_GPU);
+        let available = self.counted_capacities.get(&worker).cloned().unwrap_or_default();
         // `times_in` is how many times the used units fit into the available units, so 0 means that
         // too many are in use.
         (!used_resources.fits(capacity) || !gpus_fit || counted.times_in(&available) == 0).then(|| {

@@ -15,38 +15,20 @@ pub(super) fn check(
     observation: &Observation<'_>,
     findings: &mut Findings<'_>,
 ) {
-    let Observation::FrameSent {
-        from,
-        frame: Frame::StatusReply(reply),
-        ..
-    } = observation
-    else {
+    let Observation::FrameSent { from, frame: Frame::StatusReply(reply), .. } = observation else {
         return;
     };
     // The number of tasks whose submission this master has confirmed to users.
-    let Some(acknowledged) = facts
-        .actors
-        .master_id_of(*from)
-        .map(|master| outcome_checker.acknowledged_count(master))
+    let Some(acknowledged) =
+        facts.actors.master_id_of(*from).map(|master| outcome_checker.acknowledged_count(master))
     else {
         return;
     };
-    let TaskCounts {
-        submitted,
-        waiting,
-        leased,
-        accounted,
-        delivered,
-        undelivered,
-        ..
-    } = *reply.tasks;
+    let TaskCounts { submitted, waiting, leased, accounted, delivered, undelivered, .. } =
+        *reply.tasks;
     let adds_up = submitted == waiting + leased + accounted && accounted == delivered + undelivered;
     if !adds_up {
-        findings.add(
-            "conservation",
-            format!("{:?} does not add up", reply.tasks),
-            Vec::new(),
-        );
+        findings.add("conservation", format!("{:?} does not add up", reply.tasks), Vec::new());
     }
     if submitted < acknowledged {
         let description = format!(

@@ -146,10 +146,7 @@ pub struct FeaturePair(pub Feature, pub Feature);
 impl Default for Coverage {
     fn default() -> Self {
         let empty = [FeatureSet::default(); Feature::ALL.len()];
-        Coverage {
-            on_same_task: empty,
-            in_same_world: empty,
-        }
+        Coverage { on_same_task: empty, in_same_world: empty }
     }
 }
 
@@ -177,10 +174,7 @@ impl Coverage {
     pub fn missing(&self, scope: Scope) -> Vec<FeaturePair> {
         let is_possible =
             |pair: &FeaturePair| scope == Scope::World || pair.exclusion_reason().is_none();
-        FeaturePair::all()
-            .filter(is_possible)
-            .filter(|pair| !self.contains(scope, *pair))
-            .collect()
+        FeaturePair::all().filter(is_possible).filter(|pair| !self.contains(scope, *pair)).collect()
     }
 
     /// Returns whether a pair was reached.
@@ -194,10 +188,7 @@ impl Coverage {
 }
 
 fn add_pairs(reached: &mut [FeatureSet], set: FeatureSet) {
-    for feature in Feature::ALL
-        .iter()
-        .filter(|feature| set.contains(**feature))
-    {
+    for feature in Feature::ALL.iter().filter(|feature| set.contains(**feature)) {
         reached[*feature as usize].0 |= set.0;
     }
 }
@@ -206,9 +197,7 @@ impl FeaturePair {
     /// Returns every feature and every pair.
     pub fn all() -> impl Iterator<Item = FeaturePair> {
         Feature::ALL.iter().flat_map(|one| {
-            Feature::ALL[*one as usize..]
-                .iter()
-                .map(|other| FeaturePair(*one, *other))
+            Feature::ALL[*one as usize..].iter().map(|other| FeaturePair(*one, *other))
         })
     }
 
@@ -230,11 +219,7 @@ impl FeaturePair {
 impl fmt::Display for FeaturePair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let FeaturePair(one, other) = self;
-        if one == other {
-            write!(f, "{one:?}")
-        } else {
-            write!(f, "{one:?}+{other:?}")
-        }
+        if one == other { write!(f, "{one:?}") } else { write!(f, "{one:?}+{other:?}") }
     }
 }
 
@@ -248,12 +233,7 @@ struct Exclusion {
 const EXCLUSIONS: &[Exclusion] = &[
     Exclusion {
         left: &[Feature::InPlace, Feature::BatchJob],
-        right: &[
-            Feature::Allocation,
-            Feature::Speculation,
-            Feature::Software,
-            Feature::Server,
-        ],
+        right: &[Feature::Allocation, Feature::Speculation, Feature::Software, Feature::Server],
         reason: "clients refuse these for a run in place",
     },
     Exclusion {

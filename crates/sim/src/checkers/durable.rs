@@ -39,34 +39,22 @@ impl DurabilityChecker {
             {
                 self.track_spool_record(*actor, record);
             }
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::Reports(frame),
-                ..
-            } => {
+            Observation::FrameReceived { from, to, frame: Frame::Reports(frame), .. } => {
                 for report in &frame.reports {
-                    let key = (
-                        *to,
-                        *from,
-                        AttemptId::new(frame.master, report.task, report.attempt_no),
-                    );
+                    let key =
+                        (*to, *from, AttemptId::new(frame.master, report.task, report.attempt_no));
                     if let AttemptEnd::Ran(ran) = &report.end
                         && ran.is_interrupted()
                     {
-                        self.reported_checkpoints
-                            .insert(key, checkpointed_run_time(ran));
+                        self.reported_checkpoints.insert(key, checkpointed_run_time(ran));
                     } else {
                         self.reported_checkpoints.remove(&key);
                     }
                 }
             }
-            Observation::FrameSent {
-                from,
-                to,
-                frame: Frame::Ack(ack),
-                ..
-            } if facts.actors.master_id_of(*from).is_none() => {
+            Observation::FrameSent { from, to, frame: Frame::Ack(ack), .. }
+                if facts.actors.master_id_of(*from).is_none() =>
+            {
                 self.check_foreman_ack(*from, *to, ack, findings)
             }
             Observation::DiskLost { actor } => {
@@ -82,9 +70,9 @@ impl DurabilityChecker {
     /// Tracks a record that has become durable in a foreman's journal (its spool).
     fn track_spool_record(&mut self, foreman: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
-            Ok(SpoolEvent::Spooled(results)) => self
-                .durable_results
-                .extend(results.iter().map(|result| (foreman, result.attempt))),
+            Ok(SpoolEvent::Spooled(results)) => {
+                self.durable_results.extend(results.iter().map(|result| (foreman, result.attempt)))
+            }
             Ok(SpoolEvent::Reserve(master, ReserveEvent::Added(batch))) => {
                 for task in batch.tasks {
                     self.durable_checkpoints
@@ -118,30 +106,18 @@ impl DurabilityChecker {
                     .iter()
                     .flat_map(|(first, count)| (first.0..).take(*count as usize));
                 if let Some(key) = tasks
-                    .map(|task| TaskKey {
-                        master,
-                        task: TaskId(task),
-                    })
+                    .map(|task| TaskKey { master, task: TaskId(task) })
                     .find(|key| facts.book.get(*key).is_none())
                 {
-                    findings.add(
-                        "durable",
-                        format!("{key} is told and not durable"),
-                        Vec::new(),
-                    );
+                    findings.add("durable", format!("{key} is told and not durable"), Vec::new());
                 }
             }
             (Frame::Outcomes(sent), Some(master)) => {
-                let mut keys = sent.outcomes.iter().map(|outcome| TaskKey {
-                    master,
-                    task: outcome.task,
-                });
-                if let Some(key) = keys.find(|key| {
-                    facts
-                        .book
-                        .get(*key)
-                        .is_none_or(|task| task.outcome.is_none())
-                }) {
+                let mut keys =
+                    sent.outcomes.iter().map(|outcome| TaskKey { master, task: outcome.task });
+                if let Some(key) =
+                    keys.find(|key| facts.book.get(*key).is_none_or(|task| task.outcome.is_none()))
+                {
                     findings.add(
                         "durable",
                         format!("the outcome of {key} is told and not durable"),
@@ -161,24 +137,16 @@ impl DurabilityChecker {
         findings: &mut Findings<'_>,
     ) {
         for (task, attempt_no) in &ack.attempts {
-            let key = TaskKey {
-                master: ack.master,
-                task: *task,
-            };
-            let attempt = AttemptId {
-                key,
-                attempt_no: *attempt_no,
-            };
+            let key = TaskKey { master: ack.master, task: *task };
+            let attempt = AttemptId { key, attempt_no: *attempt_no };
             let reported = self.reported_checkpoints.get(&(foreman, child, attempt));
             // A foreman may also acknowledge an interrupted attempt, once its durable checkpoint is
             // at least as advanced as the reported one.
             let is_checkpoint_durable =
                 reported.is_some() && reported <= self.durable_checkpoints.get(&(foreman, attempt));
             if !is_checkpoint_durable && !self.durable_results.contains(&(foreman, attempt)) {
-                let description = format!(
-                    "foreman {} acknowledges {attempt}, which is not durable",
-                    foreman.0
-                );
+                let description =
+                    format!("foreman {} acknowledges {attempt}, which is not durable", foreman.0);
                 findings.add("durable", description, vec![key]);
             }
         }
@@ -186,6 +154,5 @@ impl DurabilityChecker {
 }
 
 fn checkpointed_run_time(ran: &RunResult) -> Span {
-    ran.checkpoint()
-        .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+    ran.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

@@ -87,33 +87,19 @@ impl FailureChecker {
                 actor,
                 action: crate::actor::OperatorAction::SetRules(rules),
             } if rules.projects.is_some() || rules.people != Default::default() => {
-                self.restricted_sites
-                    .insert(actors.peers[actor.0].site.clone());
+                self.restricted_sites.insert(actors.peers[actor.0].site.clone());
             }
-            Observation::FrameSent {
-                from,
-                to,
-                frame: Frame::Assign(assign),
-                ..
-            } => {
-                let keys = assign.tasks.iter().map(|assigned| TaskKey {
-                    master: assign.master,
-                    task: assigned.task,
-                });
+            Observation::FrameSent { from, to, frame: Frame::Assign(assign), .. } => {
+                let keys = assign
+                    .tasks
+                    .iter()
+                    .map(|assigned| TaskKey { master: assign.master, task: assigned.task });
                 self.leased.entry((*from, *to)).or_default().extend(keys);
             }
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::Reports(reports),
-                ..
-            } => {
+            Observation::FrameReceived { from, to, frame: Frame::Reports(reports), .. } => {
                 let leased = self.leased.entry((*to, *from)).or_default();
                 for report in &reports.reports {
-                    leased.remove(&TaskKey {
-                        master: reports.master,
-                        task: report.task,
-                    });
+                    leased.remove(&TaskKey { master: reports.master, task: report.task });
                 }
             }
             Observation::LinkDown { actor, peer } => {
@@ -130,8 +116,7 @@ impl FailureChecker {
                 ..
             } => {
                 let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-                self.cancelled
-                    .extend(tasks.filter_map(|task| actors.task_key(*to, TaskId(task))));
+                self.cancelled.extend(tasks.filter_map(|task| actors.task_key(*to, TaskId(task))));
             }
             _ => {}
         }
@@ -159,9 +144,7 @@ impl FailureChecker {
             // The master blames the task for killing its workers. That needs at least `KILLS_MIN`
             // attempts, and at least as many killed processes and lost links in total.
             Failure::LostTooOften => {
-                outcome
-                    .attempts
-                    .min(self.kills + self.lost_links.get(&key).unwrap_or(&0))
+                outcome.attempts.min(self.kills + self.lost_links.get(&key).unwrap_or(&0))
                     >= KILLS_MIN
             }
             Failure::Dependency(other) => is_dependency_unmet(facts.book, key, entry, *other),
@@ -176,16 +159,11 @@ impl FailureChecker {
             // Justified if a producer's output is gone. A master may accept a task that needs an
             // old output, and afterwards forget how to recompute that output.
             Failure::InputMissing(_) => {
-                entry
-                    .description
-                    .body
-                    .dependencies
-                    .iter()
-                    .any(|dependency| {
-                        dependency.output().is_some_and(|output| {
-                            is_output_gone(facts.book, key, dependency.last, output)
-                        })
+                entry.description.body.dependencies.iter().any(|dependency| {
+                    dependency.output().is_some_and(|output| {
+                        is_output_gone(facts.book, key, dependency.last, output)
                     })
+                })
             }
             Failure::NotStored(place, write_failure) => {
                 self.is_write_failure_justified(facts, key, place, *write_failure)
@@ -230,24 +208,15 @@ fn is_dependency_unmet(book: &TaskBook, key: TaskKey, entry: &BookedTask, other:
     else {
         return false;
     };
-    entry
-        .description
-        .body
-        .dependencies
-        .iter()
-        .any(|dependency| {
-            let mut tasks = (dependency.first.0..=dependency.last.0).filter_map(|task| {
-                book.get(TaskKey {
-                    task: TaskId(task),
-                    ..key
-                })
-            });
-            // Compare by `uid`, which a task shares with its retries. The dependency is unmet if it
-            // needs a failure and the other task succeeded, or the reverse.
-            tasks.any(|task| task.uid() == other_uid)
-                && dependency.kind != DependencyKind::Ended
-                && has_succeeded == (dependency.kind == DependencyKind::Failed)
-        })
+    entry.description.body.dependencies.iter().any(|dependency| {
+        let mut tasks = (dependency.first.0..=dependency.last.0)
+            .filter_map(|task| book.get(TaskKey { task: TaskId(task), ..key }));
+        // Compare by `uid`, which a task shares with its retries. The dependency is unmet if it
+        // needs a failure and the other task succeeded, or the reverse.
+        tasks.any(|task| task.uid() == other_uid)
+            && dependency.kind != DependencyKind::Ended
+            && has_succeeded == (dependency.kind == DependencyKind::Failed)
+    })
 }
 
 /// Returns whether an output of `producer` is legitimately no longer available to the task `key`.
@@ -264,14 +233,7 @@ fn is_output_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelP
 ///   as an input. The site deletes such a file when the tasks that read it have ended.
 fn is_output_deleted(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
-        outcome:
-            Some((
-                Outcome {
-                    kind: OutcomeKind::Ran { ran, .. },
-                    ..
-                },
-                _,
-            )),
+        outcome: Some((Outcome { kind: OutcomeKind::Ran { ran, .. }, .. }, _)),
         is_evicted,
         is_delivered,
         ..
@@ -300,10 +262,7 @@ fn min_memory_before_failure(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
     let requested =
         Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
     let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
-    workers
-        .chain(requested.map(|bytes| 2 * bytes))
-        .min()
-        .unwrap_or(0)
+    workers.chain(requested.map(|bytes| 2 * bytes)).min().unwrap_or(0)
 }
 
 /// The number of worker deaths after which a master blames the task for them.

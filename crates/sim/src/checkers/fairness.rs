@@ -80,9 +80,7 @@ impl FairnessChecker {
         let masters = actors.masters.iter();
         let round = longest_run.0 + PREFETCH_MAX.0;
         Self {
-            masters: masters
-                .map(|(actor, _)| (*actor, MasterShare::default()))
-                .collect(),
+            masters: masters.map(|(actor, _)| (*actor, MasterShare::default())).collect(),
             actors: actors.clone(),
             running: BTreeMap::new(),
             counted_until: Time(0),
@@ -93,10 +91,7 @@ impl FairnessChecker {
 
     /// Returns the smallest share, if masters contended long enough to measure it.
     pub fn share(&self) -> Option<SmallestShare> {
-        let measured = self
-            .masters
-            .values()
-            .filter(|master| master.contention >= CONTENTION_MIN);
+        let measured = self.masters.values().filter(|master| master.contention >= CONTENTION_MIN);
         let ratios = measured
             .clone()
             .map(|master| master.core_time as f64 / master.fair_core_time.max(1) as f64);
@@ -115,11 +110,7 @@ impl FairnessChecker {
         findings: &mut Findings<'_>,
     ) {
         match observation {
-            Observation::FrameReceived {
-                from,
-                frame: Frame::Submitted(reply),
-                ..
-            } => {
+            Observation::FrameReceived { from, frame: Frame::Submitted(reply), .. } => {
                 self.count_core_time(now);
                 if let (Ok((_, count)), Some(master)) = (reply.result, self.masters.get_mut(from)) {
                     master.accepted_tasks += u64::from(count);
@@ -163,16 +154,12 @@ impl FairnessChecker {
         };
         master.cores_milli += cores_milli;
         master.started.insert(key);
-        let wait = master
-            .waiting_since
-            .map_or(Span(0), |since| now.since(since));
+        let wait = master.waiting_since.map_or(Span(0), |since| now.since(since));
         master.waiting_since = master.is_waiting().then_some(now);
         self.longest_wait = longest_so_far.max(wait);
         if wait > wait_max {
-            let description = format!(
-                "master {} waited {wait} for a start; {wait_max} is the bound",
-                key.master
-            );
+            let description =
+                format!("master {} waited {wait} for a start; {wait_max} is the bound", key.master);
             findings.add("fairness", description, vec![key]);
         }
     }
@@ -187,11 +174,7 @@ impl FairnessChecker {
         if count < 2 || used == 0 {
             return;
         }
-        for master in self
-            .masters
-            .values_mut()
-            .filter(|master| master.is_waiting())
-        {
+        for master in self.masters.values_mut().filter(|master| master.is_waiting()) {
             master.core_time += u128::from(master.cores_milli) * u128::from(elapsed.0);
             master.fair_core_time += used * u128::from(elapsed.0) / count;
             master.contention += elapsed;

@@ -59,10 +59,7 @@ impl FeatureTracker {
             MasterEvent::AttemptFailed(task, _) => self.add(facts, key(*task), Feature::Retries),
             MasterEvent::Received(task, produced) => {
                 let is_delivered = |producer| {
-                    facts
-                        .book
-                        .get(key(producer))
-                        .is_some_and(|entry| entry.is_delivered)
+                    facts.book.get(key(producer)).is_some_and(|entry| entry.is_delivered)
                 };
                 if produced.iter().any(|input| is_delivered(input.producer)) {
                     self.add(facts, key(*task), Feature::CachedOutput);
@@ -82,11 +79,7 @@ impl FeatureTracker {
         rules: &RuleChecker,
         observation: &Observation<'_>,
     ) {
-        if let Observation::FrameSent {
-            frame: Frame::Assign(assign),
-            ..
-        } = observation
-        {
+        if let Observation::FrameSent { frame: Frame::Assign(assign), .. } = observation {
             // An assignment lists only the dependencies that are not met yet.
             let ahead = (assign.tasks.iter()).filter(|task| !task.body.dependencies.is_empty());
             (self.leased_ahead).extend(
@@ -95,18 +88,10 @@ impl FeatureTracker {
         }
         match *observation {
             Observation::RunStarted { actor, run } => self.run_started(now, facts, actor, run),
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result,
-            } => self.run_ended(facts, actor, attempt, result),
-            Observation::FrameSent {
-                from,
-                to,
-                frame,
-                queued_at,
-                ..
-            } => match frame {
+            Observation::RunEnded { actor, attempt, result } => {
+                self.run_ended(facts, actor, attempt, result)
+            }
+            Observation::FrameSent { from, to, frame, queued_at, .. } => match frame {
                 // A drain takes effect if tasks go to one child while another child is drained.
                 Frame::Assign(assign)
                     if facts.actors.children(from).any(|child| {
@@ -116,10 +101,7 @@ impl FeatureTracker {
                     for task in &assign.tasks {
                         self.add(
                             facts,
-                            TaskKey {
-                                master: assign.master,
-                                task: task.task,
-                            },
+                            TaskKey { master: assign.master, task: task.task },
                             Feature::Drain,
                         );
                     }
@@ -140,11 +122,7 @@ impl FeatureTracker {
             // A compaction takes effect when the master restarts from the compacted journal.
             Observation::ProcessStarted { actor, .. } => {
                 for key in self.open_at_compaction.remove(&actor).unwrap_or_default() {
-                    if facts
-                        .book
-                        .get(key)
-                        .is_some_and(|task| task.outcome.is_none())
-                    {
+                    if facts.book.get(key).is_some_and(|task| task.outcome.is_none()) {
                         self.add(facts, key, Feature::Compaction);
                     }
                 }
@@ -159,9 +137,7 @@ impl FeatureTracker {
             .master_id_of(actor)
             .into_iter()
             .flat_map(|master| facts.book.tasks_of(master));
-        let open = tasks
-            .filter(|(_, task)| task.outcome.is_none())
-            .map(|(key, _)| key);
+        let open = tasks.filter(|(_, task)| task.outcome.is_none()).map(|(key, _)| key);
         match action {
             OperatorAction::Terminate => {
                 for (_, run) in facts.runs.running().filter(|(worker, _)| *worker == actor) {
@@ -186,10 +162,7 @@ impl FeatureTracker {
         };
         self.started.insert(key);
         let same_category = || {
-            facts
-                .runs
-                .running()
-                .filter(|(_, other)| other.template.category == template.category)
+            facts.runs.running().filter(|(_, other)| other.template.category == template.category)
         };
         // Count `--delay` if the previous task started less than two intervals ago.
         let is_delayed = template.start_interval.is_some_and(|interval| {
@@ -197,10 +170,7 @@ impl FeatureTracker {
                 .insert(template.category.clone(), now)
                 .is_some_and(|last| now < last + interval + interval)
         });
-        let mut earlier = facts
-            .book
-            .tasks_of(key.master)
-            .take_while(|(other, _)| *other < key);
+        let mut earlier = facts.book.tasks_of(key.master).take_while(|(other, _)| *other < key);
         let overtakes_lower_priority = earlier.any(|(other, task)| {
             task.outcome.is_none()
                 && task.description.template.policy.priority < template.policy.priority
@@ -220,12 +190,7 @@ impl FeatureTracker {
             (Feature::WorkerResource, !template.counted.is_empty()),
             (
                 Feature::ProjectResource,
-                entry
-                    .description
-                    .template
-                    .counted
-                    .get(crate::chaos_task::SEATS.0)
-                    > 0,
+                entry.description.template.counted.get(crate::chaos_task::SEATS.0) > 0,
             ),
             (Feature::GpuShare, template.gpu_share_milli > 0),
             (Feature::Priority, overtakes_lower_priority),
@@ -259,10 +224,7 @@ impl FeatureTracker {
         attempt: AttemptId,
         ran: &RunResult,
     ) {
-        let run = facts
-            .runs
-            .runs_of(attempt)
-            .find(|(run_worker, _)| *run_worker == worker);
+        let run = facts.runs.runs_of(attempt).find(|(run_worker, _)| *run_worker == worker);
         let is_stop_due = run
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
@@ -271,9 +233,7 @@ impl FeatureTracker {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
             Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
             Err(Failure::Exit(EXIT_CODE_RESTART))
-                if ran
-                    .checkpoint()
-                    .is_some_and(|saved| saved.run_time == Span::ZERO) =>
+                if ran.checkpoint().is_some_and(|saved| saved.run_time == Span::ZERO) =>
             {
                 Feature::BackOff
             }
@@ -283,10 +243,7 @@ impl FeatureTracker {
             // An output stays at a foreman's site.
             Ok(())
                 if ran.staying().next().is_some()
-                    && facts
-                        .actors
-                        .foremen
-                        .contains(&facts.actors.parents[worker.0][0]) =>
+                    && facts.actors.foremen.contains(&facts.actors.parents[worker.0][0]) =>
             {
                 Feature::SiteOutput
             }
@@ -322,10 +279,7 @@ impl FeatureTracker {
             Feature::FastAbort
         } else if !is_vacated
             && facts.runs.running().any(is_older)
-            && facts
-                .book
-                .get(attempt.key)
-                .is_some_and(|task| task.outcome.is_none())
+            && facts.book.get(attempt.key).is_some_and(|task| task.outcome.is_none())
         {
             // The attempt is cancelled while an older attempt of the same task still runs.
             Feature::Overtaking
@@ -342,9 +296,8 @@ impl FeatureTracker {
         child: ActorId,
         reports: &Reports,
     ) {
-        let site_rules = rules
-            .rules_of(child)
-            .filter(|site_rules| site_rules.state != SiteState::Stopped);
+        let site_rules =
+            rules.rules_of(child).filter(|site_rules| site_rules.state != SiteState::Stopped);
         for report in &reports.reports {
             let feature = match report.end {
                 AttemptEnd::Lost(Loss::FastAbort) => Feature::FastAbort,
@@ -353,14 +306,7 @@ impl FeatureTracker {
                 }
                 _ => continue,
             };
-            self.add(
-                facts,
-                TaskKey {
-                    master: reports.master,
-                    task: report.task,
-                },
-                feature,
-            );
+            self.add(facts, TaskKey { master: reports.master, task: report.task }, feature);
         }
     }
 
@@ -378,10 +324,7 @@ impl FeatureTracker {
 
     fn add(&mut self, facts: Facts<'_>, key: TaskKey, feature: Feature) {
         if let Some(entry) = facts.book.get(key) {
-            self.features_by_task
-                .entry(entry.uid())
-                .or_default()
-                .insert(feature);
+            self.features_by_task.entry(entry.uid()).or_default().insert(feature);
         }
     }
 }
@@ -393,39 +336,18 @@ fn features_from_settings(
     run: &SimulatedRun,
 ) -> [(Feature, bool); 9] {
     let (template, body) = (&entry.description.template, &entry.description.body);
-    let is_missing_on_some_worker = |feature| {
-        facts
-            .actors
-            .features
-            .values()
-            .any(|features| !features.contains(feature))
-    };
+    let is_missing_on_some_worker =
+        |feature| facts.actors.features.values().any(|features| !features.contains(feature));
     [
-        (
-            Feature::WorkerFeature,
-            template.features.iter().any(is_missing_on_some_worker),
-        ),
+        (Feature::WorkerFeature, template.features.iter().any(is_missing_on_some_worker)),
         (Feature::Software, run.software.is_some()),
-        (
-            Feature::Server,
-            matches!(template.command, Command::Call(_)),
-        ),
+        (Feature::Server, matches!(template.command, Command::Call(_))),
         (Feature::InPlace, template.in_place.is_some()),
         (Feature::BatchJob, template.batch_job.is_some()),
         (Feature::Invited, run.template.submitter.is_some()),
-        (
-            Feature::After,
-            body.dependencies
-                .iter()
-                .any(|dependency| dependency.output().is_none()),
-        ),
+        (Feature::After, body.dependencies.iter().any(|dependency| dependency.output().is_none())),
         (Feature::InputFrom, !run.made_inputs.is_empty()),
-        (
-            Feature::SiteData,
-            run.inputs
-                .iter()
-                .any(|input| input.name.as_str() == SITE_DATA),
-        ),
+        (Feature::SiteData, run.inputs.iter().any(|input| input.name.as_str() == SITE_DATA)),
     ]
 }
 
@@ -437,12 +359,7 @@ fn features_from_history(
 ) -> [(Feature, bool); 9] {
     let key = run.attempt.key;
     let mut dependencies = entry.description.body.dependencies.iter();
-    let failures = || {
-        facts
-            .runs
-            .results(key)
-            .filter_map(|ran| ran.result.as_ref().err())
-    };
+    let failures = || facts.runs.results(key).filter_map(|ran| ran.result.as_ref().err());
     // The smallest resource limit that an earlier run of the task exceeded.
     let exhausted_limit = failures()
         .filter_map(|failure| {
@@ -456,30 +373,16 @@ fn features_from_history(
     let has_changed_input = run.made_inputs.iter().any(|produced| {
         let outcome = facts
             .book
-            .get(TaskKey {
-                task: produced.producer,
-                ..key
-            })
+            .get(TaskKey { task: produced.producer, ..key })
             .and_then(|producer| producer.outcome.as_ref());
-        let Some((
-            Outcome {
-                kind: OutcomeKind::Ran { ran, .. },
-                ..
-            },
-            _,
-        )) = outcome
-        else {
+        let Some((Outcome { kind: OutcomeKind::Ran { ran, .. }, .. }, _)) = outcome else {
             return false;
         };
         let original = ran.outputs.iter().find(|output| {
             output.location == OutputLocation::Site && output.name == produced.output
         });
-        original.is_some_and(|original| {
-            produced
-                .files
-                .iter()
-                .all(|input| input.file != original.file)
-        })
+        original
+            .is_some_and(|original| produced.files.iter().all(|input| input.file != original.file))
     });
     [
         (Feature::Checkpoint, run.saved_time() > Span::ZERO),
@@ -496,10 +399,7 @@ fn features_from_history(
             Feature::LaterProcessor,
             run.template.features.len() > entry.description.template.features.len(),
         ),
-        (
-            Feature::Recomputation,
-            entry.origin == Origin::Recomputation,
-        ),
+        (Feature::Recomputation, entry.origin == Origin::Recomputation),
         (Feature::ChangedInput, has_changed_input),
         (Feature::Retry, entry.origin == Origin::Retry),
         (Feature::Correction, entry.is_corrected),

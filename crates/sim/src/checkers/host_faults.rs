@@ -39,35 +39,25 @@ impl HostFaultChecker {
             Observation::RunStarted { actor, run } => {
                 let peer = &facts.actors.peers[actor.0];
                 let names = &run.template.excluded;
-                if let Some(name) = names
-                    .iter()
-                    .find(|name| [&peer.name, &peer.site].contains(name))
+                if let Some(name) =
+                    names.iter().find(|name| [&peer.name, &peer.site].contains(name))
                 {
                     let key = run.attempt.key;
                     let description = format!("{key} excludes {name}, and runs at {peer}");
                     findings.add("host_faults", description, vec![key]);
                 }
             }
-            Observation::RunEnded {
-                attempt, result, ..
-            } if result.result == Err(Failure::Exit(EXIT_NOT_FOUND)) => {
-                self.missing_program_times
-                    .entry(attempt.key)
-                    .or_default()
-                    .push(now);
+            Observation::RunEnded { attempt, result, .. }
+                if result.result == Err(Failure::Exit(EXIT_NOT_FOUND)) =>
+            {
+                self.missing_program_times.entry(attempt.key).or_default().push(now);
             }
-            Observation::FrameSent {
-                frame: Frame::Reports(frame),
-                ..
-            } => {
+            Observation::FrameSent { frame: Frame::Reports(frame), .. } => {
                 let master = frame.master;
                 let lost = (frame.reports.iter())
                     .filter(|report| matches!(report.end, AttemptEnd::Lost(_)));
                 for task in lost.map(|report| report.task) {
-                    *self
-                        .loss_counts
-                        .entry(TaskKey { master, task })
-                        .or_default() += 1;
+                    *self.loss_counts.entry(TaskKey { master, task }).or_default() += 1;
                 }
             }
             _ => {}
@@ -101,17 +91,11 @@ impl HostFaultChecker {
         {
             return;
         }
-        let (runs, runs_without_moves) = (
-            failure_times.len(),
-            usize::from(submitted.template.policy.retries) + 1,
-        );
+        let (runs, runs_without_moves) =
+            (failure_times.len(), usize::from(submitted.template.policy.retries) + 1);
         let losses = self.loss_counts.get(&key).copied().unwrap_or(0);
         let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
-        let moves_max = if has_single_worker {
-            0
-        } else {
-            usize::from(MOVES_MAX)
-        };
+        let moves_max = if has_single_worker { 0 } else { usize::from(MOVES_MAX) };
         let description = match facts.actors.eligible_workers(key.master, submitted).next() {
             // A worker has the program, but the task failed before using all its moves.
             Some(ActorId(worker)) if runs <= moves_max => {

@@ -29,18 +29,16 @@ impl IdentityChecker {
         findings: &mut Findings<'_>,
     ) {
         match observation {
-            Observation::FrameSent {
-                frame: Frame::Assign(assign),
-                ..
-            } => self.check_template_ids(assign, findings),
+            Observation::FrameSent { frame: Frame::Assign(assign), .. } => {
+                self.check_template_ids(assign, findings)
+            }
             Observation::RunStarted { actor, run } => {
                 let attempt = run.attempt;
                 // Look up what the user submitted by `task_uid`, a unique number that the test puts
                 // in each task's arguments. The `ledger` checker verifies that the number belongs
                 // to this task.
-                let mut submissions = facts
-                    .book
-                    .descriptions(ChaosTask::from_argv(&run.argv).task_uid);
+                let mut submissions =
+                    facts.book.descriptions(ChaosTask::from_argv(&run.argv).task_uid);
                 if !submissions.any(|task| matches_submission(task, run)) {
                     findings.add(
                         "submitted",
@@ -67,14 +65,11 @@ impl IdentityChecker {
 
     fn check_template_ids(&mut self, assign: &Assign, findings: &mut Findings<'_>) {
         for (template_id, template) in &assign.templates {
-            let previous = self
-                .templates
-                .insert((assign.master, *template_id), Arc::clone(template));
+            let previous =
+                self.templates.insert((assign.master, *template_id), Arc::clone(template));
             if previous.is_some_and(|previous| previous != *template) {
-                let description = format!(
-                    "{template_id} of {} stands for a second template",
-                    assign.master
-                );
+                let description =
+                    format!("{template_id} of {} stands for a second template", assign.master);
                 findings.add("template_numbers", description, Vec::new());
             }
         }
@@ -94,11 +89,7 @@ fn matches_submission(submission: &TaskDescription, run: &SimulatedRun) -> bool 
     // resource, so workers never see it.
     expected.counted.set(SEATS.0, 0);
     expected.features.extend(
-        run.template
-            .features
-            .iter()
-            .filter(|feature| feature.starts_with(PROCESSOR))
-            .cloned(),
+        run.template.features.iter().filter(|feature| feature.starts_with(PROCESSOR)).cloned(),
     );
     if let Some(submitted) = &run.template.submitted_options
         && submitted.priority == Some(expected.policy.priority)

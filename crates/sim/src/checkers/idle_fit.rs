@@ -40,11 +40,7 @@ impl IdleFitChecker {
         let (actor, key) = match observation {
             Observation::RunStarted { actor, run } => (actor, run.attempt.key),
             Observation::RunKilled { actor, attempt, .. } => (actor, attempt.key),
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result,
-            } => {
+            Observation::RunEnded { actor, attempt, result } => {
                 let longest = self.longest_runs.entry(*actor).or_default();
                 // Keep the longest two among this run and the two stored runs.
                 longest[0] = longest[0].max(result.measured.wall);
@@ -52,8 +48,7 @@ impl IdleFitChecker {
                 let is_task_failure =
                     !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
                 if let Some(task) = facts.book.get(attempt.key).filter(|_| is_task_failure) {
-                    self.failing_categories
-                        .insert(category_key(attempt.key, task));
+                    self.failing_categories.insert(category_key(attempt.key, task));
                 }
                 (actor, attempt.key)
             }
@@ -146,9 +141,6 @@ pub(super) fn needs_only_a_slot(task: &TaskDescription) -> bool {
         && template.counted.is_empty()
         && template.resources.gpus == 0
         && template.allocation == AllocationMode::Fixed
-        && template
-            .inputs
-            .iter()
-            .all(|input| input.name.as_str() != SITE_DATA)
+        && template.inputs.iter().all(|input| input.name.as_str() != SITE_DATA)
         && matches!(quirk, Quirk::None | Quirk::NeedsProgram)
 }

@@ -25,11 +25,7 @@ impl InPlaceChecker {
         findings: &mut Findings<'_>,
     ) {
         match observation {
-            Observation::FrameSent {
-                from,
-                frame: Frame::Assign(assign),
-                ..
-            } => {
+            Observation::FrameSent { from, frame: Frame::Assign(assign), .. } => {
                 for task in &assign.tasks {
                     if let Some(key) = facts.actors.task_key(*from, task.task)
                         && facts
@@ -41,9 +37,9 @@ impl InPlaceChecker {
                     }
                 }
             }
-            Observation::ProcessKilled { actor } => self
-                .0
-                .retain(|key, _| facts.actors.master_id_of(*actor) != Some(key.master)),
+            Observation::ProcessKilled { actor } => {
+                self.0.retain(|key, _| facts.actors.master_id_of(*actor) != Some(key.master))
+            }
             Observation::RecordDurable { actor, record } if !self.0.is_empty() => {
                 let Some(master) = facts.actors.master_id_of(*actor) else {
                     return;
@@ -52,10 +48,7 @@ impl InPlaceChecker {
                     return;
                 };
                 for outcome in outcomes {
-                    let key = TaskKey {
-                        master,
-                        task: outcome.task,
-                    };
+                    let key = TaskKey { master, task: outcome.task };
                     if let (Some(latest), OutcomeKind::Ran { attempt_no, ran }) =
                         (self.0.remove(&key), outcome.kind)
                         && attempt_no < latest

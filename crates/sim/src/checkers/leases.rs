@@ -114,39 +114,21 @@ impl LeaseChecker {
         let now = findings.now;
         match observation {
             Observation::FrameSent {
-                from,
-                to,
-                frame: Frame::Assign(assign),
-                queued_at,
-                ..
+                from, to, frame: Frame::Assign(assign), queued_at, ..
             } => self.tasks_assigned(*from, *to, assign, *queued_at, now),
-            Observation::FrameSent {
-                from,
-                frame: Frame::Cancel(cancel),
-                ..
-            } => self.attempts_cancelled(*from, cancel),
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::Inventory(inventory),
-                ..
-            } => self.inventory_received(*to, *from, inventory, now),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Cancel(cancel),
-                ..
-            } => self.attempts_cancelled(*to, cancel),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Assign(assign),
-                ..
-            } => self.attempts_replaced(*to, assign),
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::Reports(reports),
-                ..
-            } => {
+            Observation::FrameSent { from, frame: Frame::Cancel(cancel), .. } => {
+                self.attempts_cancelled(*from, cancel)
+            }
+            Observation::FrameReceived { from, to, frame: Frame::Inventory(inventory), .. } => {
+                self.inventory_received(*to, *from, inventory, now)
+            }
+            Observation::FrameReceived { to, frame: Frame::Cancel(cancel), .. } => {
+                self.attempts_cancelled(*to, cancel)
+            }
+            Observation::FrameReceived { to, frame: Frame::Assign(assign), .. } => {
+                self.attempts_replaced(*to, assign)
+            }
+            Observation::FrameReceived { from, to, frame: Frame::Reports(reports), .. } => {
                 for report in &reports.reports {
                     self.attempt_reported(*to, *from, reports.master, report);
                 }
@@ -158,17 +140,13 @@ impl LeaseChecker {
             Observation::LinkDown { actor, peer } => self.link_lost(*actor, *peer, now),
             // Drop suspicions about a renamed worker, because its parent may have confused it with
             // another worker of the same name.
-            Observation::Operated {
-                actor,
-                action: OperatorAction::Rename,
-            } => self
-                .suspected_conflicts
-                .retain(|suspect| suspect.child != *actor),
+            Observation::Operated { actor, action: OperatorAction::Rename } => {
+                self.suspected_conflicts.retain(|suspect| suspect.child != *actor)
+            }
             // Forget a restored master's leases, because its backup lacks the newer ones.
-            Observation::Operated {
-                actor,
-                action: OperatorAction::Restore,
-            } => self.held.retain(|(parent, _), _| parent != actor),
+            Observation::Operated { actor, action: OperatorAction::Restore } => {
+                self.held.retain(|(parent, _), _| parent != actor)
+            }
             Observation::ProcessKilled { actor } => self.process_died(*actor, now),
             _ => {}
         }
@@ -190,14 +168,8 @@ impl LeaseChecker {
             }
         }
         for assigned in &assign.tasks {
-            let key = TaskKey {
-                master,
-                task: assigned.task,
-            };
-            if self
-                .fast_abort_templates
-                .contains(&(master, assigned.template))
-            {
+            let key = TaskKey { master, task: assigned.task };
+            if self.fast_abort_templates.contains(&(master, assigned.template)) {
                 continue;
             }
             let previous = self.held.get(&(parent, key)).filter(|previous| {
@@ -217,20 +189,12 @@ impl LeaseChecker {
                 self.suspected_conflicts.push(SuspectedConflict {
                     parent,
                     child: previous.child,
-                    earlier: AttemptId {
-                        key,
-                        attempt_no: previous.attempt_no,
-                    },
+                    earlier: AttemptId { key, attempt_no: previous.attempt_no },
                     later: assigned.attempt_no,
                     at: now,
                 });
             }
-            for task in assigned
-                .body
-                .dependencies
-                .iter()
-                .map(|dependency| dependency.last)
-            {
+            for task in assigned.body.dependencies.iter().map(|dependency| dependency.last) {
                 let successors = self.successors.entry((parent, TaskKey { task, ..key }));
                 successors.or_default().insert(key);
             }
@@ -245,10 +209,7 @@ impl LeaseChecker {
     /// Forgets a foreman's leases to its children when it receives new attempts of the same tasks.
     fn attempts_replaced(&mut self, foreman: ActorId, assign: &Assign) {
         for assigned in &assign.tasks {
-            let key = TaskKey {
-                master: assign.master,
-                task: assigned.task,
-            };
+            let key = TaskKey { master: assign.master, task: assigned.task };
             let held = self.held.get(&(foreman, key));
             if held.is_some_and(|held| held.attempt_no != assigned.attempt_no) {
                 self.held.remove(&(foreman, key));
@@ -261,14 +222,8 @@ impl LeaseChecker {
     /// child.
     fn attempts_cancelled(&mut self, parent: ActorId, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
-            let key = TaskKey {
-                master: cancel.master,
-                task: *task,
-            };
-            let earlier = AttemptId {
-                key,
-                attempt_no: *attempt_no,
-            };
+            let key = TaskKey { master: cancel.master, task: *task };
+            let earlier = AttemptId { key, attempt_no: *attempt_no };
             self.suspected_conflicts
                 .retain(|conflict| (conflict.parent, conflict.earlier) != (parent, earlier));
             self.attempt_ended(parent, earlier);
@@ -293,11 +248,7 @@ impl LeaseChecker {
 
     fn attempt_ended(&mut self, parent: ActorId, attempt: AttemptId) {
         let lease_key = (parent, attempt.key);
-        if self
-            .held
-            .get(&lease_key)
-            .is_some_and(|held| held.attempt_no == attempt.attempt_no)
-        {
+        if self.held.get(&lease_key).is_some_and(|held| held.attempt_no == attempt.attempt_no) {
             self.held.remove(&lease_key);
         }
     }
@@ -309,10 +260,7 @@ impl LeaseChecker {
         master: MasterId,
         report: &AttemptReport,
     ) {
-        let key = TaskKey {
-            master,
-            task: report.task,
-        };
+        let key = TaskKey { master, task: report.task };
         match report.end {
             // The result of any attempt ends the task's other attempts, even if their children
             // cannot be notified.
@@ -320,13 +268,9 @@ impl LeaseChecker {
                 self.held.remove(&(parent, key));
                 self.release_successors(parent, child, key);
             }
-            AttemptEnd::TooLarge(_) | AttemptEnd::Lost(_) => self.attempt_ended(
-                parent,
-                AttemptId {
-                    key,
-                    attempt_no: report.attempt_no,
-                },
-            ),
+            AttemptEnd::TooLarge(_) | AttemptEnd::Lost(_) => {
+                self.attempt_ended(parent, AttemptId { key, attempt_no: report.attempt_no })
+            }
         }
     }
 
@@ -337,11 +281,7 @@ impl LeaseChecker {
         inventory: &Inventory,
         now: Time,
     ) {
-        for held in inventory
-            .held
-            .iter()
-            .filter(|held| held.run_time > Span::ZERO)
-        {
+        for held in inventory.held.iter().filter(|held| held.run_time > Span::ZERO) {
             self.release_successors(parent, child, held.attempt.key);
         }
         let listing = self.partial_inventories.entry((parent, child)).or_default();
@@ -372,10 +312,7 @@ impl LeaseChecker {
         if !inventory.last {
             return;
         }
-        let listed = self
-            .partial_inventories
-            .remove(&(parent, child))
-            .unwrap_or_default();
+        let listed = self.partial_inventories.remove(&(parent, child)).unwrap_or_default();
         let Some(linked_at) = self.linked_since.get(&(parent, child)).copied() else {
             return;
         };
@@ -386,10 +323,7 @@ impl LeaseChecker {
                 let predates_link =
                     *lease_parent == parent && lease.child == child && lease.leased_at < linked_at;
                 !predates_link
-                    || listed.contains(&AttemptId {
-                        key: *key,
-                        attempt_no: lease.attempt_no,
-                    })
+                    || listed.contains(&AttemptId { key: *key, attempt_no: lease.attempt_no })
             });
         }
     }
@@ -405,18 +339,13 @@ impl LeaseChecker {
             (*lease_parent, held.child) != (parent, child) || !held.is_contested
         });
         let grace = if self.foremen.contains(&child) {
-            self.site_graces
-                .get(&(parent, child))
-                .copied()
-                .unwrap_or(FOREMAN_GRACE)
+            self.site_graces.get(&(parent, child)).copied().unwrap_or(FOREMAN_GRACE)
         } else {
             WORKER_GRACE
         };
         for ((lease_parent, _), lease) in &mut self.held {
             if *lease_parent == parent && lease.child == child {
-                lease
-                    .grace_ends_at
-                    .get_or_insert(now + shortest_real_duration(grace));
+                lease.grace_ends_at.get_or_insert(now + shortest_real_duration(grace));
             }
         }
     }
@@ -424,12 +353,9 @@ impl LeaseChecker {
     /// Handles the death of a process. A restarted foreman has no leases. A restarted master waits
     /// for the inventories of all possible holders.
     fn process_died(&mut self, dead_actor: ActorId, now: Time) {
-        self.suspected_conflicts
-            .retain(|conflict| conflict.parent != dead_actor);
-        self.partial_inventories
-            .retain(|(lease_parent, _), _| *lease_parent != dead_actor);
-        self.linked_since
-            .retain(|(lease_parent, _), _| *lease_parent != dead_actor);
+        self.suspected_conflicts.retain(|conflict| conflict.parent != dead_actor);
+        self.partial_inventories.retain(|(lease_parent, _), _| *lease_parent != dead_actor);
+        self.linked_since.retain(|(lease_parent, _), _| *lease_parent != dead_actor);
         let is_durable = |lease: &HeldAttempt| {
             self.masters.contains(&dead_actor)
                 && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
@@ -443,9 +369,7 @@ impl LeaseChecker {
         }
         for ((lease_parent, _), lease) in &mut self.held {
             if *lease_parent == dead_actor {
-                lease
-                    .grace_ends_at
-                    .get_or_insert(now + shortest_real_duration(FOREMAN_GRACE));
+                lease.grace_ends_at.get_or_insert(now + shortest_real_duration(FOREMAN_GRACE));
             }
         }
     }

@@ -51,10 +51,7 @@ pub struct OutcomeChecker {
 impl OutcomeChecker {
     /// Returns how many tasks of a master were acknowledged to users.
     pub fn acknowledged_count(&self, master: MasterId) -> u64 {
-        self.acknowledged_tasks
-            .values()
-            .filter(|key| key.master == master)
-            .count() as u64
+        self.acknowledged_tasks.values().filter(|key| key.master == master).count() as u64
     }
 
     /// Returns the tasks of a master that have no outcome, or whose outcome has not reached their
@@ -83,32 +80,18 @@ impl OutcomeChecker {
         findings: &mut Findings<'_>,
     ) {
         match observation {
-            Observation::FrameSent {
-                from,
-                to,
-                frame,
-                queued_at,
-                ..
-            } => self.frame_sent(facts, *from, *to, frame, *queued_at, findings),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Ack(ack),
-                ..
-            } => self
+            Observation::FrameSent { from, to, frame, queued_at, .. } => {
+                self.frame_sent(facts, *from, *to, frame, *queued_at, findings)
+            }
+            Observation::FrameReceived { to, frame: Frame::Ack(ack), .. } => self
                 .acknowledged_to_worker
                 .extend(ended_attempts(facts, ack).map(|attempt| (*to, attempt))),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Reports(frame),
-                ..
-            } => {
+            Observation::FrameReceived { to, frame: Frame::Reports(frame), .. } => {
                 self.allow_reruns(facts, *to, frame);
                 // A site that reports an attempt as lost has dropped the attempt's result. The
                 // site's parent may therefore lease the attempt again.
-                for report in frame
-                    .reports
-                    .iter()
-                    .filter(|report| matches!(report.end, AttemptEnd::Lost(_)))
+                for report in
+                    frame.reports.iter().filter(|report| matches!(report.end, AttemptEnd::Lost(_)))
                 {
                     self.acknowledged_attempts.remove(&AttemptId::new(
                         frame.master,
@@ -121,19 +104,13 @@ impl OutcomeChecker {
                 self.check_start(facts.book, *actor, run, findings)
             }
             Observation::RunEnded { result, .. } => {
-                self.result_files
-                    .extend(result.travelling().map(|file| file.digest));
-                self.site_files
-                    .extend(result.staying().map(|file| file.digest));
+                self.result_files.extend(result.travelling().map(|file| file.digest));
+                self.site_files.extend(result.staying().map(|file| file.digest));
             }
             // A master must hold the files of every outcome that it sent to a user. Restored
             // masters are exempt, because a backup lacks the files of later outcomes.
             Observation::FetchEnded {
-                actor,
-                peer,
-                result: FetchResult::Absent,
-                digest,
-                ..
+                actor, peer, result: FetchResult::Absent, digest, ..
             } if facts
                 .actors
                 .master_id_of(*peer)
@@ -146,12 +123,9 @@ impl OutcomeChecker {
                     format!("the master does not hold {digest:?} of an outcome it gave its user");
                 findings.add("ledger", description, Vec::new());
             }
-            Observation::Operated {
-                action: OperatorAction::Restore,
-                ..
-            } => self
-                .acknowledged_tasks
-                .retain(|_, key| facts.book.get(*key).is_some()),
+            Observation::Operated { action: OperatorAction::Restore, .. } => {
+                self.acknowledged_tasks.retain(|_, key| facts.book.get(*key).is_some())
+            }
             _ => {}
         }
     }
@@ -201,18 +175,13 @@ impl OutcomeChecker {
                 .outcomes
                 .iter()
                 .for_each(|outcome| check_sent_outcome(facts.book, master, outcome, findings)),
-            (Frame::Delivered(message), _) => self.delivered.extend(
-                message
-                    .tasks
-                    .iter()
-                    .filter_map(|task| facts.actors.task_key(to, *task)),
-            ),
+            (Frame::Delivered(message), _) => self
+                .delivered
+                .extend(message.tasks.iter().filter_map(|task| facts.actors.task_key(to, *task))),
             (Frame::Ack(ack), _) => {
                 for attempt in ended_attempts(facts, ack) {
                     self.reserve_attempts.remove(&(to, attempt));
-                    self.acknowledged_attempts
-                        .entry(attempt)
-                        .or_insert(findings.now);
+                    self.acknowledged_attempts.entry(attempt).or_insert(findings.now);
                 }
             }
             _ => {}
@@ -272,16 +241,12 @@ impl OutcomeChecker {
         if self.acknowledged_to_worker.contains(&(worker, attempt))
             && !self.rerunnable_attempts.contains(&attempt)
         {
-            let description = format!(
-                "{attempt} was acknowledged to worker {} and runs there again",
-                worker.0
-            );
+            let description =
+                format!("{attempt} was acknowledged to worker {} and runs there again", worker.0);
             findings.add("ledger", description, vec![attempt.key]);
         }
-        if let Some(expected_uid) = book
-            .get(attempt.key)
-            .map(|task| task.uid())
-            .filter(|expected_uid| *expected_uid != uid)
+        if let Some(expected_uid) =
+            book.get(attempt.key).map(|task| task.uid()).filter(|expected_uid| *expected_uid != uid)
         {
             findings.add(
                 "ledger",
@@ -313,10 +278,7 @@ impl OutcomeChecker {
             if !may_speculate
                 && !was_reserved
                 && !self.rerunnable_attempts.contains(&attempt)
-                && self
-                    .acknowledged_attempts
-                    .get(&attempt)
-                    .is_some_and(|at| *at < queued_at)
+                && self.acknowledged_attempts.get(&attempt).is_some_and(|at| *at < queued_at)
             {
                 findings.add(
                     "ledger",
@@ -340,39 +302,25 @@ pub(super) fn check_run(
     };
     // Allow a longer reported run time for a task with checkpoints, because it includes the time
     // before the checkpoint.
-    let has_checkpoints = facts
-        .book
-        .get(key)
-        .is_some_and(|task| task.description.template.checkpoint);
+    let has_checkpoints =
+        facts.book.get(key).is_some_and(|task| task.description.template.checkpoint);
     // The master may change a result in two ways. A success becomes `NotStored` if its files cannot
     // be stored. An interruption becomes the failure that explains why the task is not resumed.
     let matches_outcome = |observed: &RunResult| {
         (observed.result == ran.result
             || observed.result.is_ok()
-                && matches!(
-                    ran.result,
-                    Err(muster_proto::outcome::Failure::NotStored(..))
-                )
+                && matches!(ran.result, Err(muster_proto::outcome::Failure::NotStored(..)))
             || observed.is_interrupted() && ran.result.is_err())
             && (&observed.stdout, &observed.outputs) == (&ran.stdout, &ran.outputs)
             && (observed.measured.wall == ran.measured.wall
                 || has_checkpoints && observed.measured.wall < ran.measured.wall)
     };
-    let never_started = matches!(
-        ran.result,
-        Err(muster_proto::outcome::Failure::InputMissing(_))
-    );
+    let never_started = matches!(ran.result, Err(muster_proto::outcome::Failure::InputMissing(_)));
     // A task that is cancelled between attempts reports its checkpoint, which matches no run.
     let is_checkpoint_only = ran.worker == "checkpoint" && outcome.is_cancelled();
     if !never_started
         && !is_checkpoint_only
-        && !facts
-            .runs
-            .results_of(AttemptId {
-                key,
-                attempt_no: *attempt_no,
-            })
-            .any(matches_outcome)
+        && !facts.runs.results_of(AttemptId { key, attempt_no: *attempt_no }).any(matches_outcome)
     {
         findings.add(
             "ledger",
@@ -388,10 +336,7 @@ fn check_sent_outcome(
     outcome: &Outcome,
     findings: &mut Findings<'_>,
 ) {
-    let key = TaskKey {
-        master,
-        task: outcome.task,
-    };
+    let key = TaskKey { master, task: outcome.task };
     let recorded = book.get(key).and_then(|task| task.outcome.as_ref());
     if recorded.is_some_and(|(recorded, _)| recorded.kind != outcome.kind) {
         findings.add("ledger", format!("{key} has two outcomes"), vec![key]);
@@ -401,32 +346,18 @@ fn check_sent_outcome(
 /// Checks that a master leases only tasks that have no outcome yet.
 fn check_assign(book: &TaskBook, assign: &Assign, queued_at: Time, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
-        let key = TaskKey {
-            master: assign.master,
-            task: assigned.task,
-        };
+        let key = TaskKey { master: assign.master, task: assigned.task };
         let Some(entry) = book.get(key) else {
             continue;
         };
-        if entry
-            .outcome
-            .as_ref()
-            .is_some_and(|(_, at)| *at < queued_at)
-        {
-            findings.add(
-                "ledger",
-                format!("{key} is handed down after its outcome"),
-                vec![key],
-            );
+        if entry.outcome.as_ref().is_some_and(|(_, at)| *at < queued_at) {
+            findings.add("ledger", format!("{key} is handed down after its outcome"), vec![key]);
         }
     }
 }
 
 /// Returns the attempts in `ack` that have produced a result on some worker.
 fn ended_attempts<'a>(facts: Facts<'a>, ack: &'a Ack) -> impl Iterator<Item = AttemptId> {
-    let attempts = ack
-        .attempts
-        .iter()
-        .map(|(task, no)| AttemptId::new(ack.master, *task, *no));
+    let attempts = ack.attempts.iter().map(|(task, no)| AttemptId::new(ack.master, *task, *no));
     attempts.filter(move |attempt| facts.runs.results_of(*attempt).next().is_some())
 }

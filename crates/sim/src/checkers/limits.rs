@@ -54,10 +54,8 @@ impl LimitChecker {
         observation: &Observation<'_>,
         findings: &mut Findings<'_>,
     ) {
-        if let Some(suspect) = self
-            .suspects
-            .first()
-            .filter(|suspect| suspect.at + CANCEL_SENT_WITHIN < findings.now)
+        if let Some(suspect) =
+            self.suspects.first().filter(|suspect| suspect.at + CANCEL_SENT_WITHIN < findings.now)
         {
             findings.add(
                 "limits",
@@ -67,16 +65,12 @@ impl LimitChecker {
             self.suspects.clear();
         }
         match *observation {
-            Observation::FrameSent {
-                from,
-                to,
-                frame,
-                queued_at,
-                ..
-            } => self.frame_sent(facts, from, to, frame, queued_at),
-            Observation::FrameReceived {
-                from, to, frame, ..
-            } => self.frame_received(findings.now, from, to, frame),
+            Observation::FrameSent { from, to, frame, queued_at, .. } => {
+                self.frame_sent(facts, from, to, frame, queued_at)
+            }
+            Observation::FrameReceived { from, to, frame, .. } => {
+                self.frame_received(findings.now, from, to, frame)
+            }
             Observation::LinkDown { actor, peer } => {
                 self.forget_leases(|parent, child| (parent, child) == (actor, peer))
             }
@@ -86,11 +80,7 @@ impl LimitChecker {
                 self.last_starts
                     .retain(|(master, _), _| facts.actors.master_id_of(actor) != Some(*master));
             }
-            Observation::RunKilled {
-                actor,
-                attempt,
-                loss: Some(_),
-            } => {
+            Observation::RunKilled { actor, attempt, loss: Some(_) } => {
                 // The worker may restart a run that it has killed for lack of disk space. It has
                 // already reported the attempt as started, so do not check the second start.
                 self.leases.remove(&(actor, attempt));
@@ -139,11 +129,7 @@ impl LimitChecker {
                     }) {
                         self.leases.insert(
                             (child, attempt),
-                            Lease {
-                                parent,
-                                since: queued_at,
-                                is_from_inventory: false,
-                            },
+                            Lease { parent, since: queued_at, is_from_inventory: false },
                         );
                     }
                 }
@@ -156,8 +142,7 @@ impl LimitChecker {
                         suspect.at < queued_at || !suspect.attempts.contains(&attempt)
                     });
                     // Forget a start that happened while the cancellation waited for the journal.
-                    self.last_starts
-                        .retain(|_, (last, at)| *last != attempt || *at < queued_at);
+                    self.last_starts.retain(|_, (last, at)| *last != attempt || *at < queued_at);
                 }
             }
             _ => {}
@@ -178,11 +163,7 @@ impl LimitChecker {
                 for held in &inventory.held {
                     self.leases.insert(
                         (child, held.attempt),
-                        Lease {
-                            parent,
-                            since: now,
-                            is_from_inventory: true,
-                        },
+                        Lease { parent, since: now, is_from_inventory: true },
                     );
                 }
             }
@@ -195,8 +176,7 @@ impl LimitChecker {
     fn forget_leases(&mut self, is_lost: impl Fn(ActorId, ActorId) -> bool) {
         self.leases.retain(|(child, attempt), lease| {
             let is_lost = is_lost(lease.parent, *child);
-            self.suspects
-                .retain(|suspect| !is_lost || !suspect.attempts.contains(attempt));
+            self.suspects.retain(|suspect| !is_lost || !suspect.attempts.contains(attempt));
             !is_lost
         });
     }
@@ -217,10 +197,7 @@ impl LimitChecker {
             let lease = self.leases.get(&(child, attempt))?;
             is_from_inventory |= lease.is_from_inventory;
             if facts.actors.master_id_of(lease.parent).is_some() {
-                return Some(Lease {
-                    is_from_inventory,
-                    ..*lease
-                });
+                return Some(Lease { is_from_inventory, ..*lease });
             }
             child = lease.parent;
         }
@@ -241,10 +218,7 @@ impl LimitChecker {
             let is_counted = |lease: Lease| {
                 !lease.is_from_inventory || lease.since < leased_at && !known.contains(&run.attempt)
             };
-            if self
-                .master_lease(facts, worker, run.attempt)
-                .is_some_and(is_counted)
-            {
+            if self.master_lease(facts, worker, run.attempt).is_some_and(is_counted) {
                 known.push(run.attempt);
             }
         }
@@ -267,15 +241,9 @@ impl LimitChecker {
         attempts.push(run.attempt);
         let used: u32 = attempts.iter().copied().map(seats).sum();
         if used > SEATS.1 {
-            let description = format!(
-                "with {}, runs occupy {used} of {} seats",
-                run.attempt, SEATS.1
-            );
-            self.suspects.push(SuspectedViolation {
-                at,
-                attempts,
-                description,
-            });
+            let description =
+                format!("with {}, runs occupy {used} of {} seats", run.attempt, SEATS.1);
+            self.suspects.push(SuspectedViolation { at, attempts, description });
         }
     }
 
@@ -289,21 +257,13 @@ impl LimitChecker {
         let Some(limit) = run.template.running_max else {
             return;
         };
-        let mut others = self.known_runs(facts, leased_at, |other| {
-            other.template.category == run.template.category
-        });
+        let mut others = self
+            .known_runs(facts, leased_at, |other| other.template.category == run.template.category);
         if others.len() >= limit as usize {
-            let description = format!(
-                "{} starts beside {} others, and -j is {limit}",
-                run.attempt,
-                others.len()
-            );
+            let description =
+                format!("{} starts beside {} others, and -j is {limit}", run.attempt, others.len());
             others.push(run.attempt);
-            self.suspects.push(SuspectedViolation {
-                at,
-                attempts: others,
-                description,
-            });
+            self.suspects.push(SuspectedViolation { at, attempts: others, description });
         }
     }
 

@@ -36,11 +36,9 @@ impl OrderChecker {
         findings: &mut Findings<'_>,
     ) {
         match observation {
-            Observation::FrameSent {
-                from,
-                frame: Frame::Assign(assign),
-                ..
-            } if facts.actors.master_id_of(*from).is_some() => {
+            Observation::FrameSent { from, frame: Frame::Assign(assign), .. }
+                if facts.actors.master_id_of(*from).is_some() =>
+            {
                 check_assign(facts.book, assign, findings);
             }
             Observation::RecordDurable { actor, record }
@@ -56,9 +54,7 @@ impl OrderChecker {
                 self.last_starts.insert(run.attempt, findings.now);
                 self.check_start(facts.book, run.attempt, findings);
             }
-            Observation::RunEnded {
-                attempt, result, ..
-            } if result.result.is_ok() => {
+            Observation::RunEnded { attempt, result, .. } if result.result.is_ok() => {
                 self.first_successes.entry(*attempt).or_insert(findings.now);
             }
             _ => {}
@@ -124,10 +120,7 @@ fn predecessors(book: &TaskBook, key: TaskKey) -> impl Iterator<Item = TaskKey> 
 }
 
 fn needs_success(dependency: &Dependency) -> bool {
-    !matches!(
-        dependency.kind,
-        DependencyKind::Ended | DependencyKind::Failed
-    )
+    !matches!(dependency.kind, DependencyKind::Ended | DependencyKind::Failed)
 }
 
 /// Returns the successful attempt of a task or of one of its retries.
@@ -157,9 +150,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
         let key = TaskKey { master, task };
         let may_lease_ahead = !leased_dependencies.is_empty()
             && !has_side_effects(task)
-            && !leased_dependencies
-                .iter()
-                .any(|dependency| has_side_effects(dependency.last));
+            && !leased_dependencies.iter().any(|dependency| has_side_effects(dependency.last));
         // Only a dependency on a success may be unmet when the task is leased ahead.
         let forbids_lease = |dependency: &&Dependency| {
             !(may_lease_ahead && needs_success(dependency) || is_met(book, master, dependency))
@@ -177,15 +168,12 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
 /// for its original task.
 pub(super) fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency) -> bool {
     tasks_of((dependency.first, dependency.last)).all(|task| {
-        let family = book
-            .family(master, task)
-            .filter(|entry| entry.origin != Origin::Recomputation);
-        family
-            .filter_map(|entry| entry.is_done())
-            .any(|has_succeeded| match dependency.kind {
-                DependencyKind::Ended => true,
-                DependencyKind::Failed => !has_succeeded,
-                _ => has_succeeded,
-            })
+        let family =
+            book.family(master, task).filter(|entry| entry.origin != Origin::Recomputation);
+        family.filter_map(|entry| entry.is_done()).any(|has_succeeded| match dependency.kind {
+            DependencyKind::Ended => true,
+            DependencyKind::Failed => !has_succeeded,
+            _ => has_succeeded,
+        })
     })
 }

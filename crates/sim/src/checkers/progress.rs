@@ -67,13 +67,9 @@ impl ProgressChecker {
     ) {
         let now = findings.now;
         match *observation {
-            Observation::FrameSent {
-                from,
-                to,
-                frame,
-                queued_at,
-                ..
-            } if facts.actors.master_id_of(from).is_some() => {
+            Observation::FrameSent { from, to, frame, queued_at, .. }
+                if facts.actors.master_id_of(from).is_some() =>
+            {
                 for attempt in self.on_master_frame(to, frame, queued_at) {
                     if facts
                         .book
@@ -90,26 +86,23 @@ impl ProgressChecker {
                     }
                 }
             }
-            Observation::FrameReceived {
-                from, to, frame, ..
-            } => match (frame, facts.actors.master_id_of(to)) {
-                (Frame::Reports(reports), Some(master)) => reports
-                    .reports
-                    .iter()
-                    .for_each(|report| self.on_report(now, master, report)),
-                (Frame::Inventory(inventory), Some(_)) => inventory
-                    .held
-                    .iter()
-                    .for_each(|held| self.on_inventory_entry(now, from, held)),
-                _ => {}
-            },
+            Observation::FrameReceived { from, to, frame, .. } => {
+                match (frame, facts.actors.master_id_of(to)) {
+                    (Frame::Reports(reports), Some(master)) => reports
+                        .reports
+                        .iter()
+                        .for_each(|report| self.on_report(now, master, report)),
+                    (Frame::Inventory(inventory), Some(_)) => inventory
+                        .held
+                        .iter()
+                        .for_each(|held| self.on_inventory_entry(now, from, held)),
+                    _ => {}
+                }
+            }
             Observation::RunStarted { run, .. } => self.check_start(facts, run, findings),
-            Observation::Operated {
-                actor,
-                action: OperatorAction::Restore,
-            } => self
-                .tasks
-                .retain(|key, _| facts.actors.master_id_of(actor) != Some(key.master)),
+            Observation::Operated { actor, action: OperatorAction::Restore } => {
+                self.tasks.retain(|key, _| facts.actors.master_id_of(actor) != Some(key.master))
+            }
             _ => {}
         }
     }
@@ -127,17 +120,11 @@ impl ProgressChecker {
             Frame::Assign(assign) => {
                 for task in &assign.tasks {
                     let progress = self.progress_mut(assign.master, task.task);
-                    progress
-                        .run_times
-                        .entry(task.attempt_no)
-                        .or_insert(ObservedRunTime {
-                            run_time: task.body.saved_time(),
-                            at: queued_at,
-                        });
-                    progress
-                        .leased_at
-                        .entry(task.attempt_no)
-                        .or_insert(queued_at);
+                    progress.run_times.entry(task.attempt_no).or_insert(ObservedRunTime {
+                        run_time: task.body.saved_time(),
+                        at: queued_at,
+                    });
+                    progress.leased_at.entry(task.attempt_no).or_insert(queued_at);
                 }
             }
             Frame::Ack(ack) => {
@@ -151,11 +138,7 @@ impl ProgressChecker {
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
                     let progress = self.progress_mut(cancel.master, *task);
-                    let report = LeaderReport {
-                        attempt_no: *attempt_no,
-                        child,
-                        at: queued_at,
-                    };
+                    let report = LeaderReport { attempt_no: *attempt_no, child, at: queued_at };
                     if progress.cancelled.insert(*attempt_no)
                         && !progress.has_result
                         // The `Cancel` is a reply to the inventory if the master queued it at the
@@ -185,17 +168,11 @@ impl ProgressChecker {
         if !has_other_leader {
             progress.leader = None;
         }
-        if let Some(saved) = ran
-            .checkpoint()
-            .filter(|_| ran.is_interrupted() && !has_other_leader)
+        if let Some(saved) = ran.checkpoint().filter(|_| ran.is_interrupted() && !has_other_leader)
         {
-            progress.unacknowledged_checkpoints.insert(
-                report.attempt_no,
-                ObservedRunTime {
-                    run_time: saved.run_time,
-                    at: now,
-                },
-            );
+            progress
+                .unacknowledged_checkpoints
+                .insert(report.attempt_no, ObservedRunTime { run_time: saved.run_time, at: now });
         }
     }
 
@@ -207,11 +184,8 @@ impl ProgressChecker {
         let has_less_progress = |known: &ObservedRunTime| {
             known.run_time + Span(now.since(known.at).0 * 12 / 10) < held.run_time
         };
-        let mut others = progress
-            .run_times
-            .iter()
-            .filter(|(other, _)| **other != attempt_no)
-            .peekable();
+        let mut others =
+            progress.run_times.iter().filter(|(other, _)| **other != attempt_no).peekable();
         // A slow attempt may get a speculative copy at another child, under the same attempt
         // number. A copy of the leader must not replace the leader.
         let is_speculative_copy = progress
@@ -221,16 +195,9 @@ impl ProgressChecker {
             && others.peek().is_some()
             && others.all(|(_, last_known)| has_less_progress(last_known))
         {
-            progress.leader = Some(LeaderReport {
-                attempt_no,
-                child,
-                at: now,
-            });
+            progress.leader = Some(LeaderReport { attempt_no, child, at: now });
         }
-        let observed = ObservedRunTime {
-            run_time: held.run_time,
-            at: now,
-        };
+        let observed = ObservedRunTime { run_time: held.run_time, at: now };
         let last_known = progress.run_times.entry(attempt_no).or_insert(observed);
         // Update the run time if the inventory shows more progress.
         if last_known.run_time + now.since(last_known.at) < held.run_time {
@@ -254,10 +221,7 @@ impl ProgressChecker {
             .range(..attempt_no)
             .next_back()
             .is_some_and(|(before, _)| *before == saving_attempt)
-            && progress
-                .leased_at
-                .get(&attempt_no)
-                .is_some_and(|leased| at <= *leased);
+            && progress.leased_at.get(&attempt_no).is_some_and(|leased| at <= *leased);
         // Require consecutive attempt numbers, because a lease in between may have been sent over a
         // lost link and never observed. The numbering starts again at 1 when the master restarts.
         let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
@@ -289,9 +253,8 @@ impl ProgressChecker {
 ///   state).
 fn is_progress_valid(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
-    let is_open = book
-        .get(attempt.key)
-        .is_some_and(|task| task.outcome.is_none() && !task.has_new_inputs);
+    let is_open =
+        book.get(attempt.key).is_some_and(|task| task.outcome.is_none() && !task.has_new_inputs);
     is_open
         && !book.is_restored(master)
         && !(book.is_moved(master)

@@ -77,23 +77,17 @@ impl ReferenceChecker {
             };
             combinations = combinations.iter().flat_map(extend).collect();
         }
-        let Some(matching) = combinations
-            .iter()
-            .find(|choice| matches_reference(task, choice, ran))
+        let Some(matching) =
+            combinations.iter().find(|choice| matches_reference(task, choice, ran))
         else {
             let description =
                 format!("the result of {key} differs from that of an uninterrupted run");
             return findings.add("reference", description, vec![key]);
         };
-        for (dependency, files) in file_dependencies
-            .iter()
-            .zip(matching)
-            .filter(|_| entry.origin != Origin::Recomputation)
+        for (dependency, files) in
+            file_dependencies.iter().zip(matching).filter(|_| entry.origin != Origin::Recomputation)
         {
-            let producer = TaskKey {
-                task: dependency.last,
-                ..key
-            };
+            let producer = TaskKey { task: dependency.last, ..key };
             if let Some(other) = self.add_reader(book, producer, dependency, key.task, files)
                 && outcome.mixed_input.is_none()
             {
@@ -120,24 +114,15 @@ impl ReferenceChecker {
         files: &Files,
     ) -> Option<TaskId> {
         let contents: Vec<FileRef> = files.iter().map(|(_, file)| *file).collect();
-        let readers = self
-            .readers
-            .entry((producer, dependency.output()?.clone()))
-            .or_default();
+        let readers = self.readers.entry((producer, dependency.output()?.clone())).or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
         // Drop the readers whose outcomes were undone by restoring the master from a backup. In
         // `book`, such a reader has no end time, or a new end time if it has finished again.
         readers
             .retain(|earlier| earlier.task != reader && ended_at(earlier.task) == earlier.ended_at);
-        let other = readers
-            .iter()
-            .find(|earlier| earlier.contents != contents)
-            .map(|earlier| earlier.task);
-        readers.push(Reader {
-            task: reader,
-            ended_at: ended_at(reader),
-            contents,
-        });
+        let other =
+            readers.iter().find(|earlier| earlier.contents != contents).map(|earlier| earlier.task);
+        readers.push(Reader { task: reader, ended_at: ended_at(reader), contents });
         other
     }
 }
@@ -165,11 +150,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
             // `out/a` becomes `in/a`. An archive that contains the output is simply named `in`.
             let is_in_archive = returned.is_archive() && output.below(&returned.name).is_some();
             Some((
-                if is_in_archive {
-                    name.clone()
-                } else {
-                    returned.name.moved(output, name)?
-                },
+                if is_in_archive { name.clone() } else { returned.name.moved(output, name)? },
                 returned.file,
             ))
         });
@@ -217,12 +198,7 @@ fn matches_reference(task: &TaskDescription, produced_inputs: &[Files], ran: &Ru
             .map(|input| (input.name.clone(), input.file))
             .chain(produced_inputs.concat())
             .collect(),
-        outputs: template
-            .outputs
-            .iter()
-            .chain(&body.outputs)
-            .cloned()
-            .collect(),
+        outputs: template.outputs.iter().chain(&body.outputs).cloned().collect(),
     };
     let reference = WrittenFiles::uninterrupted(&invocation, task.program.steps);
     // Compare nondeterministic outputs by name only.

@@ -49,33 +49,19 @@ impl ReserveChecker {
                     self.exempt_foremen.insert(actor);
                 }
             }
-            Observation::ProcessKilled { actor } => self
-                .linked_since
-                .retain(|(link_owner, _), _| *link_owner != actor),
-            Observation::FrameReceived {
-                from,
-                to,
-                frame: Frame::Reserve(change),
-                ..
-            } => self.check_added(facts, from, to, change, findings),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Assign(assign),
-                ..
-            } => {
+            Observation::ProcessKilled { actor } => {
+                self.linked_since.retain(|(link_owner, _), _| *link_owner != actor)
+            }
+            Observation::FrameReceived { from, to, frame: Frame::Reserve(change), .. } => {
+                self.check_added(facts, from, to, change, findings)
+            }
+            Observation::FrameReceived { to, frame: Frame::Assign(assign), .. } => {
                 for task in &assign.tasks {
-                    self.unused_entries.remove(&(
-                        to,
-                        AttemptId::new(assign.master, task.task, task.attempt_no),
-                    ));
+                    self.unused_entries
+                        .remove(&(to, AttemptId::new(assign.master, task.task, task.attempt_no)));
                 }
             }
-            Observation::FrameSent {
-                from,
-                frame: Frame::Assign(assign),
-                queued_at,
-                ..
-            } => {
+            Observation::FrameSent { from, frame: Frame::Assign(assign), queued_at, .. } => {
                 for task in &assign.tasks {
                     let attempt = AttemptId::new(assign.master, task.task, task.attempt_no);
                     if let Some(master) = self.unused_entries.remove(&(from, attempt))
@@ -119,9 +105,7 @@ impl ReserveChecker {
                 || template.counted.get(SEATS.0) > 0;
             if is_limited
                 || template.has_side_effects()
-                || template
-                    .excluded
-                    .contains(&facts.actors.peers[foreman.0].site)
+                || template.excluded.contains(&facts.actors.peers[foreman.0].site)
             {
                 findings.add(
                     "reserves",

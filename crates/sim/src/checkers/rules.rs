@@ -32,13 +32,7 @@ impl RuleChecker {
         self.rules
             .get(&foreman)
             .map(|(rules, _)| rules)
-            .filter(|rules| {
-                **rules
-                    != SiteRules {
-                        reserve: rules.reserve,
-                        ..SiteRules::default()
-                    }
-            })
+            .filter(|rules| **rules != SiteRules { reserve: rules.reserve, ..SiteRules::default() })
     }
 
     /// Returns whether a drain window forbids `master` to assign tasks to `child` at time `at`.
@@ -52,10 +46,8 @@ impl RuleChecker {
         let Some((windows, _)) = self.drains.get(&master).filter(|(_, since)| *since < at) else {
             return false;
         };
-        let (peer, master_clock_ms) = (
-            &actors.peers[child.0],
-            actors.clocks[master.0].reading_at(at).0 / 1_000,
-        );
+        let (peer, master_clock_ms) =
+            (&actors.peers[child.0], actors.clocks[master.0].reading_at(at).0 / 1_000);
         windows.iter().any(|window| {
             [&peer.name, &peer.site].contains(&&window.name)
                 && (window.begins_ms..window.ends_ms).contains(&master_clock_ms)
@@ -96,34 +88,23 @@ impl RuleChecker {
             {
                 self.drains.insert(
                     actor,
-                    (
-                        self.durable_drains.get(&actor).cloned().unwrap_or_default(),
-                        now,
-                    ),
+                    (self.durable_drains.get(&actor).cloned().unwrap_or_default(), now),
                 );
             }
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Drains(change),
-                ..
-            } => {
+            Observation::FrameReceived { to, frame: Frame::Drains(change), .. } => {
                 if let Some((windows, since)) = self.drains.get_mut(&to) {
                     change.apply_to(windows);
                     *since = now;
                 }
             }
             Observation::FrameSent {
-                from,
-                to,
-                frame: Frame::Assign(assign),
-                queued_at,
-                ..
+                from, to, frame: Frame::Assign(assign), queued_at, ..
             } => {
                 if let Some(reason) = self.find_violation(facts, from, to, assign, queued_at) {
-                    let tasks = assign.tasks.iter().map(|assigned| TaskKey {
-                        master: assign.master,
-                        task: assigned.task,
-                    });
+                    let tasks = assign
+                        .tasks
+                        .iter()
+                        .map(|assigned| TaskKey { master: assign.master, task: assigned.task });
                     findings.add(
                         "rules",
                         format!("{} gives {} a task, although {reason}", from.0, to.0),
@@ -145,16 +126,10 @@ impl RuleChecker {
         assign: &Assign,
         at: Time,
     ) -> Option<&'static str> {
-        let rules = self
-            .rules
-            .get(&parent)
-            .filter(|(_, since)| *since < at)
-            .map(|(rules, _)| rules);
+        let rules =
+            self.rules.get(&parent).filter(|(_, since)| *since < at).map(|(rules, _)| rules);
         let mut tasks = assign.tasks.iter().filter_map(|assigned| {
-            facts.book.get(TaskKey {
-                master: assign.master,
-                task: assigned.task,
-            })
+            facts.book.get(TaskKey { master: assign.master, task: assigned.task })
         });
         let is_submitter_refused = tasks.any(|task| {
             rules.is_some_and(|rules| {
@@ -168,32 +143,15 @@ impl RuleChecker {
         let master = masters.find(|(_, master_id)| *master_id == assign.master);
         let project = master.map(|(actor, _)| &facts.actors.peers[actor.0].name);
         let served = rules.and_then(|rules| rules.projects.as_ref());
-        let is_project_refused = served
-            .zip(project)
-            .is_some_and(|(served, name)| !(served.allows)(name));
+        let is_project_refused =
+            served.zip(project).is_some_and(|(served, name)| !(served.allows)(name));
         let violations = [
             (is_project_refused, "its site does not serve the project"),
-            (
-                self.sigterm_at
-                    .get(&parent)
-                    .is_some_and(|since| *since < at),
-                "it is leaving",
-            ),
-            (
-                rules.is_some_and(|rules| rules.state != SiteState::Open),
-                "its site is not open",
-            ),
-            (
-                is_submitter_refused,
-                "its site does not serve the submitter",
-            ),
-            (
-                self.is_drained(facts.actors, parent, child, at),
-                "that is drained",
-            ),
+            (self.sigterm_at.get(&parent).is_some_and(|since| *since < at), "it is leaving"),
+            (rules.is_some_and(|rules| rules.state != SiteState::Open), "its site is not open"),
+            (is_submitter_refused, "its site does not serve the submitter"),
+            (self.is_drained(facts.actors, parent, child, at), "that is drained"),
         ];
-        violations
-            .into_iter()
-            .find_map(|(is_broken, reason)| is_broken.then_some(reason))
+        violations.into_iter().find_map(|(is_broken, reason)| is_broken.then_some(reason))
     }
 }

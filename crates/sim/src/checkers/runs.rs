@@ -26,19 +26,13 @@ impl RunLog {
 
     /// Returns the runs of `attempt` that are in progress, with their workers.
     pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
-        let runs = self
-            .running
-            .range((attempt, ActorId(0))..=(attempt, ActorId(usize::MAX)));
+        let runs = self.running.range((attempt, ActorId(0))..=(attempt, ActorId(usize::MAX)));
         runs.map(|((_, worker), run)| (*worker, run))
     }
 
     /// Returns the results of a task's runs, in the order in which they ended.
     pub fn results(&self, key: TaskKey) -> impl Iterator<Item = &RunResult> {
-        self.ended
-            .get(&key)
-            .into_iter()
-            .flatten()
-            .map(|(_, result)| result)
+        self.ended.get(&key).into_iter().flatten().map(|(_, result)| result)
     }
 
     /// Returns the results of the finished runs of `attempt`.
@@ -53,14 +47,9 @@ impl RunLog {
         match observation {
             Observation::RunStarted { actor, run } => {
                 self.started += 1;
-                self.running
-                    .insert((run.attempt, *actor), SimulatedRun::clone(run));
+                self.running.insert((run.attempt, *actor), SimulatedRun::clone(run));
             }
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result,
-            } => {
+            Observation::RunEnded { actor, attempt, result } => {
                 self.running.remove(&(*attempt, *actor));
                 self.ended
                     .entry(attempt.key)

@@ -27,12 +27,7 @@ impl StorageChecker {
         observation: &Observation<'_>,
         findings: &mut Findings<'_>,
     ) {
-        let Observation::DataWritten {
-            place,
-            file,
-            writer,
-        } = observation
-        else {
+        let Observation::DataWritten { place, file, writer } = observation else {
             return;
         };
         let has_changed = self.files.insert((*place).clone(), *file) != Some(*file);
@@ -65,18 +60,11 @@ impl StorageChecker {
         };
         // Skip a task that only runs again to recompute a lost output.
         let is_original = task.origin != super::task_book::Origin::Recomputation;
-        for destination in task
-            .description
-            .body
-            .destinations
-            .iter()
-            .filter(|_| ran.result.is_ok() && is_original)
+        for destination in
+            task.description.body.destinations.iter().filter(|_| ran.result.is_ok() && is_original)
         {
             let place = storage_key(&destination.place);
-            let output = ran
-                .outputs
-                .iter()
-                .find(|output| output.name == destination.name);
+            let output = ran.outputs.iter().find(|output| output.name == destination.name);
             if !ran.stored_at.contains(destination)
                 || self.files.get(&place) != output.map(|output| &output.file)
             {

@@ -109,29 +109,14 @@ impl TaskBook {
 
     /// Returns all tasks of a master.
     pub fn tasks_of(&self, master: MasterId) -> impl Iterator<Item = (TaskKey, &BookedTask)> {
-        let tasks = self
-            .queues
-            .get(&master)
-            .into_iter()
-            .flat_map(|queue| &queue.tasks);
-        tasks.map(move |(task, entry)| {
-            (
-                TaskKey {
-                    master,
-                    task: *task,
-                },
-                entry,
-            )
-        })
+        let tasks = self.queues.get(&master).into_iter().flat_map(|queue| &queue.tasks);
+        tasks.map(move |(task, entry)| (TaskKey { master, task: *task }, entry))
     }
 
     /// Returns a task with its retries and recomputations, oldest first.
     pub fn family(&self, master: MasterId, task: TaskId) -> impl Iterator<Item = &BookedTask> {
         self.queues.get(&master).into_iter().flat_map(move |queue| {
-            let family = queue
-                .tasks
-                .get(&task)
-                .and_then(|entry| queue.families.get(&entry.uid()));
+            let family = queue.tasks.get(&task).and_then(|entry| queue.families.get(&entry.uid()));
             family.into_iter().flatten().map(|task| &queue.tasks[task])
         })
     }
@@ -156,16 +141,13 @@ impl TaskBook {
 
     pub(super) fn observe(&mut self, actors: &ActorsByRole, observation: &Observation<'_>) {
         match observation {
-            Observation::FrameSent {
-                from,
-                frame: Frame::Submit(submit),
-                ..
-            } => self.record_submit(submit, actors.submitters.get(from)),
+            Observation::FrameSent { from, frame: Frame::Submit(submit), .. } => {
+                self.record_submit(submit, actors.submitters.get(from))
+            }
             Observation::Operated { actor, action } => {
                 match (actors.master_id_of(*actor), action) {
                     (Some(master), OperatorAction::BackUp) => {
-                        self.backups
-                            .insert(master, self.queues.entry(master).or_default().clone());
+                        self.backups.insert(master, self.queues.entry(master).or_default().clone());
                     }
                     (Some(master), OperatorAction::Move) => {
                         self.moved.insert(master);
@@ -225,10 +207,7 @@ impl TaskBook {
                 if is_repeated
                     || entry.failures.len() > entry.description.template.policy.retries.into()
                 {
-                    add_violation(
-                        *task,
-                        "is charged twice for an attempt, or beyond its retries",
-                    );
+                    add_violation(*task, "is charged twice for an attempt, or beyond its retries");
                 }
             }),
             MasterEvent::Received(task, inputs) => {
@@ -241,10 +220,9 @@ impl TaskBook {
                 // A ready task already had all its inputs, so these must be replacements.
                 queue.change([*task], |entry| entry.has_new_inputs |= entry.is_ready);
             }
-            MasterEvent::Ready(tasks) => queue
-                .change(tasks.iter().map(|(task, _)| *task), |entry| {
-                    entry.is_ready = true
-                }),
+            MasterEvent::Ready(tasks) => {
+                queue.change(tasks.iter().map(|(task, _)| *task), |entry| entry.is_ready = true)
+            }
             MasterEvent::Delivered(tasks) => {
                 queue.change(tasks.clone(), |entry| entry.is_delivered = true)
             }
@@ -257,11 +235,8 @@ impl TaskBook {
 
     fn record_submit(&mut self, submit: &Submit, submitter: Option<&String>) {
         // `amends` lists the existing tasks that this submit corrects.
-        let by_uid = if submit.amends.is_empty() {
-            &mut self.submitted
-        } else {
-            &mut self.corrected
-        };
+        let by_uid =
+            if submit.amends.is_empty() { &mut self.submitted } else { &mut self.corrected };
         for body in &submit.tasks {
             let program = ChaosTask::from_argv(&body.argv);
             let description = TaskDescription {

@@ -59,22 +59,14 @@ impl LoggedRun {
             work: TaskWork,
         }
         match serde_json::from_slice(line) {
-            Ok(Event::TasksSubmitted {
-                first,
-                count,
-                submitted_ms,
-                ..
-            }) => {
+            Ok(Event::TasksSubmitted { first, count, submitted_ms, .. }) => {
                 self.submitted_task_count = self.submitted_task_count.saturating_add(count);
                 self.submit_times_ms.extend(first.zip(submitted_ms));
             }
             // Each pair is `(failed task, new task)`. The retry counts as the new task's submit.
-            Ok(Event::TasksRetried {
-                tasks,
-                retried_ms: Some(ms),
-            }) => self
-                .submit_times_ms
-                .extend(tasks.iter().map(|(_, retry)| (*retry, ms))),
+            Ok(Event::TasksRetried { tasks, retried_ms: Some(ms) }) => {
+                self.submit_times_ms.extend(tasks.iter().map(|(_, retry)| (*retry, ms)))
+            }
             // An empty `host` means that the task never ran.
             Ok(Event::TaskEnded(record))
                 if !record.host.is_empty() && record.state != TaskState::Cancelled =>
@@ -94,35 +86,26 @@ impl LoggedRun {
         for submit in &run.submits {
             let template = &submit.template;
             for (task, body) in &submit.tasks {
-                let (mut record, ran) = match run
-                    .outcomes
-                    .get(task)
-                    .map(|outcome| (outcome, &outcome.kind))
-                {
-                    Some((_, OutcomeKind::Cancelled)) => continue,
-                    Some((outcome, OutcomeKind::Ran { ran, .. })) => {
-                        (TaskRecord::ended(outcome, &body.argv, None), Some(&**ran))
-                    }
-                    Some((_, OutcomeKind::GivenUp(_))) | None => {
-                        let wall = category_means
-                            .get(&*template.category)
-                            .copied()
-                            .unwrap_or(overall_mean);
-                        (
-                            TaskRecord {
-                                wall,
-                                ..TaskRecord::waiting(*task, &body.argv)
-                            },
-                            None,
-                        )
-                    }
-                };
+                let (mut record, ran) =
+                    match run.outcomes.get(task).map(|outcome| (outcome, &outcome.kind)) {
+                        Some((_, OutcomeKind::Cancelled)) => continue,
+                        Some((outcome, OutcomeKind::Ran { ran, .. })) => {
+                            (TaskRecord::ended(outcome, &body.argv, None), Some(&**ran))
+                        }
+                        Some((_, OutcomeKind::GivenUp(_))) | None => {
+                            let wall = category_means
+                                .get(&*template.category)
+                                .copied()
+                                .unwrap_or(overall_mean);
+                            (TaskRecord { wall, ..TaskRecord::waiting(*task, &body.argv) }, None)
+                        }
+                    };
                 (record.category, record.cores_milli) =
                     (template.category.clone(), template.resources.cores_milli);
-                let entry = self.tasks.entry(*task).or_insert(LoggedTask {
-                    record: Box::new(record),
-                    work: TaskWork::default(),
-                });
+                let entry = self
+                    .tasks
+                    .entry(*task)
+                    .or_insert(LoggedTask { record: Box::new(record), work: TaskWork::default() });
                 entry.record.submitter.clone_from(&template.submitter);
                 if entry.work.is_empty() {
                     entry.work = TaskWork::of(template, body, ran);
@@ -144,33 +127,18 @@ impl LoggedRun {
         if !self.has_runs() {
             return Err(NotReplayable::Unmeasured);
         }
-        let began_ms = self
-            .tasks
-            .keys()
-            .filter_map(|task| self.submitted_ms(*task))
-            .min();
-        let ended_ms = self
-            .tasks
-            .values()
-            .filter_map(|task| task.record.ended_ms)
-            .max();
-        let makespan_s = began_ms
-            .zip(ended_ms)
-            .map(|(began, ended)| ended.saturating_sub(began) as f64 / 1e3);
+        let began_ms = self.tasks.keys().filter_map(|task| self.submitted_ms(*task)).min();
+        let ended_ms = self.tasks.values().filter_map(|task| task.record.ended_ms).max();
+        let makespan_s =
+            began_ms.zip(ended_ms).map(|(began, ended)| ended.saturating_sub(began) as f64 / 1e3);
         let jobs = self.jobs(began_ms.unwrap_or(0));
         let mut assumptions = self.assumptions(&jobs);
         let span_ms = began_ms.unwrap_or(u64::MAX)..ended_ms.unwrap_or(u64::MAX);
-        let platform = self
-            .platform
-            .to_toml(&self.tasks, span_ms, choice, &mut assumptions);
+        let platform = self.platform.to_toml(&self.tasks, span_ms, choice, &mut assumptions);
         let settings = self.settings_toml(&mut assumptions);
         let text = format!(
             "{}\nabout = \"A real run of {} tasks.\"\ncosts = \"measured\"\n{}{platform}\n[[work]]\nat = \"{}us\"\n{settings}list = '''\n{}'''\n",
-            String::from_iter(
-                assumptions
-                    .iter()
-                    .map(|assumption| format!("# {assumption}\n"))
-            ),
+            String::from_iter(assumptions.iter().map(|assumption| format!("# {assumption}\n"))),
             self.tasks.len(),
             makespan_s
                 .map(|seconds| format!("\n[claims]\nmakespan_s = {seconds}\n"))
@@ -178,20 +146,13 @@ impl LoggedRun {
             SUBMIT_AT.0,
             write_table(&jobs),
         );
-        Ok(RunScenario {
-            text,
-            assumptions,
-            makespan_s,
-        })
+        Ok(RunScenario { text, assumptions, makespan_s })
     }
 
     /// Returns when `task` was submitted. A submit's tasks have consecutive IDs, so if submits
     /// begin at tasks 1 and 50, task 30 belongs to the first.
     fn submitted_ms(&self, task: TaskId) -> Option<u64> {
-        self.submit_times_ms
-            .range(..=task)
-            .next_back()
-            .map(|(_, ms)| *ms)
+        self.submit_times_ms.range(..=task).next_back().map(|(_, ms)| *ms)
     }
 
     /// Returns one sentence for each simplification, with the number of tasks or attempts affected.
@@ -199,26 +160,19 @@ impl LoggedRun {
         let tasks = || self.tasks.values();
         let counted = [
             (
-                jobs.iter()
-                    .filter(|found| found.job.at > Span::millis(REACTION_MS))
-                    .count() as u64,
+                jobs.iter().filter(|found| found.job.at > Span::millis(REACTION_MS)).count() as u64,
                 "Tasks that keep their recorded submission time, regardless of the number of workers",
             ),
             (
-                self.submitted_task_count
-                    .saturating_sub(self.tasks.len() as u64),
+                self.submitted_task_count.saturating_sub(self.tasks.len() as u64),
                 "Tasks that are left out, because they were cancelled or have not run",
             ),
             (
-                tasks()
-                    .map(|task| u64::from(task.record.attempts.saturating_sub(1)))
-                    .sum(),
+                tasks().map(|task| u64::from(task.record.attempts.saturating_sub(1))).sum(),
                 "Earlier attempts that are left out, because their times are unknown",
             ),
             (
-                tasks()
-                    .filter(|task| task.record.state == TaskState::Failed)
-                    .count() as u64,
+                tasks().filter(|task| task.record.state == TaskState::Failed).count() as u64,
                 "Failed tasks, which fail at each attempt, and for which no --after-end or --after-failure waits",
             ),
             (
@@ -226,9 +180,7 @@ impl LoggedRun {
                 "Tasks of an earlier release, which share the smallest input of their category and have no dependencies",
             ),
             (
-                tasks()
-                    .filter(|task| task.record.cores_milli % 1_000 > 0)
-                    .count() as u64,
+                tasks().filter(|task| task.record.cores_milli % 1_000 > 0).count() as u64,
                 "Tasks whose fraction of a core is rounded up",
             ),
             (
@@ -260,33 +212,22 @@ impl LoggedRun {
         assumptions.extend((counts.len() > 1).then(|| {
             "The submits had different --jobs, --retries or policies. All tasks get the most common ones.".to_owned()
         }));
-        let (settings, _) = counts
-            .into_iter()
-            .max_by_key(|(_, count)| *count)
-            .unwrap_or_default();
+        let (settings, _) = counts.into_iter().max_by_key(|(_, count)| *count).unwrap_or_default();
         let policy = &settings.policy;
         assumptions.extend(
             policy.preferred.first().map(|_| {
                 "Preferred hosts are left out; `prefer` names sites or machines.".to_owned()
             }),
         );
-        let algorithm = Algorithm::ALL
-            .iter()
-            .find(|named| named.0 == policy.algorithm);
-        let straggler_key = if settings.speculation {
-            "speculate"
-        } else {
-            "fast_abort"
-        };
+        let algorithm = Algorithm::ALL.iter().find(|named| named.0 == policy.algorithm);
+        let straggler_key = if settings.speculation { "speculate" } else { "fast_abort" };
         let lines = [
             Some(format!("retries = {}\n", policy.retries)),
             algorithm.map(|(_, name)| format!("algorithm = \"{name}\"\n")),
             policy
                 .fast_abort_percent
                 .map(|percent| format!("{straggler_key} = {}\n", f64::from(percent) / 100.0)),
-            settings
-                .running_max
-                .map(|limit| format!("jobs = {limit}\n")),
+            settings.running_max.map(|limit| format!("jobs = {limit}\n")),
         ];
         lines.into_iter().flatten().collect()
     }
@@ -316,23 +257,15 @@ impl LoggedRun {
             // extra 20 and 30 MB become private files.
             if task.has_only_file_totals() {
                 let shared = min_input_bytes[&record.category];
-                let file = |name, bytes| {
-                    (bytes > 0).then_some(NamedFile {
-                        name,
-                        bytes: Some(bytes),
-                    })
-                };
-                names.inputs.extend(file(
-                    format!("{}.shared", category_name(&record.category)),
-                    shared,
-                ));
-                names.inputs.extend(file(
-                    format!("{}.in", record.task),
-                    record.input_bytes - shared,
-                ));
+                let file =
+                    |name, bytes| (bytes > 0).then_some(NamedFile { name, bytes: Some(bytes) });
                 names
-                    .outputs
-                    .extend(file(format!("{}.out", record.task), record.output_bytes));
+                    .inputs
+                    .extend(file(format!("{}.shared", category_name(&record.category)), shared));
+                names
+                    .inputs
+                    .extend(file(format!("{}.in", record.task), record.input_bytes - shared));
+                names.outputs.extend(file(format!("{}.out", record.task), record.output_bytes));
             }
             ParsedJob {
                 kind: JobKind {
@@ -386,9 +319,7 @@ impl LoggedRun {
             self.tasks[predecessor].record.submitter == task.record.submitter
         };
         let after = BTreeSet::from_iter(
-            declared
-                .map(|(predecessor, _)| *predecessor)
-                .filter(has_same_submitter),
+            declared.map(|(predecessor, _)| *predecessor).filter(has_same_submitter),
         );
         let ms_from_end_to_submit = |predecessor: &TaskId| {
             submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?)
@@ -401,9 +332,7 @@ impl LoggedRun {
             candidates
                 .intersection(&after)
                 .next()
-                .or(candidates
-                    .first()
-                    .filter(|writer| ms_from_end_to_submit(writer).is_some()))
+                .or(candidates.first().filter(|writer| ms_from_end_to_submit(writer).is_some()))
                 .copied()
                 .filter(has_same_submitter)
         };
@@ -430,19 +359,12 @@ impl LoggedRun {
                 }
             })
             .unwrap_or_default();
-        let is_reaction = predecessors
-            .iter()
-            .chain(previous_step)
-            .any(ended_just_before);
+        let is_reaction = predecessors.iter().chain(previous_step).any(ended_just_before);
         let name_input = |file| named_file(writer_of(file), file);
         let name_output = |file| named_file(Some(id), file);
         let names = TaskNames {
             id: id.to_string(),
-            after: after
-                .iter()
-                .chain(previous_step)
-                .map(TaskId::to_string)
-                .collect(),
+            after: after.iter().chain(previous_step).map(TaskId::to_string).collect(),
             inputs: work.inputs.iter().map(name_input).collect(),
             outputs: work.outputs.iter().map(name_output).collect(),
             site_outputs: work.site_outputs.iter().map(name_output).collect(),
@@ -474,10 +396,7 @@ impl LoggedTask {
 fn named_file(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
     let LoggedFile(id, bytes) = *file;
     let prefix = writer.map(|task| format!("{task}.")).unwrap_or_default();
-    NamedFile {
-        name: format!("{prefix}{id:x}"),
-        bytes: Some(bytes),
-    }
+    NamedFile { name: format!("{prefix}{id:x}"), bytes: Some(bytes) }
 }
 
 /// If a task is submitted within this time after a predecessor ends, the submission is assumed to

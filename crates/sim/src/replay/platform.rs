@@ -48,15 +48,7 @@ struct WorkersChange {
 
 impl Platform {
     pub fn add(&mut self, event: Event) {
-        let Event::SlotsChanged {
-            site,
-            name,
-            role,
-            slots,
-            workers,
-            at_ms,
-        } = event
-        else {
+        let Event::SlotsChanged { site, name, role, slots, workers, at_ms } = event else {
             return;
         };
         let mut counts = WorkerCounts::new();
@@ -70,15 +62,10 @@ impl Platform {
             let count = counts.entry(shape).or_default();
             *count = count.saturating_add(logged.count).min(WORKERS_MAX);
         }
-        let site = Site {
-            name: site,
-            has_foreman: role == Role::Foreman.as_str(),
-        };
+        let site = Site { name: site, has_foreman: role == Role::Foreman.as_str() };
         let changes = self.changes.entry(site).or_default();
         changes.push(WorkersChange {
-            at_ms: at_ms
-                .max(changes.last().map(|last| last.at_ms))
-                .unwrap_or(0),
+            at_ms: at_ms.max(changes.last().map(|last| last.at_ms)).unwrap_or(0),
             child: name,
             slots,
             workers: counts,
@@ -107,9 +94,7 @@ impl Platform {
                     text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
                     site_line = format!("site = \"{name}\"\n");
                 }
-                let Resources {
-                    gpus, memory_bytes, ..
-                } = shape;
+                let Resources { gpus, memory_bytes, .. } = shape;
                 let (workers, cores) = (arrivals.len(), shape.cores_milli / 1_000);
                 assumptions.push(format!(
                     "Workers of {name}: {workers}; cores of each: {cores}; memory: {} MiB; GPUs: {gpus}.",
@@ -148,20 +133,14 @@ impl Platform {
                 changes.split_at(changes.partition_point(|change| change.at_ms <= period_ms.start));
             let at_start =
                 BTreeMap::from_iter(earlier.iter().map(|change| (&change.child, change)));
-            let later = later
-                .iter()
-                .take_while(|change| change.at_ms < period_ms.end);
+            let later = later.iter().take_while(|change| change.at_ms < period_ms.end);
             let changes = Vec::from_iter(at_start.into_values().chain(later));
             let cores_per_worker = estimator.cores_per_worker(&site.name, &changes);
             let (mut history, mut by_child) = (WorkerHistory::default(), BTreeMap::new());
             for change in changes {
                 let mut workers = change.workers.clone();
                 if workers.is_empty() && change.slots > 0 {
-                    let cores = if site.has_foreman {
-                        cores_per_worker
-                    } else {
-                        change.slots
-                    };
+                    let cores = if site.has_foreman { cores_per_worker } else { change.slots };
                     workers = estimator.workers(cores, change.slots / cores);
                 }
                 let before = by_child.entry(&change.child).or_default();
@@ -182,13 +161,7 @@ impl Platform {
                 let mut history = WorkerHistory::default();
                 let workers = estimator.workers(estimator.max_task_cores, hosts.len() as u32);
                 history.change(Span::ZERO, &WorkerCounts::new(), &workers);
-                histories.push((
-                    Site {
-                        name: name.clone(),
-                        has_foreman: true,
-                    },
-                    history,
-                ));
+                histories.push((Site { name: name.clone(), has_foreman: true }, history));
             }
         }
         histories
@@ -207,16 +180,13 @@ impl WorkerChoice {
         pools.sort_unstable_by_key(|(shape, times)| (times.len(), *shape));
         // Scale the smallest pool first, so that the largest pool absorbs the rounding errors.
         for (shape, times) in &mut pools {
-            shape.cores_milli = self
-                .cores
-                .map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
+            shape.cores_milli =
+                self.cores.map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
             if let Some(remaining_target) = &mut remaining_target {
                 let count = (*remaining_target * times.len() / remaining_logged)
                     .clamp(1, WORKERS_MAX as usize);
-                (*remaining_target, remaining_logged) = (
-                    remaining_target.saturating_sub(count),
-                    remaining_logged - times.len(),
-                );
+                (*remaining_target, remaining_logged) =
+                    (remaining_target.saturating_sub(count), remaining_logged - times.len());
                 *times = vec![times[0]; count];
             }
         }
@@ -255,11 +225,7 @@ impl<'a> ShapeEstimator<'a> {
                 estimator.max_task_memory_bytes.max(settings.memory_bytes);
             estimator.max_task_gpus = estimator.max_task_gpus.max(settings.gpus);
             if !record.host.is_empty() {
-                estimator
-                    .hosts_by_site
-                    .entry(&record.site)
-                    .or_default()
-                    .insert(&record.host);
+                estimator.hosts_by_site.entry(&record.site).or_default().insert(&record.host);
             }
         }
         estimator
@@ -273,15 +239,9 @@ impl<'a> ShapeEstimator<'a> {
     /// task needed more cores.
     fn cores_per_worker(&self, site: &String, changes: &[&WorkersChange]) -> u32 {
         let peak_slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
-        let hosts_seen = self
-            .hosts_by_site
-            .get(site)
-            .map_or(1, |hosts| hosts.len() as u32);
-        let divides = |cores: &u32| {
-            changes
-                .iter()
-                .all(|change| change.slots.is_multiple_of(*cores))
-        };
+        let hosts_seen = self.hosts_by_site.get(site).map_or(1, |hosts| hosts.len() as u32);
+        let divides =
+            |cores: &u32| changes.iter().all(|change| change.slots.is_multiple_of(*cores));
         let cores = (1..=(peak_slots / hosts_seen).min(10_000)).rfind(divides);
         cores.unwrap_or(1).max(self.max_task_cores).min(peak_slots)
     }
@@ -319,9 +279,7 @@ fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
     if first > SIMULTANEOUS_WINDOW {
         text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
     }
-    for batch in arrivals
-        .chunk_by(Span::eq)
-        .filter(|times| times[0] > first + SIMULTANEOUS_WINDOW)
+    for batch in arrivals.chunk_by(Span::eq).filter(|times| times[0] > first + SIMULTANEOUS_WINDOW)
     {
         text += &format!(
             "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",

@@ -71,14 +71,11 @@ impl JournaledRun {
                 }
             }
             MasterEvent::Retried(tasks) => {
-                tasks
-                    .into_iter()
-                    .for_each(|(task, new)| self.retry(task, new));
+                tasks.into_iter().for_each(|(task, new)| self.retry(task, new));
             }
             MasterEvent::Accounted(outcomes) => {
                 let outcomes = outcomes.into_iter();
-                self.outcomes
-                    .extend(outcomes.map(|outcome| (outcome.task, outcome)));
+                self.outcomes.extend(outcomes.map(|outcome| (outcome.task, outcome)));
             }
             MasterEvent::Restored(part) => self.restore(part),
             MasterEvent::Delivered(_)

@@ -35,10 +35,7 @@ impl Steps {
 
     /// Returns the tasks from the previous step that `task` should wait for.
     pub fn before(&self, task: TaskId) -> &[TaskId] {
-        self.0
-            .range(..=task)
-            .next_back()
-            .map_or(&[], |(_, tasks)| tasks)
+        self.0.range(..=task).next_back().map_or(&[], |(_, tasks)| tasks)
     }
 }
 

@@ -56,15 +56,10 @@ impl WorkerHistory {
     /// Maps a new real worker to the vacant simulated worker of the nearest shape, which is
     /// enlarged if needed. Adds a simulated worker if none is vacant.
     fn connect(&mut self, at: Span, shape: Resources) {
-        let nearest = self
-            .vacant
-            .range(shape..)
-            .next()
-            .or(self.vacant.last_key_value());
+        let nearest = self.vacant.range(shape..).next().or(self.vacant.last_key_value());
         let nearest = nearest.map(|(shape, _)| *shape);
-        let worker = nearest
-            .and_then(|shape| pop_worker(&mut self.vacant, &shape))
-            .unwrap_or_else(|| {
+        let worker =
+            nearest.and_then(|shape| pop_worker(&mut self.vacant, &shape)).unwrap_or_else(|| {
                 self.workers.push((at, shape));
                 self.workers.len() - 1
             });
@@ -94,13 +89,8 @@ mod tests {
         // Two small workers join at time 0, one leaves at time 1, and two large ones join at time
         // 2. The first large worker reuses the vacant simulated worker, so it counts as present
         // since time 0.
-        let states = [
-            vec![],
-            vec![(small, 2)],
-            vec![(small, 1)],
-            vec![(small, 1), (large, 2)],
-        ]
-        .map(WorkerCounts::from_iter);
+        let states = [vec![], vec![(small, 2)], vec![(small, 1)], vec![(small, 1), (large, 2)]]
+            .map(WorkerCounts::from_iter);
         let mut history = WorkerHistory::default();
 
         for (at, pair) in (0..).zip(states.windows(2)) {

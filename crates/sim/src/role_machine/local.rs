@@ -33,13 +33,8 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
             made_inputs: start.made_inputs,
             software: start.software,
             outputs: start.outputs,
-            stop_after: start
-                .checkpoint
-                .as_ref()
-                .and_then(|checkpoint| checkpoint.stop_after),
-            checkpoint: start
-                .checkpoint
-                .map(|checkpoint| Box::new(checkpoint.previous)),
+            stop_after: start.checkpoint.as_ref().and_then(|checkpoint| checkpoint.stop_after),
+            checkpoint: start.checkpoint.map(|checkpoint| Box::new(checkpoint.previous)),
             grace: start.grace,
             processor_level,
             lacks_program: false,
@@ -65,11 +60,7 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
             return None;
         }
     };
-    Some(RunnerEvent::Ended {
-        run: RunId(run),
-        end,
-        missing_inputs: Vec::new(),
-    })
+    Some(RunnerEvent::Ended { run: RunId(run), end, missing_inputs: Vec::new() })
 }
 
 /// Converts a foreman's local request. Ignores task log requests, because simulated foremen have no

@@ -59,14 +59,10 @@ pub(super) fn build_world(
     // 17 only labels this stream of random numbers.
     let mut rng = Rng::new(options.seed).fork(17);
     let mut config = world_config(scenario, options);
-    config
-        .task_models
-        .extend(recorded_task_models(recorded_work));
+    config.task_models.extend(recorded_task_models(recorded_work));
     let mut metrics = RunMetrics::new(scenario);
     for work in &scenario.work {
-        work.kinds()
-            .iter()
-            .for_each(|task_settings| metrics.add_category(&task_settings.category));
+        work.kinds().iter().for_each(|task_settings| metrics.add_category(&task_settings.category));
     }
     for work in recorded_work {
         metrics.add_category(&work.template.category);
@@ -88,10 +84,7 @@ pub(super) fn build_world(
     builder.add_sites();
     let task_count = builder.add_users();
     let mut pools = Pools::default();
-    pools.waits_for_checkpoints = scenario
-        .work
-        .iter()
-        .any(|work| work.checkpoint_bytes.is_some());
+    pools.waits_for_checkpoints = scenario.work.iter().any(|work| work.checkpoint_bytes.is_some());
     pools.poll_interval = poll_interval(scenario);
     pools.reports_limits = scenario.sites.iter().any(|site| site.reserve_hours > 0.0);
     builder.open_pools(&mut pools);
@@ -185,8 +178,7 @@ impl ScenarioBuilder<'_> {
             for n in 0..spec.count {
                 let name = numbered_name(&spec.name, spec.count, n);
                 let weight = spec.weight.map(|weight| (weight * 1_000.0).round() as u32);
-                self.master_weights
-                    .extend(weight.map(|weight| (name.clone(), weight)));
+                self.master_weights.extend(weight.map(|weight| (name.clone(), weight)));
                 let channel = self.add_link(&spec.link, &format!("link of master {}", spec.name));
                 let master_id = MasterId(1_001 + self.actors_by_name.len() as u64);
                 let config = RoleConfig::Master {
@@ -198,11 +190,7 @@ impl ScenarioBuilder<'_> {
                 actor_spec.task_cost = spec.task_cost.0;
                 actor_spec.latency_us = spec.latency_min.0.0;
                 let master = self.add_actor(&spec.name, name, actor_spec, kind_id, channel);
-                self.add_processor(
-                    master,
-                    spec.processor_speed,
-                    &format!("master {}", spec.name),
-                );
+                self.add_processor(master, spec.processor_speed, &format!("master {}", spec.name));
                 self.world.observer.set_master_id(master, master_id);
             }
         }
@@ -232,16 +220,9 @@ impl ScenarioBuilder<'_> {
     }
 
     fn add_site(&mut self, spec: &SiteSpec) {
-        let kind_id = self
-            .world
-            .observer
-            .add_kind(&spec.name, ActorLevel::Foreman);
+        let kind_id = self.world.observer.add_kind(&spec.name, ActorLevel::Foreman);
         let parent_candidates: Vec<(ActorId, LinkChannels)> = match &spec.parent {
-            Some(parent_name) => self
-                .actors_by_kind
-                .get(parent_name)
-                .cloned()
-                .unwrap_or_default(),
+            Some(parent_name) => self.actors_by_kind.get(parent_name).cloned().unwrap_or_default(),
             None => self.master_channels(),
         };
         let mut shared_link = None;
@@ -279,20 +260,15 @@ impl ScenarioBuilder<'_> {
             actor_spec.own_link = Some(own_link);
             let lan = self.add_link(&spec.lan, &format!("lan of foreman {}", spec.name));
             let foreman = self.add_actor(&spec.name, name, actor_spec, kind_id, lan);
-            self.add_processor(
-                foreman,
-                spec.processor_speed,
-                &format!("foreman {}", spec.name),
-            );
+            self.add_processor(foreman, spec.processor_speed, &format!("foreman {}", spec.name));
         }
     }
 
     /// Adds a link whose load is reported under `name`.
     fn add_link(&mut self, link: &LinkSpec, name: &str) -> LinkChannels {
         let payload_share = self.scenario.costs.map_or(1.0, |_| Costs::PAYLOAD_SHARE);
-        let channels = self
-            .world
-            .add_channels((link.usable_bytes_per_s() as f64 * payload_share) as u64);
+        let channels =
+            self.world.add_channels((link.usable_bytes_per_s() as f64 * payload_share) as u64);
         let watched = &mut self.world.observer.watched.channels;
         watched.push((format!("{name}, towards the workers"), channels.down));
         watched.push((format!("{name}, from the workers"), channels.up));
@@ -303,16 +279,10 @@ impl ScenarioBuilder<'_> {
     fn add_processor(&mut self, actor: ActorId, speed: f64, name: &str) {
         let channels = self.world.add_processor(actor, speed);
         let watched = &mut self.world.observer.watched;
-        watched
-            .processors
-            .push((format!("processor of {name}"), actor));
+        watched.processors.push((format!("processor of {name}"), actor));
         if let Some(channels) = channels {
-            watched
-                .channels
-                .push((format!("transfer rate of {name}"), channels.transfers));
-            watched
-                .channels
-                .push((format!("disk of {name}"), channels.disk));
+            watched.channels.push((format!("transfer rate of {name}"), channels.transfers));
+            watched.channels.push((format!("disk of {name}"), channels.disk));
         }
     }
 
@@ -335,11 +305,7 @@ impl ScenarioBuilder<'_> {
 
     fn master_channels(&self) -> Vec<(ActorId, LinkChannels)> {
         let kinds = self.scenario.masters.iter();
-        kinds
-            .filter_map(|spec| self.actors_by_kind.get(&spec.name))
-            .flatten()
-            .copied()
-            .collect()
+        kinds.filter_map(|spec| self.actors_by_kind.get(&spec.name)).flatten().copied().collect()
     }
 
     /// Adds the owner of each master, and the other people who submit to it. Returns how many tasks
@@ -352,19 +318,11 @@ impl ScenarioBuilder<'_> {
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let master_work = || all_work.iter().filter(|work| work.is_for(&spec.name));
-            for (master, _) in self
-                .actors_by_kind
-                .get(&spec.name)
-                .cloned()
-                .unwrap_or_default()
-            {
+            for (master, _) in self.actors_by_kind.get(&spec.name).cloned().unwrap_or_default() {
                 let session = 1 + master.0 as u64;
                 if !self.recorded_work.is_empty() {
-                    task_count += self
-                        .recorded_work
-                        .iter()
-                        .map(|work| work.tasks.len() as u64)
-                        .sum::<u64>();
+                    task_count +=
+                        self.recorded_work.iter().map(|work| work.tasks.len() as u64).sum::<u64>();
                     self.add_user(master, kind_id, None, session, self.recorded_actions());
                     continue;
                 }
@@ -412,36 +370,23 @@ impl ScenarioBuilder<'_> {
     /// scenario's own work.
     fn recorded_actions(&self) -> Vec<(Time, user::UserAction)> {
         let numbered = (self.scenario.work.len()..).zip(self.recorded_work);
-        numbered
-            .flat_map(|(n, work)| work.submit_actions(n))
-            .collect()
+        numbered.flat_map(|(n, work)| work.submit_actions(n)).collect()
     }
 
     fn open_pools(&mut self, pools: &mut Pools) {
         let scenario = self.scenario;
         for (n, spec) in scenario.pools.iter().enumerate() {
-            let kind_id = self
-                .world
-                .observer
-                .add_kind(&spec.name, ActorLevel::Worker { pool: n });
+            let kind_id = self.world.observer.add_kind(&spec.name, ActorLevel::Worker { pool: n });
             let site = spec.site.as_ref();
-            let site = site.and_then(|site| {
-                scenario
-                    .sites
-                    .iter()
-                    .find(|candidate| candidate.name == *site)
-            });
+            let site = site
+                .and_then(|site| scenario.sites.iter().find(|candidate| candidate.name == *site));
             let Some(site) = site else {
                 let pool_site = self.add_direct_site(spec);
                 let reader = self.add_demand_reader(spec, &pool_site);
                 pools.open_pool(spec, pool_site, kind_id, reader, self.rng.fork(n as u64));
                 continue;
             };
-            let foremen = self
-                .actors_by_kind
-                .get(&site.name)
-                .cloned()
-                .unwrap_or_default();
+            let foremen = self.actors_by_kind.get(&site.name).cloned().unwrap_or_default();
             for (site_index, (foreman, channel)) in foremen.into_iter().enumerate() {
                 let pool_site = PoolSite {
                     site_name: numbered_name(&site.name, site.count, site_index as u32),
@@ -501,11 +446,7 @@ fn actor_spec(
     parents: Vec<ActorId>,
 ) -> ActorSpec<RoleConfig> {
     ActorSpec {
-        peer: Peer {
-            role,
-            site: site.to_owned(),
-            name: name.to_owned(),
-        },
+        peer: Peer { role, site: site.to_owned(), name: name.to_owned() },
         config,
         parents,
         latency_us: 0,
@@ -519,12 +460,7 @@ fn actor_spec(
 }
 
 fn parent_route(parent: ActorId, channel: LinkChannels, link: &LinkSpec) -> ParentRoute {
-    ParentRoute {
-        parent,
-        channel,
-        latency_us: link.latency.0.0,
-        loss_ppm: loss_ppm(link),
-    }
+    ParentRoute { parent, channel, latency_us: link.latency.0.0, loss_ppm: loss_ppm(link) }
 }
 
 fn loss_ppm(link: &LinkSpec) -> u64 {

@@ -95,8 +95,7 @@ impl OnDemandPool {
         if self.planner.hold.is_blocking(wall_ms(now)) {
             0
         } else {
-            self.planner
-                .startable_workers(wall_ms(now), &self.definition)
+            self.planner.startable_workers(wall_ms(now), &self.definition)
         }
     }
 
@@ -107,17 +106,12 @@ impl OnDemandPool {
 
     /// Returns the pilots that should get no more tasks.
     pub fn retired_pilots(&self) -> impl Iterator<Item = usize> {
-        self.planner
-            .retired_jobs()
-            .filter_map(|job| self.pilot_indices.get(&job).copied())
+        self.planner.retired_jobs().filter_map(|job| self.pilot_indices.get(&job).copied())
     }
 
     /// Returns whether a job's worker exits when it is idle.
     pub fn leaves_when_idle(&self, job: u64) -> bool {
-        self.planner
-            .jobs
-            .get(&job)
-            .is_none_or(|job| !job.stays_when_idle)
+        self.planner.jobs.get(&job).is_none_or(|job| !job.stays_when_idle)
     }
 
     /// Decides which jobs to submit and cancel. Some requests to the batch system, and some
@@ -160,15 +154,8 @@ impl OnDemandPool {
     /// Reports the resources and time limits of the workers that have just connected, as a real
     /// foreman does.
     fn report_new_workers(&mut self, now: u64, pilots_by_job: &BTreeMap<u64, PilotState>) {
-        let time = self
-            .definition
-            .time_limit_ms
-            .map(|ms| usable_time(Span::millis(ms)));
-        let new = self
-            .planner
-            .jobs
-            .iter()
-            .filter(|(_, job)| job.connected_ms == Some(now));
+        let time = self.definition.time_limit_ms.map(|ms| usable_time(Span::millis(ms)));
+        let new = self.planner.jobs.iter().filter(|(_, job)| job.connected_ms == Some(now));
         let samples = Vec::from_iter(new.filter_map(|(number, _)| {
             let limits = WorkerLimits {
                 shape: pilots_by_job.get(number)?.shape,
@@ -209,13 +196,9 @@ impl OnDemandPool {
     ) -> Requests {
         let mut requests = Requests::default();
         for job in &plan.submit {
-            assert!(
-                !pilots_by_job.contains_key(job),
-                "job {job} is submitted twice"
-            );
+            assert!(!pilots_by_job.contains_key(job), "job {job} is submitted twice");
             let Some(shape) = self.grant(self.planner.jobs[job].shape) else {
-                self.planner
-                    .record_refusal(now, &self.definition, *job, "no node is large enough");
+                self.planner.record_refusal(now, &self.definition, *job, "no node is large enough");
                 continue;
             };
             let is_refused = self.draw_chance(self.refusal_chance);
@@ -255,17 +238,10 @@ impl OnDemandPool {
             name: self.definition.job_name(job),
             id: job.to_string(),
             cluster: None,
-            state: if is_running {
-                ListedState::Running
-            } else {
-                ListedState::Waiting
-            },
+            state: if is_running { ListedState::Running } else { ListedState::Waiting },
             reason: String::new(),
         });
-        Ok(JobListing {
-            jobs: jobs.collect(),
-            ..JobListing::default()
-        })
+        Ok(JobListing { jobs: jobs.collect(), ..JobListing::default() })
     }
 
     fn draw_chance(&mut self, chance: f64) -> bool {

@@ -143,11 +143,7 @@ impl RunMetrics {
             present_core_us: 0,
             core_us_before_submit: 0,
             watched: Default::default(),
-            timeline: Timeline {
-                points: Vec::new(),
-                step: Span::secs(1),
-                next_point_at: Time(0),
-            },
+            timeline: Timeline { points: Vec::new(), step: Span::secs(1), next_point_at: Time(0) },
             event_marks: Vec::new(),
             inputs: InputCounts::default(),
             file_traffic: FileTraffic::new(scenario),
@@ -166,10 +162,7 @@ impl RunMetrics {
 
     /// Adds a category to the report.
     pub fn add_category(&mut self, name: &str) {
-        let group = self
-            .attempts
-            .groups
-            .index_or_insert(GroupKind::Category, name);
+        let group = self.attempts.groups.index_or_insert(GroupKind::Category, name);
         self.category_groups.insert(name.to_owned(), group);
     }
 
@@ -226,11 +219,7 @@ impl RunMetrics {
 
     /// Adds an event of the scenario to the timeline.
     pub fn add_mark(&mut self, now: Time, label: &str, what: String) {
-        self.event_marks.push(Mark {
-            at_s: now.0 / 1_000_000,
-            label: label.to_owned(),
-            what,
-        });
+        self.event_marks.push(Mark { at_s: now.0 / 1_000_000, label: label.to_owned(), what });
     }
 
     /// Adds the points of the timeline that are due by `now`.
@@ -284,12 +273,8 @@ impl RunMetrics {
             Frame::Assign(assign) => {
                 if let ActorLevel::Worker { .. } = self.level_of(to) {
                     for task in &assign.tasks {
-                        let key = TaskKey {
-                            master: assign.master,
-                            task: task.task,
-                        };
-                        self.attempts
-                            .attempt_reached_worker(now, key, task.attempt_no, to);
+                        let key = TaskKey { master: assign.master, task: task.task };
+                        self.attempts.attempt_reached_worker(now, key, task.attempt_no, to);
                     }
                     let state = &mut self.actors[to.0];
                     if !assign.tasks.is_empty() && !state.is_machine_counted {
@@ -331,15 +316,14 @@ impl RunMetrics {
             && let Ok((task, _)) = submitted.result
         {
             let master = self.actors[from.0].master_id;
-            self.attempts
-                .submit_times
-                .add(TaskKey { master, task }, now);
+            self.attempts.submit_times.add(TaskKey { master, task }, now);
         }
         if let Frame::Reserve(reserve) = frame {
-            let keys = reserve.added.tasks.iter().map(|entry| TaskKey {
-                master: reserve.master,
-                task: entry.task,
-            });
+            let keys = reserve
+                .added
+                .tasks
+                .iter()
+                .map(|entry| TaskKey { master: reserve.master, task: entry.task });
             self.attempts.reserved.extend(keys);
         }
         if let Frame::Cancel(cancel) = frame {
@@ -349,10 +333,7 @@ impl RunMetrics {
             && self.level_of(from) == ActorLevel::Master
         {
             for task in &assign.tasks {
-                let key = TaskKey {
-                    master: assign.master,
-                    task: task.task,
-                };
+                let key = TaskKey { master: assign.master, task: task.task };
                 self.attempts.attempt_leased(now, key, task.attempt_no);
             }
         }
@@ -363,8 +344,7 @@ impl RunMetrics {
         let (sender, receiver) = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
         self.traffic.count_file(sender, receiver, bytes);
         let from_parent = self.traffic.is_above(sender, receiver);
-        self.file_traffic
-            .file_arrived(digest, bytes, receiver_level, from_parent);
+        self.file_traffic.file_arrived(digest, bytes, receiver_level, from_parent);
         let add = |totals: &mut FileTotals| {
             totals.files += 1;
             totals.bytes += bytes;
@@ -408,10 +388,7 @@ impl RunMetrics {
     pub fn set_master_id(&mut self, actor: ActorId, master_id: MasterId) {
         self.actors[actor.0].master_id = master_id;
         let kind = self.traffic.name_of(self.kind_of_actor[actor.0]);
-        let group = self
-            .attempts
-            .groups
-            .index_or_insert(GroupKind::Master, kind);
+        let group = self.attempts.groups.index_or_insert(GroupKind::Master, kind);
         self.master_groups.insert(master_id, group);
     }
 
@@ -439,21 +416,15 @@ impl RunMetrics {
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
         // Work out how much of the worker this task blocks. For example, if an 8-core worker has
         // memory for only 2 such tasks, it has 2 slots of 4 cores, even if each task uses 1 core.
-        let slots_by_memory = self.actors[actor.0]
-            .memory_bytes
-            .checked_div(run.resources.memory_bytes);
+        let slots_by_memory =
+            self.actors[actor.0].memory_bytes.checked_div(run.resources.memory_bytes);
         let slots = u64::from(worker_cores_milli / cores_milli.max(1))
             .min(slots_by_memory.unwrap_or(u64::MAX));
         let slot_milli = worker_cores_milli / slots.max(1) as u32;
         self.attempts.run_started(
             actor,
             run.attempt,
-            attempts::ActiveRun {
-                since: now,
-                cores_milli,
-                slot_milli,
-                groups,
-            },
+            attempts::ActiveRun { since: now, cores_milli, slot_milli, groups },
         );
     }
 
@@ -481,12 +452,9 @@ impl Observer for RunMetrics {
             Observation::ProcessStarted { actor, .. } => self.process_started(now, *actor),
             Observation::ProcessKilled { actor } => self.process_killed(now, *actor),
             Observation::FrameSent { from, frame, .. } => self.frame_sent(now, *from, frame),
-            Observation::FrameReceived {
-                from,
-                to,
-                frame,
-                bytes,
-            } => self.frame_received(now, *from, *to, frame, *bytes),
+            Observation::FrameReceived { from, to, frame, bytes } => {
+                self.frame_received(now, *from, *to, frame, *bytes)
+            }
             Observation::FetchEnded {
                 actor,
                 peer,
@@ -494,15 +462,10 @@ impl Observer for RunMetrics {
                 bytes,
                 result: muster_proto::machine::FetchResult::Stored,
             } => self.content_fetched(*actor, *peer, *digest, *bytes),
-            Observation::RunStarted {
-                actor,
-                run: run_spec,
-            } => self.run_started(now, *actor, run_spec),
-            Observation::RunEnded {
-                actor,
-                attempt,
-                result,
-            } => {
+            Observation::RunStarted { actor, run: run_spec } => {
+                self.run_started(now, *actor, run_spec)
+            }
+            Observation::RunEnded { actor, attempt, result } => {
                 let cause = result
                     .interruption
                     .as_ref()
@@ -513,10 +476,9 @@ impl Observer for RunMetrics {
             Observation::RunKilled { actor, attempt, .. } => {
                 self.run_ended(now, *actor, *attempt, attempts::RunEndKind::Killed)
             }
-            Observation::InvariantBroken {
-                checker,
-                description,
-            } => panic!("{checker}: {description}"),
+            Observation::InvariantBroken { checker, description } => {
+                panic!("{checker}: {description}")
+            }
             Observation::DiskLost { .. }
             | Observation::DiskStalled { .. }
             | Observation::Operated { .. }

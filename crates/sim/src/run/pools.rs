@@ -36,18 +36,9 @@ pub(super) enum PoolEvent {
     /// The batch system starts a pilot.
     StartSession { pool: usize, pilot: usize },
     /// The batch system warns a pilot that its session will end.
-    AnnounceEnd {
-        pool: usize,
-        pilot: usize,
-        session: u32,
-    },
+    AnnounceEnd { pool: usize, pilot: usize, session: u32 },
     /// A session ends.
-    EndSession {
-        pool: usize,
-        pilot: usize,
-        session: u32,
-        cause: LossCause,
-    },
+    EndSession { pool: usize, pilot: usize, session: u32, cause: LossCause },
     /// All workers of a pool stop until its daily hours begin again.
     CloseForDay { pool: usize },
     /// All workers of a pool stop until the outage is over.
@@ -181,18 +172,12 @@ impl Pools {
         let from = Time(0) + spec.opens_at.0;
         if let Some(interval) = &spec.request_interval {
             let at = from + interval.draw(&mut rng);
-            self.event_queue
-                .schedule(at, PoolEvent::RequestWorker { pool });
+            self.event_queue.schedule(at, PoolEvent::RequestWorker { pool });
         }
-        let on_demand = spec
-            .on_demand
-            .as_ref()
-            .zip(reader)
-            .map(|(on_demand, reader)| {
-                self.event_queue
-                    .schedule(from, PoolEvent::PollDemand { pool });
-                OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
-            });
+        let on_demand = spec.on_demand.as_ref().zip(reader).map(|(on_demand, reader)| {
+            self.event_queue.schedule(from, PoolEvent::PollDemand { pool });
+            OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
+        });
         let first_machine = self.machine_count;
         self.machine_count += machine_speeds.len() as u32;
         self.pools.push(Pool {
@@ -215,33 +200,24 @@ impl Pools {
         }
         let hosts = spec.hosts.iter().flat_map(HostTimes::hosts);
         for (machine, times) in hosts.enumerate() {
-            let times = times
-                .iter()
-                .map(|(from, to)| (Time(0) + *from, Time(0) + *to));
+            let times = times.iter().map(|(from, to)| (Time(0) + *from, Time(0) + *to));
             self.add_fixed_pilot(pool, machine, times.collect());
         }
     }
 
     /// Schedules a pool's first daily closing time and first outage, which stop all its workers.
     fn schedule_closures(&mut self, pool: usize, from: Time) {
-        let Pool {
-            spec,
-            rng,
-            closed_until,
-            ..
-        } = &mut self.pools[pool];
+        let Pool { spec, rng, closed_until, .. } = &mut self.pools[pool];
         if let Some(hours) = &spec.hours {
             if !hours.is_open(from) {
                 *closed_until = hours.next_open(from);
             }
             let at = hours.next_close(from);
-            self.event_queue
-                .schedule(at, PoolEvent::CloseForDay { pool });
+            self.event_queue.schedule(at, PoolEvent::CloseForDay { pool });
         }
         if let Some(outages) = &spec.outages {
             let at = from + outages.interval.draw(rng);
-            self.event_queue
-                .schedule(at, PoolEvent::BeginOutage { pool });
+            self.event_queue.schedule(at, PoolEvent::BeginOutage { pool });
         }
     }
 
@@ -252,8 +228,7 @@ impl Pools {
         };
         let pilot = self.add_pilot(pool, first);
         self.pools[pool].pilots[pilot].fixed_machine = Some(MachineAvailability { machine, times });
-        self.event_queue
-            .schedule(first, PoolEvent::StartSession { pool, pilot });
+        self.event_queue.schedule(first, PoolEvent::StartSession { pool, pilot });
     }
 
     /// Requests workers, spread evenly over the pools called `name` (one pool per site).
@@ -310,10 +285,7 @@ impl Pools {
 
     fn pools_named(&self, name: &str) -> Vec<usize> {
         let pools = self.pools.iter().enumerate();
-        pools
-            .filter(|(_, pool)| pool.spec.name == name)
-            .map(|(n, _)| n)
-            .collect()
+        pools.filter(|(_, pool)| pool.spec.name == name).map(|(n, _)| n).collect()
     }
 
     pub fn handle_event(&mut self, event: PoolEvent, world: &mut World<RoleMachine, RunMetrics>) {
@@ -324,28 +296,20 @@ impl Pools {
                 let Pool { spec, rng, .. } = &mut self.pools[pool];
                 if let Some(interval) = &spec.request_interval {
                     let at = now + interval.draw(rng).max(Span(1));
-                    self.event_queue
-                        .schedule(at, PoolEvent::RequestWorker { pool });
+                    self.event_queue.schedule(at, PoolEvent::RequestWorker { pool });
                 }
             }
             PoolEvent::StartSession { pool, pilot } => self.start_session(pool, pilot, world),
-            PoolEvent::AnnounceEnd {
-                pool,
-                pilot,
-                session,
-            } => {
+            PoolEvent::AnnounceEnd { pool, pilot, session } => {
                 if self.is_current_session(pool, pilot, session) {
                     let actor = self.pools[pool].pilots[pilot].actor;
                     world.observer.set_leave_cause(actor, LossCause::Evicted);
                     world.drain_process(actor);
                 }
             }
-            PoolEvent::EndSession {
-                pool,
-                pilot,
-                session,
-                cause,
-            } => self.end_session(pool, pilot, session, cause, world),
+            PoolEvent::EndSession { pool, pilot, session, cause } => {
+                self.end_session(pool, pilot, session, cause, world)
+            }
             PoolEvent::CloseForDay { pool } => {
                 if let Some(hours) = self.pools[pool].spec.hours {
                     self.close(pool, hours.next_open(now), world);
@@ -359,8 +323,7 @@ impl Pools {
                     let until = now + outages.duration.draw(rng);
                     let next = until + outages.interval.draw(rng);
                     self.close(pool, until, world);
-                    self.event_queue
-                        .schedule(next, PoolEvent::BeginOutage { pool });
+                    self.event_queue.schedule(next, PoolEvent::BeginOutage { pool });
                 }
             }
             PoolEvent::PollDemand { pool } => self.poll_on_demand(pool, world),
@@ -384,38 +347,24 @@ impl Pools {
         let next = PoolEvent::PollDemand { pool };
         self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
-        let Pool {
-            on_demand_pool: on_demand,
-            pilots,
-            ..
-        } = &mut self.pools[pool];
+        let Pool { on_demand_pool: on_demand, pilots, .. } = &mut self.pools[pool];
         let Some(on_demand) = on_demand else {
             return;
         };
-        on_demand
-            .pilot_indices
-            .retain(|_, pilot| !pilots[*pilot].has_ended);
+        on_demand.pilot_indices.retain(|_, pilot| !pilots[*pilot].has_ended);
         let state = |(job, pilot): (&u64, &usize)| {
             let pilot = &pilots[*pilot];
             let tasks = if pilot.is_up {
                 // Count a worker that is only fetching inputs as running one task, because it is
                 // not idle.
-                let is_busy = world
-                    .state_machine(pilot.actor)
-                    .is_some_and(|worker| !worker.is_idle());
+                let is_busy =
+                    world.state_machine(pilot.actor).is_some_and(|worker| !worker.is_idle());
                 (world.running(pilot.actor).count() as u32).max(is_busy.into())
             } else {
                 0
             };
             let (is_up, shape) = (pilot.is_up, pilot.shape);
-            (
-                *job,
-                PilotState {
-                    is_up,
-                    tasks,
-                    shape,
-                },
-            )
+            (*job, PilotState { is_up, tasks, shape })
         };
         let states = on_demand.pilot_indices.iter().map(state).collect();
         let mut waiting = Vec::new();
@@ -447,11 +396,7 @@ impl Pools {
     /// Removes the workers of an on-demand pool that have reached the idle timeout.
     fn dismiss_idle(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
-        let Pool {
-            on_demand_pool: on_demand,
-            pilots,
-            ..
-        } = &mut self.pools[pool];
+        let Pool { on_demand_pool: on_demand, pilots, .. } = &mut self.pools[pool];
         let Some(on_demand) = on_demand else {
             return;
         };
@@ -500,11 +445,8 @@ impl Pools {
 
     fn add_pilot(&mut self, pool: usize, at: Time) -> usize {
         let pool_state = &mut self.pools[pool];
-        let restart_period = pool_state
-            .spec
-            .restart_period
-            .as_ref()
-            .map(|period| period.draw(&mut pool_state.rng));
+        let restart_period =
+            pool_state.spec.restart_period.as_ref().map(|period| period.draw(&mut pool_state.rng));
         let pilot = pool_state.pilots.len();
         pool_state.pilots.push(Pilot {
             actor: NOT_STARTED,
@@ -558,10 +500,7 @@ impl Pools {
 
     fn wait_in_queue(&mut self, pool: usize, pilot: usize, now: Time) {
         let Pool { spec, rng, .. } = &mut self.pools[pool];
-        let queue_wait = spec
-            .queue_wait
-            .as_ref()
-            .map(|queue_wait| queue_wait.draw(rng));
+        let queue_wait = spec.queue_wait.as_ref().map(|queue_wait| queue_wait.draw(rng));
         let opens_at = now.max(self.pools[pool].closed_until);
         self.event_queue.schedule(
             opens_at + queue_wait.unwrap_or_default(),
@@ -583,10 +522,7 @@ impl Pools {
             return;
         }
         if now < pool_state.closed_until {
-            let (at, event) = (
-                pool_state.closed_until,
-                PoolEvent::StartSession { pool, pilot },
-            );
+            let (at, event) = (pool_state.closed_until, PoolEvent::StartSession { pool, pilot });
             return self.event_queue.schedule(at, event);
         }
         let host = pool_state.pilots[pilot].fixed_machine.as_ref();
@@ -596,10 +532,8 @@ impl Pools {
             None => pool_state.rng.below(pool_state.machine_speeds.len() as u64) as usize,
         };
         pool_state.ensure_actor(pilot, machine, world);
-        let (config, speed) = (
-            pool_state.role_config(pilot, machine),
-            pool_state.machine_speeds[machine],
-        );
+        let (config, speed) =
+            (pool_state.role_config(pilot, machine), pool_state.machine_speeds[machine]);
         world.move_host(pool_state.pilots[pilot].actor, config, speed);
         let duration = pool_state.spec.eviction.as_ref();
         let duration = duration.map(|eviction| eviction.draw(&mut pool_state.rng));
@@ -622,27 +556,13 @@ impl Pools {
             (Some(duration), None) => (duration, LossCause::Evicted),
             (None, None) => return,
         };
-        let end = PoolEvent::EndSession {
-            pool,
-            pilot,
-            session,
-            cause,
-        };
+        let end = PoolEvent::EndSession { pool, pilot, session, cause };
         if let Some(notice) = pool_state.spec.eviction_notice {
             let at = now + (duration - notice.0);
-            let announcement = PoolEvent::AnnounceEnd {
-                pool,
-                pilot,
-                session,
-            };
+            let announcement = PoolEvent::AnnounceEnd { pool, pilot, session };
             self.event_queue.schedule(at, announcement);
-            let shutdown_time = if self.waits_for_checkpoints {
-                notice.0
-            } else {
-                SHUTDOWN_TIME
-            };
-            self.event_queue
-                .schedule((at + shutdown_time).min(now + duration).max(at), end);
+            let shutdown_time = if self.waits_for_checkpoints { notice.0 } else { SHUTDOWN_TIME };
+            self.event_queue.schedule((at + shutdown_time).min(now + duration).max(at), end);
         } else {
             self.event_queue.schedule(now + duration, end);
         }
@@ -665,12 +585,7 @@ impl Pools {
         {
             world.observer.set_leave_cause(actor, cause);
             world.drain_process(actor);
-            let end = PoolEvent::EndSession {
-                pool,
-                pilot,
-                session,
-                cause,
-            };
+            let end = PoolEvent::EndSession { pool, pilot, session, cause };
             self.event_queue.schedule(world.now() + SHUTDOWN_TIME, end);
         } else {
             self.end_session(pool, pilot, session, cause, world);

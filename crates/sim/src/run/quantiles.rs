@@ -66,9 +66,7 @@ impl Quantiles {
         let bar_of = |us: u64| (us / 1_000_000 / width).min(bars - 1) as usize;
         let mut counts = vec![0; bars as usize];
         for (bucket, count) in self.counts() {
-            let lowest = bucket
-                .checked_sub(1)
-                .map_or(0, |previous| bucket_max_us(previous) + 1);
+            let lowest = bucket.checked_sub(1).map_or(0, |previous| bucket_max_us(previous) + 1);
             // A bucket may span several bars, so spread its count evenly over them.
             let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
             let bars_spanned = (last - first + 1) as u64;
@@ -114,10 +112,7 @@ mod tests {
     fn every_span_is_counted_near_its_length() {
         for us in (0..70).chain([1_000, 65_535, 65_536, 7_500_000_000, 1 << 50, u64::MAX]) {
             let rounded = bucket_max_us(bucket_index(us));
-            assert!(
-                rounded >= us && rounded - us <= us / 16 + 1,
-                "{us} is counted as {rounded}"
-            );
+            assert!(rounded >= us && rounded - us <= us / 16 + 1, "{us} is counted as {rounded}");
         }
     }
 
@@ -127,10 +122,7 @@ mod tests {
         (1..=1_000).for_each(|n| quantiles.add(Span::secs(n)));
         for (permille, expected) in [(500, 500.0), (900, 900.0), (990, 990.0)] {
             let got = quantiles.permille(permille);
-            assert!(
-                got >= expected && got < expected * 1.07,
-                "{permille}: {got}"
-            );
+            assert!(got >= expected && got < expected * 1.07, "{permille}: {got}");
         }
         let bars = quantiles.histogram(10);
         assert_eq!(bars.iter().map(|(_, count)| count).sum::<u64>(), 1_000);

@@ -121,11 +121,8 @@ mod tests {
             | UserAction::Cancel { .. } => 0,
         });
         assert_eq!(sizes.collect::<Vec<_>>(), [BATCH_MAX, 5]);
-        let report = run_recorded(
-            &scenario(64),
-            &[work(&run_times_ms, usize::MAX)],
-            &RunOptions::default(),
-        );
+        let report =
+            run_recorded(&scenario(64), &[work(&run_times_ms, usize::MAX)], &RunOptions::default());
         assert_eq!(report.received, BATCH_MAX as u64 + 5);
     }
 
@@ -135,10 +132,7 @@ mod tests {
         let mut work = work(&[10; 40], usize::MAX);
         let output = ReturnedFile::new(
             RelPath::new("out").expect("a path"),
-            FileRef {
-                digest: Digest([7; 32]),
-                bytes: 1_000_000,
-            },
+            FileRef { digest: Digest([7; 32]), bytes: 1_000_000 },
             OutputLocation::Master,
         );
         for (_, ran) in &mut work.tasks {
@@ -160,17 +154,10 @@ mod tests {
     /// Returns tasks with these run times in milliseconds. The task at index `failing_index` fails.
     fn work(run_times_ms: &[u64], failing_index: usize) -> RecordedWork {
         let result = |n| {
-            if n == failing_index {
-                Err(Failure::Exit(3))
-            } else {
-                Ok(())
-            }
+            if n == failing_index { Err(Failure::Exit(3)) } else { Ok(()) }
         };
         let ran = |(n, ms): (usize, &u64)| RunResult {
-            measured: ResourceUsage {
-                wall: Span::millis(*ms),
-                ..ResourceUsage::default()
-            },
+            measured: ResourceUsage { wall: Span::millis(*ms), ..ResourceUsage::default() },
             ..RunResult::without_run(String::new(), result(n))
         };
         let body = || TaskBody {
@@ -185,18 +172,11 @@ mod tests {
                 inputs: Vec::new(),
                 outputs: Vec::new(),
                 resources: Resources::cores(1),
-                policy: Policy {
-                    retries: 1,
-                    ..Policy::default()
-                },
+                policy: Policy { retries: 1, ..Policy::default() },
                 category: "c".to_owned(),
                 ..Template::default()
             },
-            tasks: run_times_ms
-                .iter()
-                .enumerate()
-                .map(|n| (body(), ran(n)))
-                .collect(),
+            tasks: run_times_ms.iter().enumerate().map(|n| (body(), ran(n))).collect(),
         }
     }
 }

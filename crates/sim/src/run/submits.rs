@@ -68,18 +68,13 @@ pub(super) fn plan(
 ) -> BTreeMap<Option<String>, Submits> {
     let kinds = Vec::from_iter(all_work.iter().map(WorkSpec::kinds));
     let templates = Vec::from_iter(all_work.iter().map(templates_of));
-    let new_plan = || SubmitPlan {
-        salt,
-        ..SubmitPlan::default()
-    };
+    let new_plan = || SubmitPlan { salt, ..SubmitPlan::default() };
     let mut plans = BTreeMap::from([(&None, new_plan())]);
     for entry in sorted_entries(all_work, master) {
         let work = &all_work[entry.work];
         let kind = entry.row.map_or(0, |row| work.listed()[row].kind);
         let template = &templates[entry.work][kind];
-        let plan = plans
-            .entry(&kinds[entry.work][kind].submitter)
-            .or_insert_with(new_plan);
+        let plan = plans.entry(&kinds[entry.work][kind].submitter).or_insert_with(new_plan);
         match entry.row {
             None => plan.add_generated(entry.at, work, template),
             Some(row) => {
@@ -88,10 +83,7 @@ pub(super) fn plan(
             }
         }
     }
-    plans
-        .into_iter()
-        .map(|(person, plan)| (person.clone(), plan.actions))
-        .collect()
+    plans.into_iter().map(|(person, plan)| (person.clone(), plan.actions)).collect()
 }
 
 fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
@@ -99,19 +91,12 @@ fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
     let mut latest_by_category: BTreeMap<&String, Time> = BTreeMap::new();
     for spec in all_work.iter().filter(|spec| spec.is_for(master)) {
         // Work with `after` is submitted no earlier than the category that it waits for.
-        let predecessor_at = spec
-            .after
-            .as_ref()
-            .and_then(|name| latest_by_category.get(name).copied());
+        let predecessor_at =
+            spec.after.as_ref().and_then(|name| latest_by_category.get(name).copied());
         let at = (Time(0) + spec.at.0).max(predecessor_at.unwrap_or_default());
         let last = latest_by_category.entry(&spec.category).or_default();
         *last = at.max(*last);
-        let table_entry = Entry {
-            at,
-            work: spec.table,
-            graph_order: 0,
-            row: None,
-        };
+        let table_entry = Entry { at, work: spec.table, graph_order: 0, row: None };
         entries.extend(spec.jobs.is_none().then_some(table_entry));
         entries.extend(spec.listed().iter().enumerate().map(|(row, job)| Entry {
             at: at + job.at,
@@ -127,10 +112,8 @@ fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
 impl<'a> SubmitPlan<'a> {
     fn add_generated(&mut self, at: Time, work: &'a WorkSpec, template: &Arc<Template>) {
         let first = TaskId(self.task_count + 1);
-        let dependencies = work
-            .after
-            .as_deref()
-            .and_then(|category| self.generated_ranges.get(category).cloned());
+        let dependencies =
+            work.after.as_deref().and_then(|category| self.generated_ranges.get(category).cloned());
         let input_bytes = work.own_input_bytes.0;
         let batch_size = BATCH_MAX as u64 / if input_bytes > 0 { 2 } else { 1 };
         for part in 0..work.tasks.div_ceil(batch_size) {
@@ -146,18 +129,14 @@ impl<'a> SubmitPlan<'a> {
                 }
             } else {
                 self.task_count += u64::from(batch.count);
-                self.actions
-                    .push((at, UserAction::SubmitGenerated(Arc::clone(template), batch)));
+                self.actions.push((at, UserAction::SubmitGenerated(Arc::clone(template), batch)));
             }
         }
-        self.generated_ranges
-            .entry(&work.category)
-            .or_default()
-            .push(Dependency {
-                first,
-                last: TaskId(self.task_count),
-                kind: DependencyKind::Succeeded,
-            });
+        self.generated_ranges.entry(&work.category).or_default().push(Dependency {
+            first,
+            last: TaskId(self.task_count),
+            kind: DependencyKind::Succeeded,
+        });
     }
 
     /// Appends a task to the last submit if possible, and otherwise starts a new submit. A submit
@@ -179,8 +158,7 @@ impl<'a> SubmitPlan<'a> {
         } else {
             self.last_submit_first_task = self.task_count;
             self.free_bytes = BODY_BYTES_MAX.saturating_sub(template.weight());
-            self.actions
-                .push((at, UserAction::Submit(Arc::clone(template), vec![body])));
+            self.actions.push((at, UserAction::Submit(Arc::clone(template), vec![body])));
         }
         self.free_bytes = self.free_bytes.saturating_sub(body_bytes);
     }
@@ -196,15 +174,8 @@ impl<'a> SubmitPlan<'a> {
             argv: TaskModel::job_argv(work.table, row).unwrap_or_default(),
             ..TaskBody::default()
         };
-        let has_named_inputs = job
-            .links
-            .as_ref()
-            .is_some_and(|links| !links.inputs.is_empty());
-        let default_bytes = if has_named_inputs {
-            0
-        } else {
-            work.own_input_bytes.0
-        };
+        let has_named_inputs = job.links.as_ref().is_some_and(|links| !links.inputs.is_empty());
+        let default_bytes = if has_named_inputs { 0 } else { work.own_input_bytes.0 };
         if let bytes @ 1.. = job.input_bytes.unwrap_or(default_bytes) {
             let digest = digest_from_seed(self.file_seed(work, row as u64));
             body.inputs.push(InputFile {
@@ -214,10 +185,8 @@ impl<'a> SubmitPlan<'a> {
             });
         }
         if let Some(links) = &job.links {
-            self.linked_tasks.insert(
-                (work.table, links.number),
-                (TaskId(self.task_count + 1), job.at),
-            );
+            self.linked_tasks
+                .insert((work.table, links.number), (TaskId(self.task_count + 1), job.at));
             self.add_links(&mut body, work, links);
         }
         body
@@ -226,11 +195,7 @@ impl<'a> SubmitPlan<'a> {
     fn add_links(&self, body: &mut TaskBody, work: &WorkSpec, links: &TaskLinks) {
         let dependency_on = |number: usize, kind| {
             let (task, _) = self.linked_tasks[&(work.table, number)];
-            Dependency {
-                first: task,
-                last: task,
-                kind,
-            }
+            Dependency { first: task, last: task, kind }
         };
         // Suppose task B reads a file that task A writes. If both are submitted at the same time,
         // or the file stays at a site, B gets a dependency on A's output. Otherwise the user is
@@ -247,10 +212,9 @@ impl<'a> SubmitPlan<'a> {
         };
         for input in &links.inputs {
             match writer_to_depend_on(input) {
-                Some(writer) => body.dependencies.push(dependency_on(
-                    writer,
-                    DependencyKind::Output(input.name.clone()),
-                )),
+                Some(writer) => body
+                    .dependencies
+                    .push(dependency_on(writer, DependencyKind::Output(input.name.clone()))),
                 None => body.inputs.push(named_input(work, input)),
             }
         }
@@ -261,13 +225,12 @@ impl<'a> SubmitPlan<'a> {
                 .difference(&writers)
                 .map(|predecessor| dependency_on(*predecessor, DependencyKind::Succeeded)),
         );
-        body.outputs
-            .extend(links.outputs.iter().map(|output| OutputFile {
-                name: output.name.clone(),
-                need: OutputNeed::Required,
-                when: ReturnWhen::Success,
-                location: location_of(output, work.keeps_intermediates),
-            }));
+        body.outputs.extend(links.outputs.iter().map(|output| OutputFile {
+            name: output.name.clone(),
+            need: OutputNeed::Required,
+            when: ReturnWhen::Success,
+            location: location_of(output, work.keeps_intermediates),
+        }));
     }
 }
 
@@ -276,11 +239,7 @@ pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
     // Bit 61 keeps these seeds apart from the seeds of shared inputs, which set bit 60.
     let digest = digest_from_seed(mix(1 << 61 | (work.table as u64) << 32 | file.number));
     let bytes = file.bytes.unwrap_or(work.own_input_bytes.0);
-    InputFile {
-        name: file.name.clone(),
-        file: FileRef { digest, bytes },
-        kind: InputKind::Data,
-    }
+    InputFile { name: file.name.clone(), file: FileRef { digest, bytes }, kind: InputKind::Data }
 }
 
 /// Returns a template for each kind of job in `work`.
@@ -301,11 +260,7 @@ fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
         category: kind.category.clone(),
         ..common.clone()
     };
-    work.kinds()
-        .iter()
-        .map(template_for)
-        .map(Arc::new)
-        .collect()
+    work.kinds().iter().map(template_for).map(Arc::new).collect()
 }
 
 /// Returns the settings that all tasks of a `[[work]]` table share.
@@ -348,9 +303,7 @@ fn common_template(work: &WorkSpec) -> Template {
         checkpoint_interval: work.checkpoint_interval.map(|interval| interval.0),
         running_max: work.running_max,
         // All submits of one table share a key, so that `running_max` limits them together.
-        submit: work
-            .running_max
-            .map(|_| SubmitKey((1 + work.table as u128).to_le_bytes())),
+        submit: work.running_max.map(|_| SubmitKey((1 + work.table as u128).to_le_bytes())),
         ..Template::default()
     }
 }

@@ -23,35 +23,21 @@ fn simulate(text: &str, seed: u64) -> RunReport {
         Ok(scenario) => scenario,
         Err(error) => panic!("{error}"),
     };
-    let options = RunOptions {
-        seed,
-        ..RunOptions::default()
-    };
+    let options = RunOptions { seed, ..RunOptions::default() };
     run(&scenario, &options)
 }
 
 /// Runs a scenario with space-separated `KEY=VALUE` overrides. The report lists every task.
 fn simulate_with_overrides(text: &str, overrides: &str) -> RunReport {
-    let pairs = overrides
-        .split(' ')
-        .filter_map(|change| change.split_once('='));
+    let pairs = overrides.split(' ').filter_map(|change| change.split_once('='));
     let owned_pairs = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let scenario = Scenario::load(text, &owned_pairs, &mut |_| Err(String::new())).unwrap();
-    run(
-        &scenario,
-        &RunOptions {
-            lists_tasks: true,
-            ..RunOptions::default()
-        },
-    )
+    run(&scenario, &RunOptions { lists_tasks: true, ..RunOptions::default() })
 }
 
 #[track_caller]
 fn assert_near(actual: f64, expected: f64, tolerance: f64) {
-    assert!(
-        (actual / expected - 1.0).abs() <= tolerance,
-        "{actual}, not {expected}"
-    );
+    assert!((actual / expected - 1.0).abs() <= tolerance, "{actual}, not {expected}");
 }
 
 /// Asserts that every assigned attempt is counted as either received or lost.
@@ -86,15 +72,8 @@ at_once = 2
 fn ten_minutes_of_work_take_two_workers_five_minutes() {
     let report = simulate(TWO_WORKERS, 1);
     assert!(report.is_complete);
-    assert_eq!(
-        (report.submitted, report.assigned, report.received),
-        (10, 10, 10)
-    );
-    assert!(
-        (300.0..301.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert_eq!((report.submitted, report.assigned, report.received), (10, 10, 10));
+    assert!((300.0..301.0).contains(&report.makespan_s), "{}", report.makespan_s);
     assert_eq!(report.execution_minutes.mean, 1.0);
     assert_eq!(report.execution_minutes.sd, 0.0);
     assert_eq!(report.workers, 2);
@@ -107,10 +86,7 @@ fn ten_minutes_of_work_take_two_workers_five_minutes() {
 
 #[test]
 fn t1_trace_is_determined_by_seed() {
-    let text = TWO_WORKERS.replace(
-        "run = \"1min\"",
-        "run = { exponential = { mean = \"1min\" } }",
-    );
+    let text = TWO_WORKERS.replace("run = \"1min\"", "run = { exponential = { mean = \"1min\" } }");
     let first = simulate(&text, 7);
     assert_eq!(first, simulate(&text, 7));
     assert_ne!(first.trace_hash, simulate(&text, 8).trace_hash);
@@ -167,27 +143,18 @@ workers = 2
 "#;
     let report = simulate(&text, 1);
     assert!(report.is_complete);
-    let marks: Vec<_> = report
-        .marks
-        .iter()
-        .map(|mark| (mark.at_s, mark.label.as_str()))
-        .collect();
+    let marks: Vec<_> = report.marks.iter().map(|mark| (mark.at_s, mark.label.as_str())).collect();
     assert_eq!(marks, [(60, "A"), (150, "B")]);
     assert_eq!(report.losses["removed"], 2);
     let peak_workers = report.timeline.iter().map(|point| point.workers[0]).max();
     assert_eq!(peak_workers, Some(4));
-    assert_eq!(
-        report.timeline.last().map(|point| point.workers[0]),
-        Some(2)
-    );
+    assert_eq!(report.timeline.last().map(|point| point.workers[0]), Some(2));
     assert_attempts_add_up(&report);
 }
 
 #[test]
 fn partitioned_site_keeps_working_without_losses() {
-    let text = files::SITES
-        .replace("run = \"30s\"", "run = \"20min\"")
-        .to_owned()
+    let text = files::SITES.replace("run = \"30s\"", "run = \"20min\"").to_owned()
         + "[[event]]\nat = \"15min\"\nlabel = \"X\"\ndo = \"cut\"\nsite = \"campus1\"\nlasts = \"4min\"\n";
     let report = simulate(&text, 3);
     assert!(report.is_complete);
@@ -248,16 +215,8 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
         let all = group(by, name);
         assert_eq!((all.received, all.failed, all.lost), (10, 2, 0), "{by}");
     }
-    assert!(
-        (179.0..182.0).contains(&report.done.p50_s),
-        "{:?}",
-        report.done
-    );
-    assert!(
-        (479.0..484.0).contains(&report.done.p99_s),
-        "{:?}",
-        report.done
-    );
+    assert!((179.0..182.0).contains(&report.done.p50_s), "{:?}", report.done);
+    assert!((479.0..484.0).contains(&report.done.p99_s), "{:?}", report.done);
 }
 
 #[test]
@@ -278,10 +237,7 @@ fn stragglers_are_judged_by_their_category() {
     // `fast_abort = N` aborts an attempt after N times its category's usual run time. Here that is
     // 2 times 60 s, and 3 times 180 s.
     let thresholds: Vec<_> = simulate(&text, 1).abort_lines.into_iter().collect();
-    assert_eq!(
-        thresholds,
-        [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]
-    );
+    assert_eq!(thresholds, [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]);
 }
 
 /// An on-demand pool has workers only while tasks are waiting or running. The report divides the
@@ -294,18 +250,11 @@ fn on_demand_pool_starts_workers_for_waiting_tasks() {
     let report = simulate(&text, 1);
     assert!(report.is_complete);
     let workers_at_minute = |minute: u64| {
-        let later = report
-            .timeline
-            .iter()
-            .find(|point| point.at_s >= minute * 60);
+        let later = report.timeline.iter().find(|point| point.at_s >= minute * 60);
         later.map(|point| point.workers[0])
     };
     assert_eq!(
-        [
-            workers_at_minute(2),
-            workers_at_minute(30),
-            workers_at_minute(61)
-        ],
+        [workers_at_minute(2), workers_at_minute(30), workers_at_minute(61)],
         [Some(2), Some(0), Some(1)]
     );
     let [time] = &report.pool_times[..] else {
@@ -322,10 +271,7 @@ fn on_demand_pool_starts_workers_for_waiting_tasks() {
 #[test]
 fn idle_pool_keeps_min_workers() {
     let pool_keys = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
-    let text = format!(
-        "span = \"2h\"{}",
-        TWO_WORKERS.replace("at_once = 2\n", pool_keys)
-    );
+    let text = format!("span = \"2h\"{}", TWO_WORKERS.replace("at_once = 2\n", pool_keys));
     let report = simulate(&text, 1);
     let last = report.timeline.last().map(|point| point.workers.clone());
     // Two workers were started, and one remains at the end.
@@ -414,10 +360,8 @@ cores = 8
     let single_task_points = report.timeline.iter();
     let single_task_points =
         single_task_points.filter(|point| point.at_s > 3_660 && point.running == 1);
-    let wide_start_s = single_task_points
-        .map(|point| point.at_s)
-        .next()
-        .expect("the wide task runs");
+    let wide_start_s =
+        single_task_points.map(|point| point.at_s).next().expect("the wide task runs");
     // The wide task is submitted after 61 minutes. The small tasks ahead of it start within another
     // hour, and run for at most 15 minutes.
     assert!(wide_start_s < 8_640, "{wide_start_s}");
@@ -466,21 +410,14 @@ at_once = 10
     // The 40 short tasks arrive at 3,600 s. No long task can have finished by 7,500 s.
     let early_results = report.timeline.iter().filter(|point| point.at_s < 7_500);
     let early_results = early_results.map(|point| point.received).max();
-    assert_eq!(
-        early_results,
-        Some(40),
-        "four rounds at the idle site take 40 min"
-    );
+    assert_eq!(early_results, Some(40), "four rounds at the idle site take 40 min");
 }
 
 /// Run times of microseconds make a worker prefetch many tasks. If longer tasks follow, the
 /// prefetched tasks are returned and redistributed.
 #[test]
 fn long_tasks_after_many_quick_ones_are_shared_out() {
-    for site in [
-        "",
-        "[[site]]\nname = \"s\"\nlink = { latency = \"100us\" }\n",
-    ] {
+    for site in ["", "[[site]]\nname = \"s\"\nlink = { latency = \"100us\" }\n"] {
         let mut text = format!(
             "about = \"Quick, then slow.\"\n[[master]]\nname = \"m\"\nlink = {{ latency = \"100us\" }}\n{site}"
         );
@@ -503,18 +440,13 @@ fn long_tasks_after_many_quick_ones_are_shared_out() {
 fn closing_hours_and_outages_evict_all_workers() {
     // The pool is open until 04:00 and again from 20:00. Each worker has three tasks of three
     // hours.
-    let text = TWO_WORKERS
-        .replace("tasks = 10", "tasks = 6")
-        .replace("run = \"1min\"", "run = \"3h\"")
-        + "hours = \"20:00-04:00\"\n";
+    let text =
+        TWO_WORKERS.replace("tasks = 10", "tasks = 6").replace("run = \"1min\"", "run = \"3h\"")
+            + "hours = \"20:00-04:00\"\n";
     let report = simulate(&text, 1);
     assert!(report.is_complete);
     // Two tasks finish at 03:00, two are evicted at 04:00, two finish at 23:00 and two at 02:00.
-    assert!(
-        (93_600.0..93_700.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((93_600.0..93_700.0).contains(&report.makespan_s), "{}", report.makespan_s);
     assert_eq!(report.losses["evicted"], 2);
 
     // Now the pool alternates between 150 s of work and a 600 s outage. In each such cycle, four
@@ -523,24 +455,15 @@ fn closing_hours_and_outages_evict_all_workers() {
     let report = simulate(&text, 1);
     assert!(report.is_complete);
     assert_eq!(report.losses["evicted"], 4);
-    assert!(
-        (1_559.0..1_565.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((1_559.0..1_565.0).contains(&report.makespan_s), "{}", report.makespan_s);
 }
 
 #[test]
 fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
     let run_with_hangs = |extra_keys: &str| {
-        let text = TWO_WORKERS.replace(
-            "tasks = 10",
-            &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"),
-        );
-        simulate(
-            &text.replace("machines = 2\nat_once = 2", "machines = 9\nat_once = 20"),
-            1,
-        )
+        let text =
+            TWO_WORKERS.replace("tasks = 10", &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"));
+        simulate(&text.replace("machines = 2\nat_once = 2", "machines = 9\nat_once = 20"), 1)
     };
     let report = run_with_hangs("fast_abort = 3");
     assert!(report.is_complete);

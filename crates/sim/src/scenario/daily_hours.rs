@@ -57,9 +57,7 @@ impl FromStr for DailyHours {
         let hours = hours.and_then(|(from, to)| Some((time(from)?, time(to)?)));
         match hours {
             Some((opens, closes)) if opens != closes => Ok(DailyHours { opens, closes }),
-            _ => Err(format!(
-                "must be hours of the day such as \"18:00-08:00\", not {text:?}"
-            )),
+            _ => Err(format!("must be hours of the day such as \"18:00-08:00\", not {text:?}")),
         }
     }
 }

@@ -156,24 +156,15 @@ mod tests {
     fn sample_moments_match_parameters() {
         for (dist, mean, sd) in cases() {
             let (drawn_mean, drawn_sd) = sample_mean_and_sd(&dist);
-            assert!(
-                (drawn_mean - mean).abs() <= 0.02 * mean,
-                "{dist:?}: mean {drawn_mean}"
-            );
-            assert!(
-                (drawn_sd - sd).abs() <= 0.02 * sd + 1e-3,
-                "{dist:?}: sd {drawn_sd}"
-            );
+            assert!((drawn_mean - mean).abs() <= 0.02 * mean, "{dist:?}: mean {drawn_mean}");
+            assert!((drawn_sd - sd).abs() <= 0.02 * sd + 1e-3, "{dist:?}: sd {drawn_sd}");
             assert!((dist.mean().as_secs_f64() - mean).abs() < 1e-6, "{dist:?}");
         }
     }
 
     #[test]
     fn draws_are_determined_by_seed() {
-        let dist = Dist::Gamma {
-            mean: Duration(Span::secs(100)),
-            sd: Duration(Span::secs(150)),
-        };
+        let dist = Dist::Gamma { mean: Duration(Span::secs(100)), sd: Duration(Span::secs(150)) };
         let draw = |seed| {
             let mut rng = Rng::new(seed);
             (0..50).map(|_| dist.draw(&mut rng)).collect::<Vec<_>>()
@@ -189,50 +180,23 @@ mod tests {
         let measured = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
         vec![
             (Dist::Fixed(mean), 600.0, 0.0),
-            (
-                Dist::Uniform {
-                    low: mean,
-                    high: long,
-                },
-                900.0,
-                600.0 / 12_f64.sqrt(),
-            ),
+            (Dist::Uniform { low: mean, high: long }, 900.0, 600.0 / 12_f64.sqrt()),
             (Dist::Exponential { mean }, 600.0, 600.0),
             // The factors are the ratios of standard deviation to mean for these shapes.
             (Dist::Weibull { mean, shape: 2.0 }, 600.0, 600.0 * 0.5227),
             (Dist::Weibull { mean, shape: 0.7 }, 600.0, 600.0 * 1.4624),
-            (
-                Dist::Gamma {
-                    mean: long,
-                    sd: mean,
-                },
-                1_200.0,
-                600.0,
-            ),
+            (Dist::Gamma { mean: long, sd: mean }, 1_200.0, 600.0),
             (Dist::Gamma { mean, sd: long }, 600.0, 1_200.0),
             (Dist::Gamma { mean, sd: zero }, 600.0, 0.0),
-            (
-                Dist::Lognormal {
-                    mean: long,
-                    sd: mean,
-                },
-                1_200.0,
-                600.0,
-            ),
+            (Dist::Lognormal { mean: long, sd: mean }, 1_200.0, 600.0),
             (Dist::Lognormal { mean, sd: zero }, 600.0, 0.0),
-            (
-                Dist::Measured(measured),
-                120.0,
-                60.0 * (2.0_f64 / 3.0).sqrt(),
-            ),
+            (Dist::Measured(measured), 120.0, 60.0 * (2.0_f64 / 3.0).sqrt()),
         ]
     }
 
     fn sample_mean_and_sd(dist: &Dist) -> (f64, f64) {
         let mut rng = Rng::new(1);
-        let draws: Vec<f64> = (0..100_000)
-            .map(|_| dist.draw(&mut rng).as_secs_f64())
-            .collect();
+        let draws: Vec<f64> = (0..100_000).map(|_| dist.draw(&mut rng).as_secs_f64()).collect();
         let count = draws.len() as f64;
         let mean = draws.iter().sum::<f64>() / count;
         let variance = draws.iter().map(|x| (x - mean) * (x - mean)).sum::<f64>() / count;

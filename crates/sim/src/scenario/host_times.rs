@@ -23,9 +23,7 @@ impl HostTimes {
         let mut rows = (1..).zip(reader.records().flatten());
         let (_, header) = rows.next().ok_or(InvalidJobs::Empty)?;
         let column = |wanted: &'static str, example: &'static str| {
-            let found = header
-                .iter()
-                .position(|name| name.eq_ignore_ascii_case(example));
+            let found = header.iter().position(|name| name.eq_ignore_ascii_case(example));
             found.ok_or(InvalidJobs::NoColumn { wanted, example })
         };
         let host = column("the names of hosts", "host")?;
@@ -53,9 +51,7 @@ impl HostTimes {
         let hosts = hosts.into_values().map(|mut times| {
             times.sort_unstable();
             let times = times.into_iter();
-            times
-                .map(|(from, to)| (from - offset, to - offset))
-                .collect()
+            times.map(|(from, to)| (from - offset, to - offset)).collect()
         });
         Ok(HostTimes(hosts.collect()))
     }
@@ -77,15 +73,8 @@ mod tests {
         let times = HostTimes::read(text).expect("the table is valid");
         let hosts: Vec<_> = times.hosts().collect();
         let secs = |from, to| (Span::secs(from), Span::secs(to));
-        assert_eq!(
-            hosts,
-            [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]
-        );
-        let error_for = |text| {
-            HostTimes::read(text)
-                .expect_err("the table is invalid")
-                .to_string()
-        };
+        assert_eq!(hosts, [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]);
+        let error_for = |text| HostTimes::read(text).expect_err("the table is invalid").to_string();
         assert!(error_for("host,from\na,1\n").contains("a heading such as to"));
         assert!(error_for("host,from,to\na,1,late\n").starts_with("has \"late\" in row 2"));
     }

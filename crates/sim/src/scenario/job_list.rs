@@ -214,10 +214,7 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
     let offset = time_origin(earliest_submit.ok_or(InvalidJobs::Empty)?);
     graph::link(&mut parsed.jobs)?;
     check_submitters(&parsed.jobs)?;
-    let counts = parsed
-        .rows_by_reason
-        .iter()
-        .map(|(reason, count)| format!("{reason}: {count}"));
+    let counts = parsed.rows_by_reason.iter().map(|(reason, count)| format!("{reason}: {count}"));
     let mut list = JobList {
         description: parsed
             .column_notes
@@ -227,15 +224,10 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
             .collect(),
         ..JobList::default()
     };
-    list.fill(
-        parsed
-            .jobs
-            .into_iter()
-            .map(|ParsedJob { kind, mut job, .. }| {
-                job.at = job.at - offset;
-                (kind, job)
-            }),
-    );
+    list.fill(parsed.jobs.into_iter().map(|ParsedJob { kind, mut job, .. }| {
+        job.at = job.at - offset;
+        (kind, job)
+    }));
     Ok(list)
 }
 

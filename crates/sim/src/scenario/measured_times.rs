@@ -60,9 +60,7 @@ impl MeasuredTimes {
             Some(column) => first
                 .iter()
                 .position(|heading| heading.eq_ignore_ascii_case(column))
-                .ok_or_else(|| InvalidTimes::NoColumn {
-                    column: column.to_owned(),
-                })?,
+                .ok_or_else(|| InvalidTimes::NoColumn { column: column.to_owned() })?,
             None if first.len() > 1 => return Err(InvalidTimes::AmbiguousColumn),
             None => 0,
         };
@@ -73,19 +71,13 @@ impl MeasuredTimes {
         }
         let values = rows
             .map(|(row, cells)| {
-                let found = cells
-                    .get(column_index)
-                    .ok_or(InvalidTimes::ShortRow { row })?;
-                parse_seconds(found).ok_or_else(|| InvalidTimes::InvalidRow {
-                    row,
-                    found: found.to_owned(),
-                })
+                let found = cells.get(column_index).ok_or(InvalidTimes::ShortRow { row })?;
+                parse_seconds(found)
+                    .ok_or_else(|| InvalidTimes::InvalidRow { row, found: found.to_owned() })
             })
             .collect::<Result<Arc<[Span]>, InvalidTimes>>()?;
         let sum: u128 = values.iter().map(|value| u128::from(value.0)).sum();
-        let mean = sum
-            .checked_div(values.len() as u128)
-            .ok_or(InvalidTimes::Empty)?;
+        let mean = sum.checked_div(values.len() as u128).ok_or(InvalidTimes::Empty)?;
         Ok(Self {
             values,
             // The cast cannot truncate, because the mean is at most the largest value.
@@ -105,9 +97,7 @@ impl MeasuredTimes {
 
 fn parse_seconds(text: &str) -> Option<Span> {
     let seconds: f64 = text.parse().ok()?;
-    (0.0..=SECONDS_MAX)
-        .contains(&seconds)
-        .then(|| Span((seconds * 1e6).round() as u64))
+    (0.0..=SECONDS_MAX).contains(&seconds).then(|| Span((seconds * 1e6).round() as u64))
 }
 
 /// The longest accepted duration: a century.
@@ -119,17 +109,9 @@ mod tests {
 
     #[test]
     fn one_column_needs_no_heading_and_may_have_one() {
-        for text in [
-            "1\n2.5\n",
-            "# measured in May\nseconds\n1\n\n2.5",
-            "1\r\n2.5\r\n",
-        ] {
+        for text in ["1\n2.5\n", "# measured in May\nseconds\n1\n\n2.5", "1\r\n2.5\r\n"] {
             let trace = MeasuredTimes::read(text, None).unwrap();
-            assert_eq!(
-                trace.values(),
-                [Span::secs(1), Span::millis(2_500)],
-                "{text:?}"
-            );
+            assert_eq!(trace.values(), [Span::secs(1), Span::millis(2_500)], "{text:?}");
             assert_eq!(trace.mean(), Span::millis(1_750));
         }
     }
@@ -150,23 +132,14 @@ mod tests {
             error_for("1\n-2\n", None),
             "has \"-2\" in row 2 where a number of seconds from 0 to a century should be"
         );
-        assert_eq!(
-            error_for("a,b\n1,2\n3\n", Some("b")),
-            "ends in row 3 before the column"
-        );
+        assert_eq!(error_for("a,b\n1,2\n3\n", Some("b")), "ends in row 3 before the column");
         assert_eq!(
             error_for("a,b\n1,2\n", None),
             "has several columns, so say which one as { trace = { file = .., column = .. } }"
         );
-        assert_eq!(
-            error_for("a,b\n1,2\n", Some("c")),
-            "has no column `c` in its first row"
-        );
+        assert_eq!(error_for("a,b\n1,2\n", Some("c")), "has no column `c` in its first row");
         for nonsense in ["nan", "inf", "1e99", "?"] {
-            assert!(
-                MeasuredTimes::read(&format!("1\n{nonsense}\n"), None).is_err(),
-                "{nonsense}"
-            );
+            assert!(MeasuredTimes::read(&format!("1\n{nonsense}\n"), None).is_err(), "{nonsense}");
         }
     }
 }

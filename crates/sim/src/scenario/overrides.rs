@@ -35,10 +35,8 @@ impl<'d> ParsedOverride<'d> {
         Self {
             key: key.trim(),
             text: format!("{key}={value}"),
-            value: DeValue::parse(value.trim()).map_or_else(
-                |_| DeValue::String(value.trim().into()),
-                |value| value.into_inner(),
-            ),
+            value: DeValue::parse(value.trim())
+                .map_or_else(|_| DeValue::String(value.trim().into()), |value| value.into_inner()),
         }
     }
 }
@@ -49,11 +47,7 @@ impl<'d> OverrideSet<'d> {
 
     /// Creates a set of unused overrides.
     pub fn new(all: &'d [ParsedOverride<'d>]) -> Self {
-        Self {
-            all,
-            used: vec![false; all.len()],
-            settable: BTreeSet::new(),
-        }
+        Self { all, used: vec![false; all.len()], settable: BTreeSet::new() }
     }
 
     /// Looks up the override for a key, and returns its text and value. `path` is the key's full
@@ -66,9 +60,7 @@ impl<'d> OverrideSet<'d> {
         for (candidate, used) in self.all.iter().zip(&mut self.used) {
             // A dotted key such as `link.latency` matches every path that ends with it.
             let is_suffix = candidate.key.contains('.')
-                && path
-                    .strip_suffix(candidate.key)
-                    .is_some_and(|prefix| prefix.ends_with('.'));
+                && path.strip_suffix(candidate.key).is_some_and(|prefix| prefix.ends_with('.'));
             if candidate.key == path || is_suffix || Some(candidate.key) == bare {
                 *used = true;
                 last = Some((candidate.text.as_str(), &candidate.value));
@@ -93,10 +85,8 @@ impl<'d> OverrideSet<'d> {
         };
         let is_path = unmatched.key.contains('.');
         let candidates = self.settable.iter().map(String::as_str);
-        let suggestions = nearest_words(
-            unmatched.key,
-            candidates.filter(|key| key.contains('.') == is_path),
-        );
+        let suggestions =
+            nearest_words(unmatched.key, candidates.filter(|key| key.contains('.') == is_path));
         Err(SourceLocation::Override(&unmatched.text).error(format!(
             "the scenario has no key `{}` to set; the nearest are {suggestions}",
             unmatched.key
@@ -115,9 +105,8 @@ pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
     for spec in specs {
         let spec_error =
             |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
-        let (key, values) = spec
-            .split_once('=')
-            .ok_or_else(|| spec_error("must be written as key=value"))?;
+        let (key, values) =
+            spec.split_once('=').ok_or_else(|| spec_error("must be written as key=value"))?;
         let (key, values) = (key.trim(), split_values(values));
         if key.is_empty() || values.iter().any(String::is_empty) {
             return Err(spec_error("lacks a key or a value"));
@@ -152,11 +141,7 @@ fn split_values(values: &str) -> Vec<String> {
         }
         match (character, quote, depth) {
             (',', None, 0) => parts.push(String::new()),
-            _ => parts
-                .iter_mut()
-                .last()
-                .into_iter()
-                .for_each(|value| value.push(character)),
+            _ => parts.iter_mut().last().into_iter().for_each(|value| value.push(character)),
         }
     }
     for value in &mut parts {

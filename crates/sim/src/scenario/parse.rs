@@ -49,18 +49,11 @@ impl SourceLocation<'_> {
     /// Makes an error at this location.
     pub fn error(self, message: String) -> InvalidScenario {
         match self {
-            SourceLocation::Whole => InvalidScenario {
-                line: None,
-                message,
-            },
-            SourceLocation::Line(line) => InvalidScenario {
-                line: Some(line),
-                message,
-            },
-            SourceLocation::Override(text) => InvalidScenario {
-                line: None,
-                message: format!("in {text}: {message}"),
-            },
+            SourceLocation::Whole => InvalidScenario { line: None, message },
+            SourceLocation::Line(line) => InvalidScenario { line: Some(line), message },
+            SourceLocation::Override(text) => {
+                InvalidScenario { line: None, message: format!("in {text}: {message}") }
+            }
         }
     }
 }
@@ -161,21 +154,17 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let pools = keys.each("pool", "name", pool)?;
     let mut notes = BTreeSet::new();
     let mut work = Vec::new();
-    for (table, (spec, work_notes)) in keys
-        .each("work", "category", |keys| work_keys::read(keys, &pools))?
-        .into_iter()
-        .enumerate()
+    for (table, (spec, work_notes)) in
+        keys.each("work", "category", |keys| work_keys::read(keys, &pools))?.into_iter().enumerate()
     {
         work.push(WorkSpec { table, ..spec });
         notes.extend(work_notes);
     }
     let events = keys.each("event", "label", event)?;
     keys.reject_unknown_keys()?;
-    for (list, is_empty) in [
-        ("master", masters.is_empty()),
-        ("pool", pools.is_empty()),
-        ("work", work.is_empty()),
-    ] {
+    for (list, is_empty) in
+        [("master", masters.is_empty()), ("pool", pools.is_empty()), ("work", work.is_empty())]
+    {
         if is_empty {
             return Err(keys.missing_table_error(list));
         }
@@ -203,9 +192,7 @@ fn master(mut keys: TableReader<'_, '_>) -> Result<MasterSpec, InvalidScenario> 
         count: keys.count("count", 1..=MASTERS_MAX)?.unwrap_or(1),
         link: link(keys.table("link")?, LinkSpec::default())?,
         latency_min: keys.table("link")?.duration("latency")?.unwrap_or_default(),
-        processor_speed: keys
-            .number("processor_speed", SPEED_MIN..=SPEED_MAX)?
-            .unwrap_or(1.0),
+        processor_speed: keys.number("processor_speed", SPEED_MIN..=SPEED_MAX)?.unwrap_or(1.0),
         weight: keys.number("weight", 0.001..=WEIGHT_MAX)?,
         task_cost: keys.duration("task_cost")?.unwrap_or_default(),
     };
@@ -221,9 +208,7 @@ fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
         shares_link: keys.boolean("shares_link")?.unwrap_or(false),
         reserve_hours: keys.number("reserve_hours", 0.0..=24.0)?.unwrap_or(0.0),
         lan: link(keys.table("lan")?, LinkSpec::lan())?,
-        processor_speed: keys
-            .number("processor_speed", SPEED_MIN..=SPEED_MAX)?
-            .unwrap_or(1.0),
+        processor_speed: keys.number("processor_speed", SPEED_MIN..=SPEED_MAX)?.unwrap_or(1.0),
         cache: keys.bytes("cache")?.unwrap_or(SiteSpec::CACHE),
         task_cost: keys.duration("task_cost")?.unwrap_or_default(),
     };
@@ -234,9 +219,7 @@ fn link(mut keys: TableReader<'_, '_>, defaults: LinkSpec) -> Result<LinkSpec, I
     let spec = LinkSpec {
         latency: keys.duration("latency")?.unwrap_or(defaults.latency),
         bandwidth: keys.rate("bandwidth")?.unwrap_or(defaults.bandwidth),
-        loss: keys
-            .number("loss", 0.0..=LOSS_MAX)?
-            .unwrap_or(defaults.loss),
+        loss: keys.number("loss", 0.0..=LOSS_MAX)?.unwrap_or(defaults.loss),
     };
     keys.finish().map(|()| spec)
 }
@@ -253,9 +236,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
     };
     let spec = PoolSpec {
         name: keys.require("name", TableReader::name)?,
-        kind: keys
-            .one_of("kind", &PoolKind::ALL)?
-            .unwrap_or(PoolKind::Condor),
+        kind: keys.one_of("kind", &PoolKind::ALL)?.unwrap_or(PoolKind::Condor),
         site: keys.reference(
             "site",
             total_workers.map_or(ReferenceKind::Sites, |_| ReferenceKind::SitesOrNone),
@@ -267,14 +248,8 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         },
         machines,
         total_workers,
-        unavailable_share: keys
-            .number("unused", 0.0..=UNAVAILABLE_SHARE_MAX)?
-            .unwrap_or(0.0),
-        speed: if keys.has("speed") {
-            Some(speed(keys.table("speed")?)?)
-        } else {
-            None
-        },
+        unavailable_share: keys.number("unused", 0.0..=UNAVAILABLE_SHARE_MAX)?.unwrap_or(0.0),
+        speed: if keys.has("speed") { Some(speed(keys.table("speed")?)?) } else { None },
         cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
         gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
         memory: keys.bytes("memory")?.unwrap_or(PoolSpec::MEMORY),
@@ -287,11 +262,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         walltime: keys.nonzero_duration("walltime")?,
         eviction_notice: keys.duration("notice")?,
         hours: keys.daily_hours("hours")?,
-        outages: if keys.has("outages") {
-            Some(outages(keys.table("outages")?)?)
-        } else {
-            None
-        },
+        outages: if keys.has("outages") { Some(outages(keys.table("outages")?)?) } else { None },
         hosts,
         restart_period: keys.dist("stays")?,
         on_demand: on_demand_options(&mut keys)?,
@@ -323,9 +294,7 @@ fn on_demand_options(
         sizes_jobs: keys.boolean("size_jobs")?.unwrap_or(false),
         min_workers: keys.count("min_workers", 0..=max_workers)?.unwrap_or(0),
         backlog: keys.count("backlog", 1..=WORKERS_MAX)?.unwrap_or(2),
-        queue_time: keys
-            .nonzero_duration("max_queue_time")?
-            .unwrap_or(hours(24)),
+        queue_time: keys.nonzero_duration("max_queue_time")?.unwrap_or(hours(24)),
         idle: keys
             .nonzero_duration("idle_timeout")?
             .unwrap_or(Duration(muster_proto::Span::secs(300))),
@@ -359,15 +328,12 @@ fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
             }
         }
         ActionKind::Cut => EventAction::Cut {
-            site: keys.require("site", |keys, key| {
-                keys.reference(key, ReferenceKind::OneSite)
-            })?,
+            site: keys.require("site", |keys, key| keys.reference(key, ReferenceKind::OneSite))?,
             duration: keys.require("lasts", TableReader::nonzero_duration)?,
         },
         ActionKind::Crash | ActionKind::Suspend => {
-            let name = keys.require("name", |keys, key| {
-                keys.reference(key, ReferenceKind::OneProcess)
-            })?;
+            let name =
+                keys.require("name", |keys, key| keys.reference(key, ReferenceKind::OneProcess))?;
             let duration = keys.require("lasts", TableReader::nonzero_duration)?;
             if matches!(action_kind, ActionKind::Crash) {
                 EventAction::Crash { name, duration }

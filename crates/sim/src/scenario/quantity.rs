@@ -59,10 +59,7 @@ impl FromStr for Duration {
         if micros <= TIME_MICROS_MAX {
             Ok(Self(Span(micros.round() as u64)))
         } else {
-            Err(InvalidQuantity::TooGreat {
-                most: "a century, 36500d",
-                found: text.to_owned(),
-            })
+            Err(InvalidQuantity::TooGreat { most: "a century, 36500d", found: text.to_owned() })
         }
     }
 }
@@ -78,10 +75,7 @@ impl FromStr for Bytes {
         if bytes <= SIZE_BYTES_MAX {
             Ok(Self(bytes.round() as u64))
         } else {
-            Err(InvalidQuantity::TooGreat {
-                most: "1024PiB",
-                found: text.to_owned(),
-            })
+            Err(InvalidQuantity::TooGreat { most: "1024PiB", found: text.to_owned() })
         }
     }
 }
@@ -93,14 +87,10 @@ impl FromStr for Rate {
         let rate = parse_amount(text, quantity::parse_rate, Self::EXAMPLE, &RATE_UNITS)?;
         let found = || text.to_owned();
         match rate {
-            rate if rate < 1.0 => Err(InvalidQuantity::TooSmall {
-                least: "1B/s",
-                found: found(),
-            }),
-            rate if rate > SIZE_BYTES_MAX => Err(InvalidQuantity::TooGreat {
-                most: "1024PiB/s",
-                found: found(),
-            }),
+            rate if rate < 1.0 => Err(InvalidQuantity::TooSmall { least: "1B/s", found: found() }),
+            rate if rate > SIZE_BYTES_MAX => {
+                Err(InvalidQuantity::TooGreat { most: "1024PiB/s", found: found() })
+            }
             rate => Ok(Self(rate.round() as u64)),
         }
     }
@@ -137,26 +127,17 @@ fn parse_amount(
         Some(_) | None => {}
     }
     parse(text).map_err(|error| match error {
-        QuantityError::NoNumber => InvalidQuantity::NoNumber {
-            wanted: example,
-            found,
-        },
-        QuantityError::NoUnit { .. } => InvalidQuantity::NoUnit {
-            found,
-            units: units(),
-        },
-        QuantityError::UnknownUnit { unit } => InvalidQuantity::Unit {
-            found,
-            unit,
-            units: units(),
-        },
+        QuantityError::NoNumber => InvalidQuantity::NoNumber { wanted: example, found },
+        QuantityError::NoUnit { .. } => InvalidQuantity::NoUnit { found, units: units() },
+        QuantityError::UnknownUnit { unit } => {
+            InvalidQuantity::Unit { found, unit, units: units() }
+        }
     })
 }
 
 const TIME_UNITS: [&str; 7] = ["us", "ms", "s", "min", "h", "d", "w"];
-const SIZE_UNITS: [&str; 11] = [
-    "B", "kB", "KiB", "MB", "MiB", "GB", "GiB", "TB", "TiB", "PB", "PiB",
-];
+const SIZE_UNITS: [&str; 11] =
+    ["B", "kB", "KiB", "MB", "MiB", "GB", "GiB", "TB", "TiB", "PB", "PiB"];
 const RATE_UNITS: [&str; 12] = [
     "bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s", "B/s", "kB/s", "KiB/s", "MB/s", "MiB/s",
     "GB/s", "GiB/s",

@@ -2,27 +2,12 @@
 
 /// The name and TOML of each built-in scenario. The first is the default.
 pub const SHIPPED: [(&str, &str); 7] = [
-    (
-        "folding-at-work",
-        include_str!("../../scenarios/folding-at-work.toml"),
-    ),
-    (
-        "folding-wide",
-        include_str!("../../scenarios/folding-wide.toml"),
-    ),
-    (
-        "replica-exchange",
-        include_str!("../../scenarios/replica-exchange.toml"),
-    ),
-    (
-        "flat-vs-hierarchy",
-        include_str!("../../scenarios/flat-vs-hierarchy.toml"),
-    ),
+    ("folding-at-work", include_str!("../../scenarios/folding-at-work.toml")),
+    ("folding-wide", include_str!("../../scenarios/folding-wide.toml")),
+    ("replica-exchange", include_str!("../../scenarios/replica-exchange.toml")),
+    ("flat-vs-hierarchy", include_str!("../../scenarios/flat-vs-hierarchy.toml")),
     ("campuses", include_str!("../../scenarios/campuses.toml")),
-    (
-        "cluster-pools",
-        include_str!("../../scenarios/cluster-pools.toml"),
-    ),
+    ("cluster-pools", include_str!("../../scenarios/cluster-pools.toml")),
     ("million", include_str!("../../scenarios/million.toml")),
 ];
 

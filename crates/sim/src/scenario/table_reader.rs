@@ -83,10 +83,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     pub fn text(&mut self, key: &'static str) -> Result<Option<String>, InvalidScenario> {
         self.get(key, |value| match value.as_str() {
             Some(text) => Ok(text.to_owned()),
-            None => Err(format!(
-                "must be a quoted string, not {}",
-                describe_value(value)
-            )),
+            None => Err(format!("must be a quoted string, not {}", describe_value(value))),
         })
     }
 
@@ -112,10 +109,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             return Ok(None);
         };
         let Some(name) = found.value.as_str() else {
-            let problem = format!(
-                "must be a name in quotes, not {}",
-                describe_value(found.value)
-            );
+            let problem = format!("must be a name in quotes, not {}", describe_value(found.value));
             return Err(self.error(found.location, key, &problem));
         };
         self.context.references.push(Reference {
@@ -133,15 +127,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
         bounds: RangeInclusive<i64>,
     ) -> Result<Option<i64>, InvalidScenario> {
         self.get(key, |value| {
-            parse_integer(value)
-                .filter(|n| bounds.contains(n))
-                .ok_or_else(|| {
-                    let (min, max) = (bounds.start(), bounds.end());
-                    format!(
-                        "must be a whole number from {min} to {max}, not {}",
-                        describe_value(value)
-                    )
-                })
+            parse_integer(value).filter(|n| bounds.contains(n)).ok_or_else(|| {
+                let (min, max) = (bounds.start(), bounds.end());
+                format!("must be a whole number from {min} to {max}, not {}", describe_value(value))
+            })
         })
     }
 
@@ -161,15 +150,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
         bounds: RangeInclusive<f64>,
     ) -> Result<Option<f64>, InvalidScenario> {
         self.get(key, |value| {
-            parse_number(value)
-                .filter(|n| bounds.contains(n))
-                .ok_or_else(|| {
-                    let (min, max) = (bounds.start(), bounds.end());
-                    format!(
-                        "must be a number from {min} to {max}, not {}",
-                        describe_value(value)
-                    )
-                })
+            parse_number(value).filter(|n| bounds.contains(n)).ok_or_else(|| {
+                let (min, max) = (bounds.start(), bounds.end());
+                format!("must be a number from {min} to {max}, not {}", describe_value(value))
+            })
         })
     }
 
@@ -182,14 +166,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
         &mut self,
         key: &'static str,
     ) -> Result<Option<Duration>, InvalidScenario> {
-        self.get(key, |value| {
-            match parse_quantity(value, Duration::EXAMPLE)? {
-                zero if zero == Duration::default() => Err(format!(
-                    "must be longer than 0, and is {}",
-                    describe_value(value)
-                )),
-                duration => Ok(duration),
+        self.get(key, |value| match parse_quantity(value, Duration::EXAMPLE)? {
+            zero if zero == Duration::default() => {
+                Err(format!("must be longer than 0, and is {}", describe_value(value)))
             }
+            duration => Ok(duration),
         })
     }
 
@@ -242,16 +223,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
         choices: &[(T, &'static str)],
     ) -> Result<Option<T>, InvalidScenario> {
         self.get(key, |value| {
-            let chosen = choices
-                .iter()
-                .find(|(_, name)| value.as_str() == Some(name));
+            let chosen = choices.iter().find(|(_, name)| value.as_str() == Some(name));
             chosen.map(|(choice, _)| *choice).ok_or_else(|| {
                 let names: Vec<&str> = choices.iter().map(|(_, name)| *name).collect();
-                format!(
-                    "must be one of {}, not {}",
-                    names.join(", "),
-                    describe_value(value)
-                )
+                format!("must be one of {}, not {}", names.join(", "), describe_value(value))
             })
         })
     }
@@ -284,9 +259,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         key: &'static str,
     ) -> Result<Option<Vec<(String, Duration)>>, InvalidScenario> {
         self.get(key, |value| {
-            let table = value
-                .as_table()
-                .ok_or("must be a table such as { align = \"5min\" }")?;
+            let table = value.as_table().ok_or("must be a table such as { align = \"5min\" }")?;
             let entries = table.iter().map(|(name, duration)| {
                 Ok((
                     name.get_ref().to_string(),
@@ -495,33 +468,22 @@ impl<'r, 'd> TableReader<'r, 'd> {
         // `[claims]` holds published results to compare with. An override without a path, such as
         // `workers=10`, must not change them.
         let bare = (forms == OverrideForms::Bare && self.path != "claims").then_some(key);
-        match self
-            .context
-            .overrides
-            .find(&join_path(&self.path, key), bare)
-        {
-            Some((text, value)) => Some(FoundValue {
-                value,
-                location: SourceLocation::Override(text),
-            })
-            .filter(|found| found.value.as_str() != Some(OverrideSet::REMOVE)),
-            None => self
-                .find_in_file(key)
-                .map(|(location, value)| FoundValue { value, location }),
+        match self.context.overrides.find(&join_path(&self.path, key), bare) {
+            Some((text, value)) => {
+                Some(FoundValue { value, location: SourceLocation::Override(text) })
+                    .filter(|found| found.value.as_str() != Some(OverrideSet::REMOVE))
+            }
+            None => self.find_in_file(key).map(|(location, value)| FoundValue { value, location }),
         }
     }
 
     fn location_of(&mut self, key: &'static str) -> SourceLocation<'d> {
-        self.find_value(key, self.override_forms)
-            .map_or(self.location, |found| found.location)
+        self.find_value(key, self.override_forms).map_or(self.location, |found| found.location)
     }
 
     fn find_in_file(&self, key: &str) -> Option<(SourceLocation<'d>, &'d DeValue<'d>)> {
         let value = self.table?.get(key)?;
-        Some((
-            self.context.locate(self.location, value.span()),
-            value.get_ref(),
-        ))
+        Some((self.context.locate(self.location, value.span()), value.get_ref()))
     }
 
     fn unknown_keys(&self) -> impl Iterator<Item = &'d Spanned<DeString<'d>>> {
@@ -533,9 +495,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Returns the error for a missing or misspelled `key`.
     fn missing_key_error(&self, key: &'static str, problem: &str) -> InvalidScenario {
-        let typo = self
-            .unknown_keys()
-            .find(|found| is_likely_typo(found.get_ref(), key));
+        let typo = self.unknown_keys().find(|found| is_likely_typo(found.get_ref(), key));
         match typo {
             Some(typo) => self.unknown_key_error(typo),
             None => self.table_error(problem),
@@ -544,13 +504,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     fn unknown_key_error(&self, key: &Spanned<DeString<'_>>) -> InvalidScenario {
         let suggestion = suggest(key.get_ref(), self.requested_keys.iter().copied());
-        self.context
-            .locate(self.location, key.span())
-            .error(format!(
-                "{} has no key `{}`; {suggestion}",
-                self.title,
-                key.get_ref()
-            ))
+        self.context.locate(self.location, key.span()).error(format!(
+            "{} has no key `{}`; {suggestion}",
+            self.title,
+            key.get_ref()
+        ))
     }
 
     fn error(&self, location: SourceLocation<'_>, key: &str, problem: &str) -> InvalidScenario {
@@ -581,10 +539,9 @@ where
 
 fn parse_bytes(value: &DeValue<'_>) -> Result<Bytes, String> {
     match parse_integer(value) {
-        Some(plain) => plain
-            .to_string()
-            .parse()
-            .map_err(|cause: super::InvalidQuantity| cause.to_string()),
+        Some(plain) => {
+            plain.to_string().parse().map_err(|cause: super::InvalidQuantity| cause.to_string())
+        }
         None => parse_quantity(value, Bytes::EXAMPLE),
     }
 }
@@ -595,9 +552,7 @@ fn parse_integer(value: &DeValue<'_>) -> Option<i64> {
 }
 
 fn parse_number(value: &DeValue<'_>) -> Option<f64> {
-    let float = value
-        .as_float()
-        .and_then(|float| float.as_str().parse().ok());
+    let float = value.as_float().and_then(|float| float.as_str().parse().ok());
     float.or_else(|| parse_integer(value).map(|whole| whole as f64))
 }
 
@@ -615,14 +570,8 @@ fn describe_value(value: &DeValue<'_>) -> String {
 }
 
 /// The names of the supported distributions.
-const DISTRIBUTIONS: [&str; 6] = [
-    "uniform",
-    "exponential",
-    "weibull",
-    "gamma",
-    "lognormal",
-    "trace",
-];
+const DISTRIBUTIONS: [&str; 6] =
+    ["uniform", "exponential", "weibull", "gamma", "lognormal", "trace"];
 /// Minimum mean interval between repeated events, so that simulated time advances. Real intervals
 /// are longer.
 const MEAN_MIN: Span = Span::millis(1);

@@ -27,17 +27,8 @@ fn a_scenario_is_read_with_its_defaults() {
     assert_eq!(site.lan.bandwidth, Rate(1_250_000_000));
     let pool = &scenario.pools[0];
     assert_eq!(pool.kind, PoolKind::Condor);
-    assert_eq!(
-        (
-            pool.cores,
-            pool.initial_workers,
-            pool.request_interval.as_ref()
-        ),
-        (1, 5, None)
-    );
-    let exponential = Dist::Exponential {
-        mean: Duration(Span::secs(3_600)),
-    };
+    assert_eq!((pool.cores, pool.initial_workers, pool.request_interval.as_ref()), (1, 5, None));
+    let exponential = Dist::Exponential { mean: Duration(Span::secs(3_600)) };
     assert_eq!(pool.eviction, Some(exponential));
     let work = &scenario.work[0];
     assert_eq!(work.run_time, Dist::Fixed(Duration(Span::secs(300))));
@@ -54,10 +45,7 @@ fn all_built_in_scenarios_and_variants_parse() {
     for (name, text) in SHIPPED {
         assert_eq!(shipped(name), Some(text));
         let scenario = Scenario::parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert!(
-            !scenario.about.is_empty() && text.starts_with('#'),
-            "{name}"
-        );
+        assert!(!scenario.about.is_empty() && text.starts_with('#'), "{name}");
         for (variant, overrides) in Scenario::variants(text).unwrap() {
             let varied = Scenario::load(text, &overrides, &mut no_files);
             varied.unwrap_or_else(|error| panic!("{name}, {variant}: {error}"));
@@ -71,16 +59,7 @@ fn flat_vs_hierarchy_variants_have_equal_worker_counts() {
     let text = shipped("flat-vs-hierarchy").unwrap();
     let variants = Scenario::variants(text).unwrap();
     let names: Vec<&str> = variants.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(
-        names,
-        [
-            "flat",
-            "foremen-2",
-            "foremen-8",
-            "foremen-64",
-            "three-levels"
-        ]
-    );
+    assert_eq!(names, ["flat", "foremen-2", "foremen-8", "foremen-64", "three-levels"]);
     for (name, overrides) in &variants {
         let scenario = Scenario::load(text, overrides, &mut no_files).unwrap();
         assert_eq!(count_workers(&scenario), 512, "{name}");
@@ -98,10 +77,7 @@ fn million_variants_have_ten_tasks_per_worker() {
         // Each variant is named after its number of workers.
         assert_eq!(count_workers(&scenario).to_string(), name);
         let masters = u64::from(scenario.masters[0].count);
-        assert_eq!(
-            masters * scenario.work[0].tasks,
-            10 * count_workers(&scenario)
-        );
+        assert_eq!(masters * scenario.work[0].tasks, 10 * count_workers(&scenario));
     }
 }
 
@@ -112,10 +88,7 @@ fn dotted_override_sets_one_table_and_bare_override_sets_all() {
     };
     let scenario = load(&[
         ("span", "2d"),
-        (
-            "work.md.run",
-            "{ uniform = { low = \"1s\", high = \"3s\" } }",
-        ),
+        ("work.md.run", "{ uniform = { low = \"1s\", high = \"3s\" } }"),
         ("site.campus.link.latency", "7ms"),
         ("pool.condor.eviction.exponential.mean", "5h"),
         ("pool.condor.speed.mean", "2"),
@@ -132,10 +105,7 @@ fn dotted_override_sets_one_table_and_bare_override_sets_all() {
     assert_eq!((speed.mean, speed.sd), (2.0, 0.0));
     assert_eq!(scenario.work[0].fast_abort, Some(1.5));
 
-    let scenario = load(&[
-        ("bandwidth", "1MB/s"),
-        ("site.campus.lan.bandwidth", "2MB/s"),
-    ]);
+    let scenario = load(&[("bandwidth", "1MB/s"), ("site.campus.lan.bandwidth", "2MB/s")]);
     assert_eq!(scenario.masters[0].link.bandwidth, Rate(1_000_000));
     assert_eq!(scenario.sites[0].link.bandwidth, Rate(1_000_000));
     assert_eq!(scenario.sites[0].lan.bandwidth, Rate(2_000_000));
@@ -146,11 +116,7 @@ fn later_override_wins_and_none_removes_a_key() {
     let load = |overrides: &[(&str, &str)]| {
         Scenario::load(SMALL, &to_overrides(overrides), &mut no_files).unwrap()
     };
-    let scenario = load(&[
-        ("machines", "7"),
-        ("pool.condor.machines", "8"),
-        ("machines", "9"),
-    ]);
+    let scenario = load(&[("machines", "7"), ("pool.condor.machines", "8"), ("machines", "9")]);
     assert_eq!(scenario.pools[0].machines, 9);
     let scenario = load(&[("span", "none"), ("eviction", "none"), ("cores", "none")]);
     // `cores` falls back to its default of 1.
@@ -161,12 +127,10 @@ fn later_override_wins_and_none_removes_a_key() {
 #[test]
 fn a_trace_that_two_settings_use_is_read_once() {
     let mut reads = 0;
-    let text = SMALL
-        .replace("run = \"5min\"", "run = { trace = \"times.csv\" }")
-        .replace(
-            "{ exponential = { mean = \"1h\" } }",
-            "{ trace = { file = \"times.csv\", column = \"60\" } }",
-        );
+    let text = SMALL.replace("run = \"5min\"", "run = { trace = \"times.csv\" }").replace(
+        "{ exponential = { mean = \"1h\" } }",
+        "{ trace = { file = \"times.csv\", column = \"60\" } }",
+    );
     let scenario = Scenario::load(&text, &[], &mut |name| {
         reads += 1;
         assert_eq!(name, "times.csv");
@@ -212,33 +176,20 @@ fn sweep_is_the_cartesian_product() {
     );
     let gamma = "{ gamma = { mean = \"2h\", sd = \"1h\" } }";
     let spec = format!("work.md.run=1h,{gamma}");
-    let values: Vec<String> = runs(&[&spec])
-        .unwrap()
-        .concat()
-        .into_iter()
-        .map(|(_, value)| value)
-        .collect();
+    let values: Vec<String> =
+        runs(&[&spec]).unwrap().concat().into_iter().map(|(_, value)| value).collect();
     assert_eq!(values, ["1h", gamma]);
     for (spec, message) in [
-        (
-            "machines",
-            "the change `machines` must be written as key=value",
-        ),
+        ("machines", "the change `machines` must be written as key=value"),
         ("=1", "the change `=1` lacks a key or a value"),
-        (
-            "machines=1,,2",
-            "the change `machines=1,,2` lacks a key or a value",
-        ),
+        ("machines=1,,2", "the change `machines=1,,2` lacks a key or a value"),
     ] {
         assert_eq!(runs(&[spec]).unwrap_err().to_string(), message);
     }
     // Two keys with 40 values each make 1600 runs.
     let many = format!("a={}", vec!["1"; 40].join(","));
     let error = runs(&[&many, &many]).unwrap_err();
-    assert!(
-        error.message.ends_with("makes more than 1000 runs"),
-        "{error}"
-    );
+    assert!(error.message.ends_with("makes more than 1000 runs"), "{error}");
 }
 
 #[test]
@@ -255,10 +206,7 @@ fn variants_keep_their_order_and_their_values() {
                     ("run", "{ exponential = { mean = \"1h\" } }")
                 ])
             ),
-            (
-                "one".to_owned(),
-                to_overrides(&[("work.md.run", "\"5 min\"")])
-            ),
+            ("one".to_owned(), to_overrides(&[("work.md.run", "\"5 min\"")])),
         ]
     );
     assert_eq!(Scenario::variants("about = \"x\"").unwrap(), []);
@@ -267,10 +215,7 @@ fn variants_keep_their_order_and_their_values() {
 }
 
 fn to_overrides(overrides: &[(&str, &str)]) -> Vec<(String, String)> {
-    overrides
-        .iter()
-        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-        .collect()
+    overrides.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
 fn count_workers(scenario: &Scenario) -> u64 {
@@ -282,9 +227,7 @@ fn count_workers(scenario: &Scenario) -> u64 {
         }
     };
     let pools = scenario.pools.iter();
-    pools
-        .map(|pool| site_count(pool) * u64::from(pool.initial_workers))
-        .sum()
+    pools.map(|pool| site_count(pool) * u64::from(pool.initial_workers)).sum()
 }
 
 fn no_files(name: &str) -> Result<String, String> {

@@ -11,17 +11,13 @@ impl Scenario {
     pub fn initial_workers(&self) -> u64 {
         let pool_workers = |pool: &PoolSpec| {
             let requested = u64::from(pool.initial_workers) * u64::from(self.site_count(pool));
-            pool.total_workers
-                .map_or(requested, |total| requested.min(total.into()))
+            pool.total_workers.map_or(requested, |total| requested.min(total.into()))
         };
         self.pools.iter().map(pool_workers).sum()
     }
 
     fn site_count(&self, pool: &PoolSpec) -> u32 {
-        let site = self
-            .sites
-            .iter()
-            .find(|site| Some(&site.name) == pool.site.as_ref());
+        let site = self.sites.iter().find(|site| Some(&site.name) == pool.site.as_ref());
         site.map_or(1, |site| site.count)
     }
 }
@@ -33,10 +29,7 @@ impl PoolSpec {
         let share = self.total_workers.map_or(u32::MAX, |total| {
             total / site_count + u32::from(site_index < total % site_count)
         });
-        PoolSpec {
-            initial_workers: self.initial_workers.min(share),
-            ..self.clone()
-        }
+        PoolSpec { initial_workers: self.initial_workers.min(share), ..self.clone() }
     }
 }
 
@@ -62,20 +55,16 @@ fn apply_total_workers(scenario: &mut Scenario) {
         let Some(total) = pool.total_workers else {
             continue;
         };
-        let site = scenario
-            .sites
-            .iter()
-            .find(|site| Some(&site.name) == pool.site.as_ref());
+        let site = scenario.sites.iter().find(|site| Some(&site.name) == pool.site.as_ref());
         // A site entry describes `count` identical sites. With a count of 0 there is no foreman,
         // and the workers connect directly to the masters, with that entry's network link.
         if let Some(site) = site.filter(|site| site.count == 0) {
             (pool.site, pool.link) = (None, Some(site.link.clone()));
         }
         if pool.initial_workers > 0 {
-            scenario.notes.push(format!(
-                "`total_workers` replaces `at_once` of pool `{}`",
-                pool.name
-            ));
+            scenario
+                .notes
+                .push(format!("`total_workers` replaces `at_once` of pool `{}`", pool.name));
         }
         let initial = subtract_added(&mut scenario.events, &pool.name, total);
         let sites = site.map_or(1, |site| site.count.max(1));
@@ -85,16 +74,8 @@ fn apply_total_workers(scenario: &mut Scenario) {
             pool.machines = total.div_ceil(sites);
         }
     }
-    if scenario
-        .pools
-        .iter()
-        .filter(|pool| pool.total_workers.is_some())
-        .count()
-        > 1
-    {
-        scenario
-            .notes
-            .push("each pool has its own `total_workers`".to_owned());
+    if scenario.pools.iter().filter(|pool| pool.total_workers.is_some()).count() > 1 {
+        scenario.notes.push("each pool has its own `total_workers`".to_owned());
     }
 }
 
@@ -104,11 +85,7 @@ pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScena
     apply_total_workers(scenario);
     let (workers, masters) = (
         scenario.initial_workers(),
-        scenario
-            .masters
-            .iter()
-            .map(|master| master.count)
-            .sum::<u32>(),
+        scenario.masters.iter().map(|master| master.count).sum::<u32>(),
     );
     for work in &mut scenario.work {
         let Some(per_worker) = work.tasks_per_worker else {
@@ -123,10 +100,8 @@ pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScena
             return Err(SourceLocation::Whole.error(message));
         }
     }
-    for pool in scenario
-        .pools
-        .iter_mut()
-        .filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
+    for pool in
+        scenario.pools.iter_mut().filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
     {
         // Each foreman or master accepts `CHILDREN_MAX` workers. A pool at a site connects to one
         // foreman, whereas a pool without a site is spread over all masters.

@@ -52,10 +52,7 @@ pub(super) fn validate(
     for (table_kind, location) in entries {
         locations.entry(table_kind).or_default().push(*location);
     }
-    let validator = Validator {
-        scenario,
-        locations,
-    };
+    let validator = Validator { scenario, locations };
     validator.check_names()?;
     for reference in references {
         validator.check_reference(reference)?;
@@ -75,32 +72,19 @@ impl Validator<'_, '_> {
     fn error_at(&self, table_kind: &str, index: usize, message: String) -> InvalidScenario {
         let kind_locations = self.locations.get(table_kind);
         let location = kind_locations.and_then(|kind_locations| kind_locations.get(index));
-        location
-            .copied()
-            .unwrap_or(SourceLocation::Whole)
-            .error(message)
+        location.copied().unwrap_or(SourceLocation::Whole).error(message)
     }
 
     /// Checks that names are unique, including the numbered names of a group's members.
     fn check_names(&self) -> Result<(), InvalidScenario> {
-        let Scenario {
-            masters,
-            sites,
-            pools,
-            ..
-        } = self.scenario;
-        let masters = masters
-            .iter()
-            .map(|master| (master.name.as_str(), master.count));
+        let Scenario { masters, sites, pools, .. } = self.scenario;
+        let masters = masters.iter().map(|master| (master.name.as_str(), master.count));
         let sites = sites.iter().map(|site| (site.name.as_str(), site.count));
         let processes: Vec<_> = masters
             .map(|group| ("master", group))
             .chain(sites.map(|group| ("site", group)))
             .collect();
-        let pools: Vec<_> = pools
-            .iter()
-            .map(|pool| ("pool", (pool.name.as_str(), 1)))
-            .collect();
+        let pools: Vec<_> = pools.iter().map(|pool| ("pool", (pool.name.as_str(), 1))).collect();
         // Masters and sites share a namespace; pools have their own. A group is `(name, count)`.
         for namespace in [processes, pools] {
             let mut seen: Vec<(&str, u32)> = Vec::new();
@@ -127,35 +111,24 @@ impl Validator<'_, '_> {
     }
 
     fn check_reference(&self, reference: &Reference<'_>) -> Result<(), InvalidScenario> {
-        let Scenario {
-            masters,
-            sites,
-            pools,
-            ..
-        } = self.scenario;
+        let Scenario { masters, sites, pools, .. } = self.scenario;
         let name = reference.name.as_str();
         let site_groups = || sites.iter().map(|site| (site.name.as_str(), site.count));
-        let master_groups = || {
-            masters
-                .iter()
-                .map(|master| (master.name.as_str(), master.count))
-        };
+        let master_groups = || masters.iter().map(|master| (master.name.as_str(), master.count));
         let names_one_member = |(group, count): (&str, u32)| is_member_name(name, group, count);
         let is_group = |(group, count): (&str, u32)| group == name && count > 0;
         let (exists, expected) = match reference.kind {
             ReferenceKind::Masters => (master_groups().any(is_group), "[[master]]"),
             ReferenceKind::Sites => (site_groups().any(is_group), "[[site]]"),
             ReferenceKind::SitesOrNone => (site_groups().any(|group| group.0 == name), "[[site]]"),
-            ReferenceKind::Above => (
-                site_groups().chain(master_groups()).any(is_group),
-                "[[site]] or [[master]]",
-            ),
+            ReferenceKind::Above => {
+                (site_groups().chain(master_groups()).any(is_group), "[[site]] or [[master]]")
+            }
             ReferenceKind::Pool => (pools.iter().any(|pool| pool.name == name), "[[pool]]"),
             ReferenceKind::OneSite => (site_groups().any(names_one_member), "site"),
-            ReferenceKind::OneProcess => (
-                site_groups().chain(master_groups()).any(names_one_member),
-                "site or master",
-            ),
+            ReferenceKind::OneProcess => {
+                (site_groups().chain(master_groups()).any(names_one_member), "site or master")
+            }
         };
         if exists {
             return Ok(());
@@ -184,10 +157,8 @@ impl Validator<'_, '_> {
                 pools.map(|pool| (pool.name.as_str(), 1)).collect()
             }
         };
-        let names_one_member = matches!(
-            reference_kind,
-            ReferenceKind::OneSite | ReferenceKind::OneProcess
-        );
+        let names_one_member =
+            matches!(reference_kind, ReferenceKind::OneSite | ReferenceKind::OneProcess);
         let numbered_group = groups.iter().find(|(group, count)| {
             let number = name.strip_prefix(group);
             let is_numbered = number.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()));
@@ -196,16 +167,10 @@ impl Validator<'_, '_> {
         if let Some((group, count)) = numbered_group {
             return format!(", but `{group}1` to `{group}{count}`");
         }
-        if groups
-            .iter()
-            .any(|(group, count)| *group == name && *count == 0)
-        {
+        if groups.iter().any(|(group, count)| *group == name && *count == 0) {
             ", for its count is 0".to_owned()
         } else {
-            format!(
-                "; {}",
-                suggest(name, groups.iter().map(|(group, _)| *group))
-            )
+            format!("; {}", suggest(name, groups.iter().map(|(group, _)| *group)))
         }
     }
 
@@ -273,24 +238,19 @@ impl Validator<'_, '_> {
     /// Checks that each task fits some worker of its master.
     fn check_work(&self) -> Result<(), InvalidScenario> {
         for (index, work) in self.scenario.work.iter().enumerate() {
-            let masters = self
-                .scenario
-                .masters
-                .iter()
-                .filter(|master| match &work.master {
-                    Some(name) => *name == master.name,
-                    None => true,
-                });
+            let masters = self.scenario.masters.iter().filter(|master| match &work.master {
+                Some(name) => *name == master.name,
+                None => true,
+            });
             self.check_work_references(index)
                 .map_err(|message| self.error_at("work", index, message))?;
             for master in masters {
                 for (kind_index, kind) in work.kinds().iter().enumerate() {
-                    self.check_task_fits(work, kind, master)
-                        .map_err(|message| {
-                            let job = work.listed().iter().find(|job| job.kind == kind_index);
-                            let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
-                            self.error_at("work", index, message + &id.unwrap_or_default())
-                        })?;
+                    self.check_task_fits(work, kind, master).map_err(|message| {
+                        let job = work.listed().iter().find(|job| job.kind == kind_index);
+                        let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
+                        self.error_at("work", index, message + &id.unwrap_or_default())
+                    })?;
                 }
             }
         }
@@ -300,18 +260,11 @@ impl Validator<'_, '_> {
     /// Checks the keys `after` and `prefer` of a `[[work]]` table. `after` names the category of
     /// earlier work to wait for. `prefer` names sites, pools or machines.
     fn check_work_references(&self, index: usize) -> Result<(), String> {
-        let Scenario {
-            work: all,
-            sites,
-            pools,
-            ..
-        } = self.scenario;
+        let Scenario { work: all, sites, pools, .. } = self.scenario;
         let (work, category) = (&all[index], &all[index].category);
         if let Some(name) = &work.after {
-            let mut predecessors = all[..index]
-                .iter()
-                .filter(|other| other.category == *name)
-                .peekable();
+            let mut predecessors =
+                all[..index].iter().filter(|other| other.category == *name).peekable();
             let is_compatible = |other: &WorkSpec| {
                 other.jobs.is_none()
                     && other.master == work.master
@@ -329,9 +282,7 @@ impl Validator<'_, '_> {
                 // machine is numbered, as in `lab-m1`, so pass a count of at least 2.
                 is_member_name(name, &format!("{}-m", pool.name), pool.machines.max(2))
             };
-            sites
-                .iter()
-                .any(|site| is_member_name(name, &site.name, site.count))
+            sites.iter().any(|site| is_member_name(name, &site.name, site.count))
                 || pools
                     .iter()
                     .any(|pool| pool.site.is_none() && pool.name == **name || is_machine(pool))
@@ -348,12 +299,8 @@ impl Validator<'_, '_> {
         master: &MasterSpec,
     ) -> Result<(), String> {
         let category = &kind.category;
-        let pools: Vec<&PoolSpec> = self
-            .scenario
-            .pools
-            .iter()
-            .filter(|pool| self.can_use_pool(master, pool))
-            .collect();
+        let pools: Vec<&PoolSpec> =
+            self.scenario.pools.iter().filter(|pool| self.can_use_pool(master, pool)).collect();
         if pools.is_empty() {
             return Err(format!(
                 "no pool serves master `{}`, which work `{category}` is for",
@@ -361,28 +308,15 @@ impl Validator<'_, '_> {
             ));
         }
         let shared_bytes = work.shared_inputs.iter().map(|file| file.0).sum::<u64>();
-        let bytes = shared_bytes
-            .saturating_add(work.own_input_bytes.0)
-            .saturating_add(work.output_bytes.0);
+        let bytes =
+            shared_bytes.saturating_add(work.own_input_bytes.0).saturating_add(work.output_bytes.0);
         let largest =
             |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
         for (requested, largest, unit) in [
-            (
-                u64::from(kind.cores),
-                largest(|pool| u64::from(pool.cores)),
-                "cores",
-            ),
+            (u64::from(kind.cores), largest(|pool| u64::from(pool.cores)), "cores"),
             (kind.gpus.into(), largest(|pool| pool.gpus.into()), "GPUs"),
-            (
-                kind.memory_bytes,
-                largest(|pool| pool.memory.0),
-                "bytes of memory",
-            ),
-            (
-                bytes,
-                largest(|pool| pool.disk.0),
-                "bytes of disk for its files",
-            ),
+            (kind.memory_bytes, largest(|pool| pool.memory.0), "bytes of memory"),
+            (bytes, largest(|pool| pool.disk.0), "bytes of disk for its files"),
         ] {
             if requested > largest {
                 return Err(format!(

@@ -48,9 +48,7 @@ pub(super) fn read(
     } else {
         spec.tasks_per_worker = keys.count("tasks_per_worker", 1..=TASKS_MAX)?;
         if spec.tasks_per_worker.is_none() {
-            spec.tasks = keys
-                .require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?
-                .into();
+            spec.tasks = keys.require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?.into();
         } else if keys.count("tasks", 1..=TASKS_MAX)?.is_some() {
             return Err(keys.table_error(
                 "has both `tasks` and `tasks_per_worker`; the value `none` removes a key",
@@ -58,11 +56,7 @@ pub(super) fn read(
         }
         spec.run_time = keys.require("run", TableReader::dist)?;
     }
-    if spec
-        .kinds()
-        .iter()
-        .any(|kind| exceeds_every_walltime(pools, kind))
-    {
+    if spec.kinds().iter().any(|kind| exceeds_every_walltime(pools, kind)) {
         notes.push("some tasks never start, because their time limit is too long for the `walltime` of every suitable pool");
     }
     keys.finish().map(|()| (spec, notes))
@@ -96,9 +90,9 @@ fn read_settings(
     }
     let preferred = keys.texts("prefer")?.unwrap_or_default();
     if preferred.len() > PREFERRED_MAX {
-        return Err(keys.table_error(&format!(
-            "may prefer at most {PREFERRED_MAX} sites and machines"
-        )));
+        return Err(
+            keys.table_error(&format!("may prefer at most {PREFERRED_MAX} sites and machines"))
+        );
     }
     let checkpoint_interval = keys.nonzero_duration("checkpoint_every")?;
     Ok(WorkSpec {
@@ -121,9 +115,7 @@ fn read_settings(
         hang_probability: keys.number("hangs", 0.0..=1.0)?.unwrap_or(0.0),
         // These two casts cannot truncate, because the ranges are checked first.
         retries: keys.count("retries", 0..=65_535)?.unwrap_or(0) as u16,
-        priority: keys
-            .integer("priority", i32::MIN.into()..=i32::MAX.into())?
-            .unwrap_or(0) as i32,
+        priority: keys.integer("priority", i32::MIN.into()..=i32::MAX.into())?.unwrap_or(0) as i32,
         fast_abort: fast_abort.or(speculate),
         speculation: speculate.is_some(),
         algorithm: keys
@@ -131,9 +123,7 @@ fn read_settings(
             .or(preferred.first().map(|_| Algorithm::PreferredHosts)),
         preferred,
         running_max: keys.count("jobs", 1..=TASKS_MAX)?,
-        checkpoint_bytes: keys
-            .bytes("checkpoint")?
-            .or(checkpoint_interval.map(|_| Bytes(1))),
+        checkpoint_bytes: keys.bytes("checkpoint")?.or(checkpoint_interval.map(|_| Bytes(1))),
         checkpoint_interval,
         keeps_intermediates: keys.boolean("site_outputs")?.unwrap_or(false),
         shared_inputs: keys.file_sizes("shared_inputs")?.unwrap_or_default(),

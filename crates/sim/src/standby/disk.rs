@@ -30,9 +30,7 @@ impl Record {
             RecordKind::Names(file) => (1, file.into()),
             RecordKind::Releases(file) => (2, file.into()),
         };
-        ((u128::from(self.id) << 64) | (tag << 32) | u128::from(value))
-            .to_le_bytes()
-            .to_vec()
+        ((u128::from(self.id) << 64) | (tag << 32) | u128::from(value)).to_le_bytes().to_vec()
     }
 
     pub fn decode(bytes: &[u8]) -> Record {
@@ -42,10 +40,7 @@ impl Record {
             1 => RecordKind::Names(packed as u8),
             _ => RecordKind::Releases(packed as u8),
         };
-        Record {
-            id: (packed >> 64) as u64,
-            fact: kind,
-        }
+        Record { id: (packed >> 64) as u64, fact: kind }
     }
 }
 
@@ -75,12 +70,7 @@ pub(super) struct Disk {
 
 impl Disk {
     pub fn empty(id: CopyId) -> Disk {
-        Disk {
-            id,
-            role: Role::Alone,
-            journal: Vec::new(),
-            files: BTreeSet::new(),
-        }
+        Disk { id, role: Role::Alone, journal: Vec::new(), files: BTreeSet::new() }
     }
 
     /// Returns the log sequence number of the journal's last record, counting from 1.
@@ -89,14 +79,10 @@ impl Disk {
     }
 
     pub fn epoch(&self) -> Epoch {
-        let latest = self
-            .journal
-            .iter()
-            .rev()
-            .find_map(|record| match record.fact {
-                RecordKind::Opened(epoch) => Some(epoch),
-                RecordKind::Names(_) | RecordKind::Releases(_) => None,
-            });
+        let latest = self.journal.iter().rev().find_map(|record| match record.fact {
+            RecordKind::Opened(epoch) => Some(epoch),
+            RecordKind::Names(_) | RecordKind::Releases(_) => None,
+        });
         latest.unwrap_or_default()
     }
 

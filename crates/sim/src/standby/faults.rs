@@ -39,14 +39,8 @@ pub(super) enum Fault {
 
 /// The `(from, to)` direction for each bit of [`Fault::Cut`]. 0 is the primary and 1 is the
 /// standby.
-pub(super) const DIRECTIONS: [(usize, usize); 6] = [
-    (0, 1),
-    (1, 0),
-    (0, CATALOG),
-    (CATALOG, 0),
-    (1, CATALOG),
-    (CATALOG, 1),
-];
+pub(super) const DIRECTIONS: [(usize, usize); 6] =
+    [(0, 1), (1, 0), (0, CATALOG), (CATALOG, 0), (1, CATALOG), (CATALOG, 1)];
 
 /// The scheduled faults and network conditions of one test.
 #[derive(Clone, Debug)]
@@ -81,12 +75,7 @@ impl FaultPlan {
 
 fn draw_fault(rng: &mut Rng) -> Fault {
     let random_host = Target::Host(rng.below(HOSTS as u64) as usize);
-    let target = *rng.pick(&[
-        Target::Primary,
-        Target::Primary,
-        Target::Standby,
-        random_host,
-    ]);
+    let target = *rng.pick(&[Target::Primary, Target::Primary, Target::Standby, random_host]);
     let duration_max_us = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
     let duration = Span(rng.below(duration_max_us));
     match rng.below(16) {

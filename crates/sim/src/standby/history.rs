@@ -35,19 +35,13 @@ impl History {
         record: Record,
     ) -> Result<(), Finding> {
         let (latest_process, initial_journal) = &self.latest_primary;
-        let matches_history = self
-            .acknowledged
-            .get(index)
-            .is_none_or(|earlier| *earlier == record);
+        let matches_history = self.acknowledged.get(index).is_none_or(|earlier| *earlier == record);
         if !matches_history
             || process != *latest_process && initial_journal.get(index) != Some(&record)
         {
             return Err((
                 "one_primary",
-                format!(
-                    "two masters acknowledge: the successor lacks record {}",
-                    index + 1
-                ),
+                format!("two masters acknowledge: the successor lacks record {}", index + 1),
             ));
         }
         if index == self.acknowledged.len() {
@@ -70,10 +64,7 @@ impl History {
             ));
         }
         disk.missing_file().map_or(Ok(()), |file| {
-            Err((
-                "files",
-                format!("a disk lacks file {file}, which its journal names"),
-            ))
+            Err(("files", format!("a disk lacks file {file}, which its journal names")))
         })
     }
 }

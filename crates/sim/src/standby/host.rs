@@ -75,11 +75,7 @@ impl Host {
     }
 
     pub fn primary(&self) -> Option<&PrimaryProcess> {
-        if let Process::Primary(primary) = &self.process {
-            Some(primary)
-        } else {
-            None
-        }
+        if let Process::Primary(primary) = &self.process { Some(primary) } else { None }
     }
 }
 
@@ -92,10 +88,8 @@ impl World {
         host: usize,
         promoted_process_id: Option<u64>,
     ) -> Result<(), Finding> {
-        let (process_id, record_id) = (
-            promoted_process_id.unwrap_or_else(|| self.rng.next()),
-            self.rng.next(),
-        );
+        let (process_id, record_id) =
+            (promoted_process_id.unwrap_or_else(|| self.rng.next()), self.rng.next());
         let host = &mut self.hosts[host];
         self.history.start_primary(process_id, &host.disk)?;
         let epoch = Epoch(host.disk.epoch().0 + 1);
@@ -110,16 +104,10 @@ impl World {
         host.process = Process::Primary(Box::new(PrimaryProcess {
             state_machine: Primary::new(
                 host.clock(self.now),
-                PrimaryConfig {
-                    own,
-                    takes_over: false,
-                },
+                PrimaryConfig { own, takes_over: false },
             ),
             epoch,
-            unwritten: vec![Record {
-                id: record_id,
-                fact: RecordKind::Opened(epoch),
-            }],
+            unwritten: vec![Record { id: record_id, fact: RecordKind::Opened(epoch) }],
             acknowledged_count: 0,
             backlog: None,
             sender: None,
@@ -193,12 +181,8 @@ impl World {
     /// file, and deletes it if the journal no longer needs it. Finally, appends a new record in
     /// half of the steps.
     fn simulate_master_step(&mut self, host: usize) {
-        let Host {
-            disk,
-            process: Process::Primary(primary),
-            slow_until,
-            ..
-        } = &mut self.hosts[host]
+        let Host { disk, process: Process::Primary(primary), slow_until, .. } =
+            &mut self.hosts[host]
         else {
             return;
         };
@@ -216,10 +200,7 @@ impl World {
             && !is_referenced_again
             && disk.files.remove(&digest_of(file))
         {
-            primary
-                .backlog
-                .iter_mut()
-                .for_each(|backlog| backlog.push_deletion(digest_of(file)));
+            primary.backlog.iter_mut().for_each(|backlog| backlog.push_deletion(digest_of(file)));
         }
         if self.rng.permille(500) {
             let file = self.rng.below(FILE_COUNT.into()) as u8;
@@ -244,35 +225,21 @@ impl World {
     /// allows.
     pub fn step_primary(&mut self, host: usize, input: PrimaryInput) -> Result<(), Finding> {
         let now = self.hosts[host].clock(self.now);
-        let Host {
-            disk,
-            process: Process::Primary(primary),
-            ..
-        } = &mut self.hosts[host]
-        else {
+        let Host { disk, process: Process::Primary(primary), .. } = &mut self.hosts[host] else {
             return Ok(());
         };
         // The position of the last appended record, which may not be on disk yet.
         let last_appended = Lsn(disk.last_lsn().0 + primary.unwritten.len() as u64);
         let mut outputs = Vec::new();
-        primary
-            .state_machine
-            .handle(now, PrimaryInput::Appended(last_appended), &mut outputs);
+        primary.state_machine.handle(now, PrimaryInput::Appended(last_appended), &mut outputs);
         primary.state_machine.handle(now, input, &mut outputs);
         primary.state_machine.check();
-        outputs
-            .into_iter()
-            .for_each(|output| self.perform(host, last_appended, output));
+        outputs.into_iter().for_each(|output| self.perform(host, last_appended, output));
         self.acknowledge(host)
     }
 
     fn perform(&mut self, host: usize, last_appended: Lsn, output: PrimaryOutput) {
-        let Host {
-            disk,
-            process: Process::Primary(primary),
-            ..
-        } = &mut self.hosts[host]
-        else {
+        let Host { disk, process: Process::Primary(primary), .. } = &mut self.hosts[host] else {
             return;
         };
         let epoch = primary.epoch;
@@ -286,19 +253,13 @@ impl World {
             PrimaryOutput::Alone => disk.role = Role::Alone,
             PrimaryOutput::BeginMirror(link, mirror) => {
                 primary.backlog = Some(Backlog::after(last_appended));
-                primary.sender = Some(Sender::with_snapshot(
-                    link,
-                    last_appended,
-                    primary.standby_files.clone(),
-                ));
+                primary.sender =
+                    Some(Sender::with_snapshot(link, last_appended, primary.standby_files.clone()));
                 self.send(link, Stream::Items, Message::Start(mirror, epoch));
             }
             PrimaryOutput::Resume(link, position) => {
-                primary.sender = Some(Sender::resuming(
-                    link,
-                    position.durable,
-                    primary.standby_files.clone(),
-                ));
+                primary.sender =
+                    Some(Sender::resuming(link, position.durable, primary.standby_files.clone()));
                 self.counts.resumed += 1;
                 self.send(link, Stream::Items, Message::Start(position.mirror, epoch));
             }
@@ -320,19 +281,13 @@ impl World {
 
     /// Acknowledges the records that are on disk and within the limit set by the state machine.
     fn acknowledge(&mut self, host: usize) -> Result<(), Finding> {
-        let Host {
-            disk,
-            process: Process::Primary(primary),
-            process_id,
-            ..
-        } = &mut self.hosts[host]
+        let Host { disk, process: Process::Primary(primary), process_id, .. } =
+            &mut self.hosts[host]
         else {
             return Ok(());
         };
-        if let Some((backlog, confirmed)) = primary
-            .backlog
-            .as_mut()
-            .zip(primary.state_machine.confirmed())
+        if let Some((backlog, confirmed)) =
+            primary.backlog.as_mut().zip(primary.state_machine.confirmed())
         {
             backlog.release(confirmed);
         }
@@ -349,8 +304,7 @@ impl World {
             return Ok(());
         }
         for index in primary.acknowledged_count..limit.0 as usize {
-            self.history
-                .acknowledge(*process_id, index, disk.journal[index])?;
+            self.history.acknowledge(*process_id, index, disk.journal[index])?;
         }
         primary.acknowledged_count = limit.0 as usize;
         self.check_in_sync()

@@ -40,11 +40,7 @@ enum Stage {
 
 impl Sender {
     pub fn with_snapshot(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
-        Sender {
-            link,
-            stage: Stage::AwaitingJournal(last, standby_files),
-            next_heartbeat: Time(0),
-        }
+        Sender { link, stage: Stage::AwaitingJournal(last, standby_files), next_heartbeat: Time(0) }
     }
 
     pub fn resuming(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
@@ -72,27 +68,14 @@ pub(super) struct StandbyProcess {
 /// Describes the journal on a disk for the standby's state machine. Returns `None` if the journal
 /// is empty.
 fn local_copy(disk: &Disk) -> Option<LocalCopy> {
-    let mirror = if let Role::Mirror(id) = disk.role {
-        Some(id)
-    } else {
-        None
-    };
-    (!disk.journal.is_empty()).then(|| LocalCopy {
-        id: disk.id,
-        epoch: disk.epoch(),
-        mirror,
-    })
+    let mirror = if let Role::Mirror(id) = disk.role { Some(id) } else { None };
+    (!disk.journal.is_empty()).then(|| LocalCopy { id: disk.id, epoch: disk.epoch(), mirror })
 }
 
 impl World {
     /// Advances the initial snapshot by one stage, or sends the changes made since then.
     pub fn send_to_standby(&mut self, host: usize) {
-        let Host {
-            disk,
-            process: Process::Primary(primary),
-            ..
-        } = &mut self.hosts[host]
-        else {
+        let Host { disk, process: Process::Primary(primary), .. } = &mut self.hosts[host] else {
             return;
         };
         let (Some(sender), Some(backlog)) = (&mut primary.sender, &primary.backlog) else {
@@ -144,9 +127,7 @@ impl World {
             sender.next_heartbeat = self.now + HEARTBEAT_INTERVAL;
             self.send(link, Stream::Signals, Message::Signal(Signal::Heartbeat));
         }
-        messages
-            .into_iter()
-            .for_each(|message| self.send(link, Stream::Items, message));
+        messages.into_iter().for_each(|message| self.send(link, Stream::Items, message));
     }
 
     pub fn start_standby(&mut self, host: usize) {
@@ -171,12 +152,8 @@ impl World {
     /// Writes a standby's received records to disk. It then reports its progress, or reconnects.
     /// To reconnect, the standby dials a random host, which is sometimes a replaced primary.
     pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
-        let Host {
-            disk,
-            process: Process::Standby(standby),
-            slow_until,
-            ..
-        } = &mut self.hosts[host]
+        let Host { disk, process: Process::Standby(standby), slow_until, .. } =
+            &mut self.hosts[host]
         else {
             return Ok(());
         };
@@ -185,10 +162,7 @@ impl World {
         }
         let position = local_copy(disk)
             .and_then(|copy| copy.mirror)
-            .map(|mirror| MirrorPosition {
-                mirror,
-                durable: disk.last_lsn(),
-            });
+            .map(|mirror| MirrorPosition { mirror, durable: disk.last_lsn() });
         match (standby.link, standby.announced_mirror) {
             (Some(_), _) if self.now > standby.last_heartbeat_at + PRIMARY_TIMEOUT => {
                 self.disconnect_from_primary(host)
@@ -199,22 +173,15 @@ impl World {
                 let durable = position
                     .filter(|position| position.mirror == mirror)
                     .map(|position| position.durable);
-                let progress = Progress {
-                    durable,
-                    items: standby.items_received,
-                };
+                let progress = Progress { durable, items: standby.items_received };
                 self.send(link, Stream::ToPrimary, Message::Progress(progress));
             }
             (None, _) if standby.unwritten.is_empty() && self.rng.permille(300) => {
-                let link = self.network.open(
-                    host,
-                    (host + 1 + self.rng.below(HOSTS as u64 - 1) as usize) % HOSTS,
-                );
-                (
-                    standby.link,
-                    standby.last_heartbeat_at,
-                    standby.items_received,
-                ) = (Some(link), self.now, 0);
+                let link = self
+                    .network
+                    .open(host, (host + 1 + self.rng.below(HOSTS as u64 - 1) as usize) % HOSTS);
+                (standby.link, standby.last_heartbeat_at, standby.items_received) =
+                    (Some(link), self.now, 0);
                 let files = disk.files.clone();
                 self.send(link, Stream::ToPrimary, Message::Request(position, files));
             }
@@ -240,12 +207,7 @@ impl World {
         link: LinkId,
         message: Message,
     ) -> Result<(), Finding> {
-        let Host {
-            disk,
-            process: Process::Standby(standby),
-            ..
-        } = &mut self.hosts[host]
-        else {
+        let Host { disk, process: Process::Standby(standby), .. } = &mut self.hosts[host] else {
             return Ok(());
         };
         if standby.link != Some(link) {
@@ -274,9 +236,7 @@ impl World {
                 );
             }
             Message::Snapshot(journal) => {
-                let (mirror, _) = standby
-                    .announced_mirror
-                    .expect("`Start` precedes the snapshot");
+                let (mirror, _) = standby.announced_mirror.expect("`Start` precedes the snapshot");
                 (disk.id, disk.role, disk.journal) =
                     (CopyId(self.rng.next()), Role::Mirror(mirror), journal);
                 let copy = local_copy(disk).expect("a snapshot has at least one record");

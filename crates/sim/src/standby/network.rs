@@ -63,37 +63,22 @@ pub(super) struct StreamEnds {
 
 impl Network {
     pub fn open(&mut self, standby: usize, primary: usize) -> LinkId {
-        self.links.push(Link {
-            standby,
-            primary,
-            streams: BTreeMap::new(),
-        });
+        self.links.push(Link { standby, primary, streams: BTreeMap::new() });
         LinkId(self.links.len() as u32 - 1)
     }
 
     /// Returns the source and the destination of a stream.
     pub fn endpoints(&self, link: LinkId, stream: Stream) -> StreamEnds {
-        let Link {
-            standby, primary, ..
-        } = self.links[link.0 as usize];
+        let Link { standby, primary, .. } = self.links[link.0 as usize];
         if stream == Stream::ToPrimary {
-            StreamEnds {
-                from: standby,
-                to: primary,
-            }
+            StreamEnds { from: standby, to: primary }
         } else {
-            StreamEnds {
-                from: primary,
-                to: standby,
-            }
+            StreamEnds { from: primary, to: standby }
         }
     }
 
     pub fn queue(&mut self, link: LinkId, stream: Stream) -> &mut VecDeque<Message> {
-        self.links[link.0 as usize]
-            .streams
-            .entry(stream)
-            .or_default()
+        self.links[link.0 as usize].streams.entry(stream).or_default()
     }
 
     pub fn partition(&mut self, from: usize, to: usize, now: Time, duration: Span) {
@@ -103,9 +88,6 @@ impl Network {
 
     /// Returns when the latest partition from `from` to `to` ends.
     pub fn partition_end(&self, from: usize, to: usize) -> Time {
-        self.partitioned_until
-            .get(&(from, to))
-            .copied()
-            .unwrap_or_default()
+        self.partitioned_until.get(&(from, to)).copied().unwrap_or_default()
     }
 }

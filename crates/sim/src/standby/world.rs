@@ -76,25 +76,18 @@ impl World {
         };
         // Upgrade the new catalog to the current command version, one version at a time.
         for version in 2..=muster_catalog::COMMAND_VERSION {
-            world.apply(
-                PeerRole::User,
-                CatalogCommand::SetCommandVersion { version },
-            );
+            world.apply(PeerRole::User, CatalogCommand::SetCommandVersion { version });
         }
         world
     }
 
     pub fn run(mut self) -> Result<StandbyCounts, BrokenGuarantee> {
-        self.run_to_end()
-            .map_err(|(checker, description)| BrokenGuarantee {
-                checker,
-                at: self.now,
-                description,
-            })?;
-        Ok(StandbyCounts {
-            acknowledged: self.history.acknowledged.len() as u64,
-            ..self.counts
-        })
+        self.run_to_end().map_err(|(checker, description)| BrokenGuarantee {
+            checker,
+            at: self.now,
+            description,
+        })?;
+        Ok(StandbyCounts { acknowledged: self.history.acknowledged.len() as u64, ..self.counts })
     }
 
     /// Injects all faults, waits for recovery, and checks that records are acknowledged again.
@@ -139,13 +132,8 @@ impl World {
                 Event::Deliver(link, stream) => Some(self.network.endpoints(*link, *stream).to),
                 Event::Call(..) | Event::Fault(_) => None,
             };
-            match host
-                .map(|host| self.hosts[host].paused_until)
-                .filter(|until| *until > now)
-            {
-                Some(until) => self
-                    .events
-                    .schedule(until + Span(self.rng.below(1_000)), event),
+            match host.map(|host| self.hosts[host].paused_until).filter(|until| *until > now) {
+                Some(until) => self.events.schedule(until + Span(self.rng.below(1_000)), event),
                 None => self.handle(event)?,
             }
         }
@@ -188,8 +176,7 @@ impl World {
                     } else {
                         (self.draw_delay(), answer)
                     };
-                    self.events
-                        .schedule(self.now + delay, Event::Answer(caller, answer));
+                    self.events.schedule(self.now + delay, Event::Answer(caller, answer));
                 }
                 self.check_in_sync()
             }
@@ -216,15 +203,12 @@ impl World {
         }
         let is_awaited = at < self.now + CALL_TIMEOUT;
         if !is_awaited {
-            self.events.schedule(
-                self.now + CALL_TIMEOUT,
-                Event::Answer(caller, CatalogAnswer::Failed),
-            );
+            self.events
+                .schedule(self.now + CALL_TIMEOUT, Event::Answer(caller, CatalogAnswer::Failed));
         }
         // Half of the calls that time out are lost, and the other half arrive late.
         if is_awaited || self.rng.permille(500) {
-            self.events
-                .schedule(at, Event::Call(caller, call, is_awaited));
+            self.events.schedule(at, Event::Call(caller, call, is_awaited));
         }
     }
 
@@ -248,11 +232,7 @@ impl World {
             && !matches!(
                 self.apply(
                     PeerRole::Master,
-                    CatalogCommand::SetPrimary {
-                        master: MASTER,
-                        record,
-                        expect
-                    }
+                    CatalogCommand::SetPrimary { master: MASTER, record, expect }
                 ),
                 CommandReply::Done { .. }
             )
@@ -264,11 +244,7 @@ impl World {
 
     /// Applies a command to the catalog in a new session. Opening the session is a command too.
     fn apply(&mut self, role: PeerRole, command: CatalogCommand) -> CommandReply {
-        let requester = Peer {
-            role,
-            site: "home".to_owned(),
-            name: PROJECT.to_owned(),
-        };
+        let requester = Peer { role, site: "home".to_owned(), name: PROJECT.to_owned() };
         self.applied_commands += 2;
         let open = Proposal {
             requester: requester.clone(),
@@ -282,11 +258,7 @@ impl World {
         };
         self.catalog.apply(
             self.applied_commands,
-            &Proposal {
-                requester,
-                id: Some(CommandId { session, seq: 1 }),
-                command,
-            },
+            &Proposal { requester, id: Some(CommandId { session, seq: 1 }), command },
         )
     }
 
@@ -295,22 +267,15 @@ impl World {
         let Value::Primary(record) = &item.value else {
             return None;
         };
-        Some(VersionedRecord {
-            version: item.version,
-            record: record.clone(),
-        })
+        Some(VersionedRecord { version: item.version, record: record.clone() })
     }
 
     /// Returns whether the catalog names a host's disk as the primary's or as the in-sync mirror.
     fn may_be_primary(&self, host: usize) -> bool {
         let disk = &self.hosts[host].disk;
-        self.catalog_entry()
-            .is_some_and(|VersionedRecord { record, .. }| {
-                record.copy == disk.id
-                    || record
-                        .standby
-                        .is_some_and(|id| disk.role == Role::Mirror(id))
-            })
+        self.catalog_entry().is_some_and(|VersionedRecord { record, .. }| {
+            record.copy == disk.id || record.standby.is_some_and(|id| disk.role == Role::Mirror(id))
+        })
     }
 
     fn host_of(&self, target: Target) -> usize {
@@ -318,11 +283,7 @@ impl World {
         let primary = self
             .hosts
             .iter()
-            .position(|host| {
-                record
-                    .as_ref()
-                    .is_some_and(|record| record.copy == host.disk.id)
-            })
+            .position(|host| record.as_ref().is_some_and(|record| record.copy == host.disk.id))
             .unwrap_or(0);
         let is_following = |host: &usize| {
             *host != primary
@@ -330,9 +291,7 @@ impl World {
         };
         match target {
             Target::Primary => primary,
-            Target::Standby => (0..HOSTS)
-                .find(is_following)
-                .unwrap_or((primary + 1) % HOSTS),
+            Target::Standby => (0..HOSTS).find(is_following).unwrap_or((primary + 1) % HOSTS),
             Target::Host(host) => host,
         }
     }
@@ -366,10 +325,8 @@ impl World {
                     CATALOG,
                     CATALOG,
                 ];
-                for (_, (from, to)) in DIRECTIONS
-                    .into_iter()
-                    .enumerate()
-                    .filter(|(bit, _)| bits & (1 << bit) != 0)
+                for (_, (from, to)) in
+                    DIRECTIONS.into_iter().enumerate().filter(|(bit, _)| bits & (1 << bit) != 0)
                 {
                     self.network.partition(ends[from], ends[to], now, duration);
                 }

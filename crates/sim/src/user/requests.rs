@@ -35,10 +35,8 @@ impl User {
             UserAction::Submit(template, mut tasks) => {
                 // In the script, a dependency on task 3 means this user's third task.
                 for dependency in tasks.iter_mut().flat_map(|task| &mut task.dependencies) {
-                    (dependency.first, dependency.last) = (
-                        self.nth_task(dependency.first.0),
-                        self.nth_task(dependency.last.0),
-                    );
+                    (dependency.first, dependency.last) =
+                        (self.nth_task(dependency.first.0), self.nth_task(dependency.last.0));
                 }
                 drop_dependencies(&mut tasks, &self.lost);
                 self.submit(template, tasks, Vec::new(), out);
@@ -51,9 +49,7 @@ impl User {
                     .iter()
                     .flat_map(|(first, last)| first.0..=last.0 + EXTRA_CANCELLED_IDS)
                     .chain(self.retries.iter().map(|task| task.0));
-                let chosen = task_ids
-                    .filter(|task| task % divisor == remainder)
-                    .map(TaskId);
+                let chosen = task_ids.filter(|task| task % divisor == remainder).map(TaskId);
                 let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
                 // Vary the kind of request, so that tests cover all three ways to cancel.
                 match remainder % 4 {
@@ -101,8 +97,7 @@ impl User {
         };
         let range = (first, TaskId(first.0 + u64::from(count) - 1));
         self.submits.push(range);
-        self.task_counts
-            .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
+        self.task_counts.push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
         // Don't wait for `sbatch` tasks, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
             self.expected_ranges.push(range);
@@ -119,13 +114,11 @@ impl User {
 
     pub(super) fn handle_retried(&mut self, reply: &Retried) {
         self.retries.extend(reply.tasks.iter().map(|(_, new)| *new));
-        self.pending_request
-            .take_if(|request| matches!(request, Frame::RetryTasks(_)));
+        self.pending_request.take_if(|request| matches!(request, Frame::RetryTasks(_)));
     }
 
     pub(super) fn handle_updated(&mut self) {
-        self.pending_request
-            .take_if(|request| matches!(request, Frame::UpdateTasks(_)));
+        self.pending_request.take_if(|request| matches!(request, Frame::UpdateTasks(_)));
     }
 
     pub(super) fn handle_found(&mut self, now: Time, reply: &FoundData) {
@@ -147,13 +140,8 @@ impl User {
             .iter()
             .chain(&self.expected_ranges)
             .flat_map(|(first, last)| first.0..=last.0);
-        self.lost.extend(
-            task_ids
-                .map(TaskId)
-                .filter(|task| !numbering.is_issued(*task)),
-        );
-        self.expected_ranges
-            .retain(|(first, _)| !self.lost.contains(first));
+        self.lost.extend(task_ids.map(TaskId).filter(|task| !numbering.is_issued(*task)));
+        self.expected_ranges.retain(|(first, _)| !self.lost.contains(first));
         if let Some(Frame::Submit(submit)) = &mut self.pending_request {
             drop_dependencies(&mut submit.tasks, &self.lost);
         }
@@ -164,10 +152,7 @@ impl User {
     pub(super) fn track_outcome(&mut self, outcome: &Outcome) {
         let task = outcome.task;
         if self.watches_all
-            && !self
-                .expected_ranges
-                .iter()
-                .any(|(first, last)| (*first..=*last).contains(&task))
+            && !self.expected_ranges.iter().any(|(first, last)| (*first..=*last).contains(&task))
         {
             self.expected_ranges.push((task, task));
         }
@@ -184,25 +169,16 @@ impl User {
     /// multiples of 3 are not retried, and even IDs get corrected inputs before their retry. The
     /// master also retries the tasks that depend on a retried task.
     fn plan_retry(&mut self) {
-        let tasks: Vec<TaskId> = self
-            .failed
-            .iter()
-            .copied()
-            .filter(|task| task.0 % 3 > 0)
-            .collect();
+        let tasks: Vec<TaskId> =
+            self.failed.iter().copied().filter(|task| task.0 % 3 > 0).collect();
         self.failed.retain(|task| task.0 % 3 == 0);
         let mut actions = Vec::new();
         for (first, submit) in &self.retriable {
             let numbered = (first.0..).map(TaskId).zip(&submit.tasks);
             let chosen = numbered.filter(|(task, _)| task.0 % 2 == 0 && tasks.contains(task));
-            let amended: Vec<_> = chosen
-                .map(|(task, body)| (task, corrected_body(body)))
-                .collect();
+            let amended: Vec<_> = chosen.map(|(task, body)| (task, corrected_body(body))).collect();
             if !amended.is_empty() && submit.template.in_place.is_none() {
-                actions.push(UserAction::Amend(
-                    corrected_template(&submit.template),
-                    amended,
-                ));
+                actions.push(UserAction::Amend(corrected_template(&submit.template), amended));
             }
         }
         actions.push(UserAction::RunAgain(tasks));
@@ -252,8 +228,7 @@ impl User {
 
 fn drop_dependencies(tasks: &mut [TaskBody], lost: &BTreeSet<TaskId>) {
     for task in tasks {
-        task.dependencies
-            .retain(|dependency| !lost.contains(&dependency.first));
+        task.dependencies.retain(|dependency| !lost.contains(&dependency.first));
     }
 }
 
@@ -270,19 +245,14 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
 /// to its submit by comparing contents, so a changed template would not match.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
-    template
-        .inputs
-        .extend(template.submit.map(|_| correction("common")));
+    template.inputs.extend(template.submit.map(|_| correction("common")));
     Arc::new(template)
 }
 
 fn correction(name: &str) -> InputFile {
     InputFile {
         name: path(name),
-        file: FileRef {
-            digest: digest_from_seed(u64::MAX),
-            bytes: 100,
-        },
+        file: FileRef { digest: digest_from_seed(u64::MAX), bytes: 100 },
         kind: InputKind::Data,
     }
 }

@@ -60,21 +60,9 @@ impl LimitCase {
             "foremen",
             "the same master and workers with four foremen between them",
         ),
-        (
-            LimitCase::Link,
-            "link",
-            "inputs and outputs fill both directions of a link of 8 Mbit/s",
-        ),
-        (
-            LimitCase::Graph,
-            "graph",
-            "a graph with files runs behind a link of 100 Mbit/s",
-        ),
-        (
-            LimitCase::Replay,
-            "replay",
-            "a graph is simulated from the event log of its run",
-        ),
+        (LimitCase::Link, "link", "inputs and outputs fill both directions of a link of 8 Mbit/s"),
+        (LimitCase::Graph, "graph", "a graph with files runs behind a link of 100 Mbit/s"),
+        (LimitCase::Replay, "replay", "a graph is simulated from the event log of its run"),
     ];
 
     /// Returns the number of foremen, if the workload uses [`MANY_WORKERS`].
@@ -88,12 +76,7 @@ impl LimitCase {
 
     /// Returns the wide-area link to the workload's site, or `None` for a nearby site.
     pub fn link(self) -> Option<WideAreaLink> {
-        let link = |bytes_per_s| {
-            Some(WideAreaLink {
-                round_trip: Span::millis(50),
-                bytes_per_s,
-            })
-        };
+        let link = |bytes_per_s| Some(WideAreaLink { round_trip: Span::millis(50), bytes_per_s });
         match self {
             LimitCase::Link => link(1_000_000),
             LimitCase::Graph => link(12_500_000),
@@ -109,24 +92,18 @@ impl LimitCase {
             LimitCase::Link => (160, 1, 500, 100_000),
             LimitCase::Graph | LimitCase::Replay => (200, 5, 1_200, 200_000),
         };
-        let (count, mut rng) = (
-            u64::from(tasks.unwrap_or(default_count)),
-            Rng::new(seed).fork(self as u64),
-        );
+        let (count, mut rng) =
+            (u64::from(tasks.unwrap_or(default_count)), Rng::new(seed).fork(self as u64));
         let layer_size = count.div_ceil(layer_count);
-        let file = |name: String| NamedFile {
-            name,
-            bytes: Some(bytes),
-        };
+        let file = |name: String| NamedFile { name, bytes: Some(bytes) };
         let jobs = Vec::from_iter((0..count).map(|number| {
             // Read from two tasks of the previous layer: the same position, and a random one.
             let mut inputs = match (number / layer_size).checked_sub(1) {
-                Some(previous_layer) => [
-                    number - layer_size,
-                    previous_layer * layer_size + rng.below(layer_size),
-                ]
-                .map(|task| file(format!("out{task}")))
-                .into(),
+                Some(previous_layer) => {
+                    [number - layer_size, previous_layer * layer_size + rng.below(layer_size)]
+                        .map(|task| file(format!("out{task}")))
+                        .into()
+                }
                 None => vec![file(format!("in{number}"))],
             };
             inputs.dedup();
@@ -136,11 +113,7 @@ impl LimitCase {
                 ..TaskNames::default()
             };
             ParsedJob {
-                kind: JobKind {
-                    category: "validation".to_owned(),
-                    cores: 1,
-                    ..JobKind::default()
-                },
+                kind: JobKind { category: "validation".to_owned(), cores: 1, ..JobKind::default() },
                 job: ListedTask {
                     run_time: Span::millis(rng.between(mean_ms / 2, mean_ms * 3 / 2)),
                     ..ListedTask::default()
@@ -148,9 +121,7 @@ impl LimitCase {
                 names: (bytes > 0).then(|| Box::new(names)),
             }
         }));
-        jobs.chunks(layer_size as usize)
-            .map(<[_]>::to_vec)
-            .collect()
+        jobs.chunks(layer_size as usize).map(<[_]>::to_vec).collect()
     }
 
     /// Returns the workload's scenario as TOML.
@@ -175,13 +146,9 @@ impl LimitCase {
         );
         let (sites, workers, cores) = self
             .foremen()
-            .map_or((1, SITE_WORKERS, SITE_WORKER_CORES), |foremen| {
-                (foremen, MANY_WORKERS, 1)
-            });
-        let SlowMaster { costs, speed } = master.unwrap_or(SlowMaster {
-            costs: Costs::MEASURED,
-            speed: 1.0,
-        });
+            .map_or((1, SITE_WORKERS, SITE_WORKER_CORES), |foremen| (foremen, MANY_WORKERS, 1));
+        let SlowMaster { costs, speed } =
+            master.unwrap_or(SlowMaster { costs: Costs::MEASURED, speed: 1.0 });
         format!(
             "about = \"Written by `muster sim validate`.\"\n{}\n[disk]\nfsync = \"{}us\"\n\n\
              [[master]]\nname = \"{MASTER}\"\nlink = {local_link}\nprocessor_speed = {speed:.4}\n\n\
@@ -226,11 +193,7 @@ pub fn real_tasks<E>(
                 bytes: contents.len() as u64,
             };
             store(file.digest, &contents)?;
-            body.inputs.push(InputFile {
-                name: path(&name),
-                file,
-                kind: InputKind::Data,
-            });
+            body.inputs.push(InputFile { name: path(&name), file, kind: InputKind::Data });
         }
         for NamedFile { name, bytes } in names.outputs {
             script += &format!("; head -c {} /dev/urandom > {name}", bytes.unwrap_or(0));
@@ -242,17 +205,10 @@ pub fn real_tasks<E>(
             });
             writers.insert(name, TaskId(task_id));
         }
-        body.argv = Argv::new(&[
-            "/bin/sh",
-            "-c",
-            &script,
-            &entry.job.run_time.as_secs_f64().to_string(),
-        ])
-        .unwrap_or_default();
+        body.argv =
+            Argv::new(&["/bin/sh", "-c", &script, &entry.job.run_time.as_secs_f64().to_string()])
+                .unwrap_or_default();
         Ok(body)
     };
-    layers
-        .iter()
-        .map(|layer| layer.iter().map(&mut body_of).collect())
-        .collect()
+    layers.iter().map(|layer| layer.iter().map(&mut body_of).collect()).collect()
 }

@@ -83,11 +83,7 @@ impl Model {
                 .map(|(n, (body, sleep_time))| (body.clone(), self.task_result(n, *sleep_time)))
                 .collect(),
         };
-        let options = RunOptions {
-            name: self.name.clone(),
-            seed,
-            ..RunOptions::default()
-        };
+        let options = RunOptions { name: self.name.clone(), seed, ..RunOptions::default() };
         Ok(run_recorded(&scenario, &[work], &options))
     }
 
@@ -105,10 +101,7 @@ impl Model {
             )
         };
         RunResult {
-            measured: ResourceUsage {
-                wall,
-                ..ResourceUsage::default()
-            },
+            measured: ResourceUsage { wall, ..ResourceUsage::default() },
             outputs: self.task_input_bytes.map(output).into_iter().collect(),
             ..RunResult::without_run(String::new(), Ok(()))
         }
@@ -116,12 +109,7 @@ impl Model {
 }
 
 fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String) -> String {
-    let HostParameters {
-        fsync_us,
-        latency_us,
-        bytes_per_s,
-        ..
-    } = host;
+    let HostParameters { fsync_us, latency_us, bytes_per_s, .. } = host;
     let name = workload.kind.name();
     let link = format!("{{ latency = \"{latency_us}us\", bandwidth = \"{bytes_per_s}B/s\" }}");
     let mut toml = format!(
@@ -204,17 +192,10 @@ mod tests {
             let model = Model::new(&workload, &HOST, |n| format!("site-{n}"));
             let report = model.run(&tasks, 0).expect("the scenario is valid");
             let losses: u64 = report.losses.values().sum();
-            let total_sleep_s: f64 = workload
-                .sleep_times
-                .iter()
-                .map(|sleep_time| sleep_time.as_secs_f64())
-                .sum();
+            let total_sleep_s: f64 =
+                workload.sleep_times.iter().map(|sleep_time| sleep_time.as_secs_f64()).sum();
             let lower_bound_s = total_sleep_s / f64::from(WORKERS * workload.cores);
-            assert_eq!(
-                report.received,
-                workload.sleep_times.len() as u64,
-                "{kind:?}"
-            );
+            assert_eq!(report.received, workload.sleep_times.len() as u64, "{kind:?}");
             assert!(
                 (lower_bound_s..lower_bound_s + 3.0).contains(&report.makespan_s),
                 "{kind:?}: expected just over {lower_bound_s} s, got {}",

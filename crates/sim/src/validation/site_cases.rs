@@ -49,11 +49,7 @@ impl SiteCase {
             description: "each task has its own memory request, and memory limits the workers",
             sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
-            submits: &[Submit {
-                tasks: 110,
-                memory_mib: (200, 1_600),
-                ..DEFAULT_SUBMIT
-            }],
+            submits: &[Submit { tasks: 110, memory_mib: (200, 1_600), ..DEFAULT_SUBMIT }],
         },
         SiteCase {
             name: "sorted",
@@ -72,11 +68,7 @@ impl SiteCase {
             description: "tasks request one to eight cores",
             sites: &[("a", FAST_LINK)],
             pools: &[THREE_NODES],
-            submits: &[Submit {
-                tasks: 80,
-                cores: &[1, 1, 1, 2, 4, 8],
-                ..DEFAULT_SUBMIT
-            }],
+            submits: &[Submit { tasks: 80, cores: &[1, 1, 1, 2, 4, 8], ..DEFAULT_SUBMIT }],
         },
         SiteCase {
             name: "people",
@@ -85,12 +77,7 @@ impl SiteCase {
             pools: &[THREE_NODES],
             submits: &[
                 DEFAULT_SUBMIT,
-                Submit {
-                    keys: "submitter = 'second'",
-                    after_s: 5,
-                    tasks: 40,
-                    ..DEFAULT_SUBMIT
-                },
+                Submit { keys: "submitter = 'second'", after_s: 5, tasks: 40, ..DEFAULT_SUBMIT },
             ],
         },
         SiteCase {
@@ -138,12 +125,7 @@ impl SiteCase {
             pools: &[
                 "site = 'a', machines = 4, max_workers = 4, cores = 8, queue = '8s', size_jobs = true",
             ],
-            submits: &[Submit {
-                tasks: 40,
-                cores: &[2],
-                memory_mib: (300, 300),
-                ..DEFAULT_SUBMIT
-            }],
+            submits: &[Submit { tasks: 40, cores: &[2], memory_mib: (300, 300), ..DEFAULT_SUBMIT }],
         },
     ];
 
@@ -160,10 +142,7 @@ impl SiteCase {
             text += &format!("\n[[site]]\nname = '{name}'\n{}\n", link(*bytes_per_s));
         }
         for (number, keys) in (1..).zip(self.pools) {
-            text += &format!(
-                "\n[[pool]]\nname = 'pool{number}'\n{}\n",
-                keys.replace(", ", "\n")
-            );
+            text += &format!("\n[[pool]]\nname = 'pool{number}'\n{}\n", keys.replace(", ", "\n"));
         }
         let default_total: u32 = self.submits.iter().map(|submit| submit.tasks).sum();
         let mut rng = Rng::new(seed);

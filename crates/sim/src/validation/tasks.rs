@@ -63,11 +63,7 @@ impl WorkloadTasks {
                 ..TaskBody::default()
             });
         }
-        Ok(WorkloadTasks {
-            template,
-            bodies,
-            sleep_times: workload.sleep_times.clone(),
-        })
+        Ok(WorkloadTasks { template, bodies, sleep_times: workload.sleep_times.clone() })
     }
 }
 
@@ -110,9 +106,8 @@ fn seconds(sleep_time: Span) -> String {
 /// Generates incompressible bytes that differ for each seed.
 pub(super) fn contents(bytes: u64, seed: u64) -> Vec<u8> {
     let mut rng = Rng::new(seed);
-    let mut contents: Vec<u8> = (0..bytes.div_ceil(8))
-        .flat_map(|_| rng.next().to_le_bytes())
-        .collect();
+    let mut contents: Vec<u8> =
+        (0..bytes.div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
     contents.truncate(usize::try_from(bytes).unwrap_or(usize::MAX));
     contents
 }

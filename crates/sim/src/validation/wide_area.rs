@@ -53,12 +53,8 @@ struct Step {
 
 impl WorkShape {
     /// All shapes, in the order in which they are run.
-    pub const ALL: [WorkShape; 4] = [
-        WorkShape::Tasks,
-        WorkShape::Files,
-        WorkShape::Chains,
-        WorkShape::Pipelines,
-    ];
+    pub const ALL: [WorkShape; 4] =
+        [WorkShape::Tasks, WorkShape::Files, WorkShape::Chains, WorkShape::Pipelines];
 
     /// Returns the workload's command-line name.
     pub fn name(self) -> &'static str {
@@ -86,12 +82,8 @@ impl WorkShape {
     pub fn makespan_lower_bound(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();
-        let sleeps = steps
-            .iter()
-            .map(|step| step.sleep.0 * step.tasks.div_ceil(slots));
-        let inputs = steps
-            .iter()
-            .filter_map(|step| Some(step.input_bytes? * step.tasks));
+        let sleeps = steps.iter().map(|step| step.sleep.0 * step.tasks.div_ceil(slots));
+        let inputs = steps.iter().filter_map(|step| Some(step.input_bytes? * step.tasks));
         let upload_us = inputs.sum::<u64>() * 1_000_000 / link.bytes_per_s.max(1);
         let has_files = steps.iter().any(|step| step.output.is_some());
         let round_trips_us = link.round_trip.0 * (1 + u64::from(has_files));
@@ -171,10 +163,7 @@ fn pipeline_steps() -> Vec<Step> {
         input_bytes: None,
         output: Some((4 << 20, OutputLocation::Site)),
     };
-    let mut steps = vec![large_step(
-        "sleep .5; head -c 4194304 /dev/urandom > out",
-        None,
-    )];
+    let mut steps = vec![large_step("sleep .5; head -c 4194304 /dev/urandom > out", None)];
     steps.extend((0..5).map(|_| large_step("sleep .5; { cat in; echo; } > out", reads_output())));
     steps.push(Step {
         sleep: Span::ZERO,
@@ -212,18 +201,11 @@ impl Step {
         let output = self.output.map(|(bytes, location)| {
             ReturnedFile::new(
                 path(OUTPUT),
-                FileRef {
-                    digest: digest_from_seed(number),
-                    bytes,
-                },
+                FileRef { digest: digest_from_seed(number), bytes },
                 location,
             )
         });
-        let overhead_us = if output.is_some() {
-            host.script_us
-        } else {
-            host.start_us
-        };
+        let overhead_us = if output.is_some() { host.script_us } else { host.start_us };
         RunResult {
             measured: ResourceUsage {
                 wall: self.sleep + Span(overhead_us),
@@ -282,10 +264,7 @@ mod tests {
             script_us: 4_000,
             back_us: 0,
         };
-        let link = WideAreaLink {
-            round_trip: Span::millis(100),
-            bytes_per_s: 12_500_000,
-        };
+        let link = WideAreaLink { round_trip: Span::millis(100), bytes_per_s: 12_500_000 };
         for shape in WorkShape::ALL {
             let Ok(work) = shape.work(&host, |_, _| Ok::<_, Infallible>(()));
 

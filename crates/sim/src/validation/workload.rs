@@ -19,11 +19,8 @@ pub enum WorkloadKind {
 
 impl WorkloadKind {
     /// All kinds, in the order in which they are run.
-    pub const ALL: [WorkloadKind; 3] = [
-        WorkloadKind::Sleeps,
-        WorkloadKind::Files,
-        WorkloadKind::Churn,
-    ];
+    pub const ALL: [WorkloadKind; 3] =
+        [WorkloadKind::Sleeps, WorkloadKind::Files, WorkloadKind::Churn];
 
     /// Returns the name, as used at the command line and in reports.
     pub fn name(self) -> &'static str {
@@ -62,14 +59,10 @@ pub struct WorkloadFiles {
 impl Workload {
     /// Generates a workload of `tasks` tasks. The default count runs for a few seconds.
     pub fn new(kind: WorkloadKind, tasks: Option<u32>, seed: u64) -> Workload {
-        let long_sleeps = Dist::Lognormal {
-            mean: Duration(Span::millis(800)),
-            sd: Duration(Span::millis(400)),
-        };
-        let short_sleeps = Dist::Uniform {
-            low: Duration(Span::millis(300)),
-            high: Duration(Span::millis(900)),
-        };
+        let long_sleeps =
+            Dist::Lognormal { mean: Duration(Span::millis(800)), sd: Duration(Span::millis(400)) };
+        let short_sleeps =
+            Dist::Uniform { low: Duration(Span::millis(300)), high: Duration(Span::millis(900)) };
         let (cores, default_count, sleep_dist) = match kind {
             // 4 workers with 16 cores, at 0.8 s per task, run 80 tasks/s. That is far below the
             // rate at which tasks can be started.
@@ -83,10 +76,8 @@ impl Workload {
             kind,
             cores,
             sleep_times: (0..tasks.unwrap_or(default_count)).map(draw).collect(),
-            files: (kind == WorkloadKind::Files).then_some(WorkloadFiles {
-                shared_bytes: 4 << 20,
-                own_bytes: 256 << 10,
-            }),
+            files: (kind == WorkloadKind::Files)
+                .then_some(WorkloadFiles { shared_bytes: 4 << 20, own_bytes: 256 << 10 }),
             kills: match kind {
                 WorkloadKind::Sleeps | WorkloadKind::Files => Vec::new(),
                 // Kill early, so that even the rerun of the longest task does not determine the
@@ -120,11 +111,7 @@ impl Workload {
     }
 
     fn mean_sleep_s(&self) -> f64 {
-        let sum: f64 = self
-            .sleep_times
-            .iter()
-            .map(|sleep_time| sleep_time.as_secs_f64())
-            .sum();
+        let sum: f64 = self.sleep_times.iter().map(|sleep_time| sleep_time.as_secs_f64()).sum();
         sum / self.sleep_times.len().max(1) as f64
     }
 }
@@ -149,10 +136,8 @@ mod tests {
         let sleep_times_for = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).sleep_times;
         assert_eq!(sleep_times_for(3), sleep_times_for(3));
         assert_ne!(sleep_times_for(3), sleep_times_for(4));
-        let total_s = sleep_times_for(0)
-            .iter()
-            .map(|sleep_time| sleep_time.as_secs_f64())
-            .sum::<f64>();
+        let total_s =
+            sleep_times_for(0).iter().map(|sleep_time| sleep_time.as_secs_f64()).sum::<f64>();
         // 600 tasks with a mean of 0.8 s sleep for about 480 s.
         assert!((430.0..530.0).contains(&total_s), "{total_s} s in all");
     }
@@ -164,10 +149,7 @@ mod tests {
             let mut killed: Vec<usize> = workload.kills.iter().map(|(worker, _)| *worker).collect();
             killed.dedup();
             assert_eq!(killed.len(), workload.kills.len(), "{kind:?}");
-            assert!(
-                killed.iter().all(|worker| *worker < WORKERS as usize),
-                "{kind:?}"
-            );
+            assert!(killed.iter().all(|worker| *worker < WORKERS as usize), "{kind:?}");
         }
     }
 }

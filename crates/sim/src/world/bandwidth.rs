@@ -147,10 +147,7 @@ impl Bandwidth {
     /// Queues a file on each channel of `path`, behind the files from earlier calls. Returns when
     /// the file's transfer starts, which is no earlier than `ready`.
     pub fn queue_on_channels(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
-        let ends = path
-            .channels
-            .iter()
-            .map(|channel| self.channels[channel.0 as usize].queue_end);
+        let ends = path.channels.iter().map(|channel| self.channels[channel.0 as usize].queue_end);
         let start = ends.fold(ready, Time::max);
         for channel in &path.channels {
             let channel = &mut self.channels[channel.0 as usize];
@@ -163,10 +160,8 @@ impl Bandwidth {
     /// transfer starts, which is no earlier than `ready`. Files of similar size are sent in order,
     /// but a much smaller file may overtake them.
     pub fn queue_on_connection(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
-        let rates = path
-            .channels
-            .iter()
-            .map(|channel| self.channels[channel.0 as usize].bytes_per_s);
+        let rates =
+            path.channels.iter().map(|channel| self.channels[channel.0 as usize].bytes_per_s);
         let us = bytes as f64 * 1e6 / rates.min().unwrap_or(1) as f64;
         let end = self
             .connection_queue_ends

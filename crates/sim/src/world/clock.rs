@@ -19,10 +19,7 @@ pub struct HostClock {
 
 impl HostClock {
     /// A clock that shows virtual time exactly.
-    pub const EXACT: HostClock = HostClock {
-        rate_permille: 1_000,
-        offset: Span(0),
-    };
+    pub const EXACT: HostClock = HostClock { rate_permille: 1_000, offset: Span(0) };
 
     /// Returns the clock's reading at a virtual time.
     pub fn reading_at(self, now: Time) -> Time {
@@ -54,10 +51,7 @@ mod tests {
     #[test]
     fn time_of_reading_is_the_earliest_matching_time() {
         for rate_permille in [900, 1_000, 1_037, 1_100] {
-            let clock = HostClock {
-                rate_permille,
-                offset: Span(5),
-            };
+            let clock = HostClock { rate_permille, offset: Span(5) };
             for reading in [5, 6, 7, 1_000_003, 77_777_777] {
                 let at = clock.time_of_reading(Time(reading));
                 assert!(clock.reading_at(at) >= Time(reading));

@@ -25,16 +25,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub fn stall_disk(&mut self, actor: ActorId, span: Span) {
         self.actors[actor.0].details.stall.until = Some(self.now + span);
         for delay in [DISK_SILENCE_MAX, span] {
-            self.event_queue
-                .schedule(self.now + delay, ScheduledEvent::CheckDisk { actor });
+            self.event_queue.schedule(self.now + delay, ScheduledEvent::CheckDisk { actor });
         }
     }
 
     pub(super) fn end_stall(&mut self, actor: ActorId) {
         if let Some(until) = &mut self.actors[actor.0].details.stall.until {
             *until = self.now;
-            self.event_queue
-                .schedule(self.now, ScheduledEvent::CheckDisk { actor });
+            self.event_queue.schedule(self.now, ScheduledEvent::CheckDisk { actor });
         }
     }
 
@@ -49,11 +47,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         | ScheduledEvent::StoreAnswered { actor, .. } = event
             && self.actors[actor.0].details.stall.until.is_some()
         {
-            self.actors[actor.0]
-                .details
-                .stall
-                .deferred_events
-                .push(event);
+            self.actors[actor.0].details.stall.deferred_events.push(event);
             return None;
         }
         Some(event)

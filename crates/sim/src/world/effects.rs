@@ -81,8 +81,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 None => Span(self.rng.between(low, high)),
             };
             let at = self.now + fsync;
-            self.event_queue
-                .schedule(at, ScheduledEvent::FsyncDone { actor, incarnation });
+            self.event_queue.schedule(at, ScheduledEvent::FsyncDone { actor, incarnation });
         }
     }
 
@@ -99,8 +98,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if syncs_files {
                 host.details.sync_files_of(record);
             }
-            self.observer
-                .observe(self.now, &Observation::RecordDurable { actor, record });
+            self.observer.observe(self.now, &Observation::RecordDurable { actor, record });
         }
         if self.config.journal_detail == JournalDetail::CountOnly {
             self.actors[actor.0].journal.discard_durable();
@@ -111,22 +109,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let Some(process) = self.process(actor, incarnation) else {
                 return;
             };
-            if process
-                .gated_effects
-                .front()
-                .is_none_or(|(lsn, _)| *lsn > durable)
-            {
+            if process.gated_effects.front().is_none_or(|(lsn, _)| *lsn > durable) {
                 return;
             }
             match process.gated_effects.pop_front() {
-                Some((
-                    _,
-                    GatedEffect::Frame {
-                        link,
-                        frame,
-                        queued_at,
-                    },
-                )) => self.transmit_frame(actor, link, queued_at, frame),
+                Some((_, GatedEffect::Frame { link, frame, queued_at })) => {
+                    self.transmit_frame(actor, link, queued_at, frame)
+                }
                 Some((_, GatedEffect::DeleteContent(digest))) => self.remove_content(actor, digest),
                 None => return,
             }
@@ -138,11 +127,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             Some(lsn) => self.hold_effect(
                 actor,
                 lsn,
-                GatedEffect::Frame {
-                    link,
-                    frame,
-                    queued_at: self.now,
-                },
+                GatedEffect::Frame { link, frame, queued_at: self.now },
             ),
             None => self.transmit_frame(actor, link, self.now, frame),
         }
@@ -178,20 +163,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn hold_effect(&mut self, actor: ActorId, lsn: Lsn, effect: GatedEffect) {
         if let Some(process) = &mut self.actors[actor.0].process {
-            let index = process
-                .gated_effects
-                .partition_point(|(queued_lsn, _)| *queued_lsn <= lsn);
+            let index = process.gated_effects.partition_point(|(queued_lsn, _)| *queued_lsn <= lsn);
             process.gated_effects.insert(index, (lsn, effect));
         }
     }
 
     pub(super) fn remove_content(&mut self, actor: ActorId, digest: Digest) {
-        if self.actors[actor.0]
-            .details
-            .contents
-            .remove(&digest)
-            .is_some()
-        {
+        if self.actors[actor.0].details.contents.remove(&digest).is_some() {
             self.observe(&Observation::ContentDeleted { actor, digest });
         }
     }
@@ -215,13 +193,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         }
         let bytes = self.frame_bytes(&frame);
-        let observation = Observation::FrameSent {
-            from: actor,
-            to,
-            frame: &frame,
-            queued_at,
-            bytes,
-        };
+        let observation =
+            Observation::FrameSent { from: actor, to, frame: &frame, queued_at, bytes };
         self.observer.observe(self.now, &observation);
         if self.config.codec == Codec::On {
             self.stale_frames.frame_sent(actor, to, &frame);

@@ -35,23 +35,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let at = self.now + Span(self.rng.between(500, REFUSAL_US_MAX));
         self.event_queue.schedule(
             at,
-            ScheduledEvent::RunLost {
-                actor,
-                incarnation,
-                run,
-                attempt: run_spec.attempt,
-                loss,
-            },
+            ScheduledEvent::RunLost { actor, incarnation, run, attempt: run_spec.attempt, loss },
         );
         true
     }
 
     pub(super) fn run_lost(&mut self, actor: ActorId, run: u64, attempt: AttemptId, loss: Loss) {
-        self.observe(&Observation::RunKilled {
-            actor,
-            attempt,
-            loss: Some(loss),
-        });
+        self.observe(&Observation::RunKilled { actor, attempt, loss: Some(loss) });
         self.start_next_queued(actor, run);
         self.handle_input(actor, Input::Local(LocalInput::RunLost(run, loss)));
     }

@@ -43,11 +43,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let handshake_time = Span(self.rng.below(backoff.0 / 2 + 1) + 2 * latency_us);
         self.event_queue.schedule(
             self.now + backoff + handshake_time,
-            ScheduledEvent::Dial {
-                actor,
-                incarnation,
-                dial,
-            },
+            ScheduledEvent::Dial { actor, incarnation, dial },
         );
     }
 
@@ -67,9 +63,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let link = process.links.allocate();
         let actor_spec = &self.actors[actor.0].details.spec;
         let route = Route {
-            latency_us: self
-                .latency_us(actor, parent)
-                .unwrap_or(actor_spec.latency_us),
+            latency_us: self.latency_us(actor, parent).unwrap_or(actor_spec.latency_us),
             loss_ppm: actor_spec.loss_ppm,
         };
         let conn = self.network.open_connection(actor, link, parent, route);
@@ -88,12 +82,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        let link_state = Link {
-            conn,
-            side,
-            peer,
-            is_sending_inventory: side == ConnectionSide::Dialer,
-        };
+        let link_state =
+            Link { conn, side, peer, is_sending_inventory: side == ConnectionSide::Dialer };
         process.links.insert(link, link_state);
         // Account for the CPU time of one more link's keep-alives, and of the handshake.
         self.update_keep_alive_load(actor, 1.0);
@@ -111,14 +101,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         self.observe(&Observation::LinkUp { actor, peer });
         let peer = identity;
-        self.handle_input(
-            actor,
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            },
-        );
+        self.handle_input(actor, Input::LinkUp { link, peer, relation });
     }
 
     pub(super) fn send_packet(&mut self, conn: ConnId, from: ConnectionSide, packet: Packet) {
@@ -163,10 +146,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if let Some(connection) = self.network.get(conn) {
                 connection.directions[from as usize].is_arrival_scheduled = true;
             }
-            self.event_queue.schedule(
-                at.max(self.now),
-                ScheduledEvent::PacketArrived { conn, from },
-            );
+            self.event_queue
+                .schedule(at.max(self.now), ScheduledEvent::PacketArrived { conn, from });
         }
     }
 
@@ -259,9 +240,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn decode_frame(&self, bytes: &[u8]) -> Frame {
         let (header, payload) = bytes.split_at(HEADER_BYTES);
-        let header = header
-            .try_into()
-            .expect("the slice was split at the header's length");
+        let header = header.try_into().expect("the slice was split at the header's length");
         let header = Header::read(header).expect("state machines send valid frames");
         Frame::decode(header, payload).expect("state machines send valid frames")
     }
@@ -294,12 +273,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         frame: Frame,
         bytes: usize,
     ) {
-        self.observe(&Observation::FrameReceived {
-            from,
-            to,
-            frame: &frame,
-            bytes,
-        });
+        self.observe(&Observation::FrameReceived { from, to, frame: &frame, bytes });
         if self.config.codec == Codec::On {
             self.stale_frames.frame_received(from, to, &frame);
         }
@@ -388,19 +362,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (end, other) = (
-            &connection.endpoints[side as usize],
-            &connection.endpoints[side.other() as usize],
-        );
+        let (end, other) =
+            (&connection.endpoints[side as usize], &connection.endpoints[side.other() as usize]);
         if end.state == EndpointState::Closed {
             return;
         }
-        let (actor, peer, peer_closed, was_silent) = (
-            end.actor,
-            other.actor,
-            other.state == EndpointState::Closed,
-            end.is_silent,
-        );
+        let (actor, peer, peer_closed, was_silent) =
+            (end.actor, other.actor, other.state == EndpointState::Closed, end.is_silent);
         let stopped =
             |host: ActorId| self.actors[host.0].process.is_none() || self.actors[host.0].is_paused;
         let is_now_silent =
@@ -421,14 +389,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             // Keep-alive packets are not simulated, so draw how long ago the last one arrived.
             let since_last_packet = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
             let at = self.now + (IDLE_TIMEOUT - since_last_packet);
-            self.event_queue.schedule(
-                at,
-                ScheduledEvent::IdleTimeout {
-                    conn,
-                    side,
-                    silence_no: generation,
-                },
-            );
+            self.event_queue
+                .schedule(at, ScheduledEvent::IdleTimeout { conn, side, silence_no: generation });
         }
     }
 

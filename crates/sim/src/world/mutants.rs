@@ -222,10 +222,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     }
                 }
             }
-            (_, Role::Worker, Frame::Assign(assign)) => assign
-                .tasks
-                .iter_mut()
-                .for_each(|task| mutate_body(mutant, &mut task.body)),
+            (_, Role::Worker, Frame::Assign(assign)) => {
+                assign.tasks.iter_mut().for_each(|task| mutate_body(mutant, &mut task.body))
+            }
             (Mutant::DropSnapshots, Role::Master, Frame::Reports(reports)) => {
                 for report in &mut reports.reports {
                     if let AttemptEnd::Ran(ran) = &mut report.end
@@ -287,11 +286,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Applies the active mutant to a fetch result before the state machine sees it.
     pub(super) fn mutate_fetch_result(&self, result: FetchResult) -> FetchResult {
-        if self.has_mutant(Mutant::UnverifiedFetch) {
-            FetchResult::Stored
-        } else {
-            result
-        }
+        if self.has_mutant(Mutant::UnverifiedFetch) { FetchResult::Stored } else { result }
     }
 
     /// Returns whether the `PinInputs` mutant suppresses a disk-full error. It does so when `actor`

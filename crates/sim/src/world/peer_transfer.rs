@@ -41,10 +41,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(parent_process) = &mut self.actors[parent.0].process {
             parent_process.broadcast_trees = trees;
         }
-        let peer_actors = upstream_peers
-            .iter()
-            .rev()
-            .map(|peer| actor_at(peer.address));
+        let peer_actors = upstream_peers.iter().rev().map(|peer| actor_at(peer.address));
         std::iter::once(parent).chain(peer_actors).collect()
     }
 
@@ -65,10 +62,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
 /// Encodes an actor's ID as a fake socket address.
 fn address_of(actor: ActorId) -> SocketAddr {
-    SocketAddr::new(
-        Ipv6Addr::from_bits(ADDRESS_PREFIX | actor.0 as u128).into(),
-        1,
-    )
+    SocketAddr::new(Ipv6Addr::from_bits(ADDRESS_PREFIX | actor.0 as u128).into(), 1)
 }
 
 /// Decodes an address created by `address_of`.

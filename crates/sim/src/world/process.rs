@@ -31,8 +31,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         // Records that survived the crash without an fsync are durable from now on.
         for record in host.journal.unsynced_survivors() {
-            self.observer
-                .observe(self.now, &Observation::RecordDurable { actor, record });
+            self.observer.observe(self.now, &Observation::RecordDurable { actor, record });
         }
         // The incarnation counts how often the process has been started.
         host.incarnation += 1;
@@ -40,12 +39,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if keeps_torn {
             host.journal.keep_torn();
         }
-        let mut state_machine = B::start(
-            now,
-            &host.details.spec.config,
-            host.journal.replay(),
-            &host.details.contents,
-        );
+        let mut state_machine =
+            B::start(now, &host.details.spec.config, host.journal.replay(), &host.details.contents);
         if self.config.has_ledgers {
             state_machine = state_machine.with_ledger();
         }
@@ -57,10 +52,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .spec
             .parents
             .iter()
-            .map(|&parent| ParentDialer {
-                parent,
-                backoff: REDIAL_MIN,
-            });
+            .map(|&parent| ParentDialer { parent, backoff: REDIAL_MIN });
         let dialers: Vec<ParentDialer> = dialers.collect();
         let parent_count = dialers.len();
         host.process = Some(Process {
@@ -108,19 +100,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.observe(&Observation::ProcessKilled { actor });
         for run_spec in process.runs.into_values() {
             let attempt = run_spec.attempt;
-            self.observe(&Observation::RunKilled {
-                actor,
-                attempt,
-                loss: None,
-            });
+            self.observe(&Observation::RunKilled { actor, attempt, loss: None });
         }
         for (conn, side) in self.network.connections_of(actor) {
             self.close_endpoint(conn, side, super::links::CloseMode::Silent);
         }
         self.redirect_blocked_fetches(process.blocked_fetches.into_values().flatten());
         if let Some(restart_after) = restart_after {
-            self.event_queue
-                .schedule(now + restart_after, ScheduledEvent::Restart { actor });
+            self.event_queue.schedule(now + restart_after, ScheduledEvent::Restart { actor });
         }
     }
 
@@ -179,27 +166,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let mut parents = details.spec.parents.iter();
             parents.any(|parent| self.actors[parent.0].details.contents.contains_key(digest))
         };
-        let candidates: Vec<Digest> = details
-            .contents
-            .keys()
-            .copied()
-            .filter(is_at_parent)
-            .collect();
+        let candidates: Vec<Digest> =
+            details.contents.keys().copied().filter(is_at_parent).collect();
         if !candidates.is_empty() {
             let index = pick(candidates.len() as u64) as usize;
-            self.actors[actor.0]
-                .details
-                .contents
-                .remove(&candidates[index]);
+            self.actors[actor.0].details.contents.remove(&candidates[index]);
         }
     }
 
     /// Removes files from a host's store without notifying the host's process.
     pub fn lose_contents(&mut self, actor: ActorId, digests: &[Digest]) {
-        self.actors[actor.0]
-            .details
-            .contents
-            .retain(|digest, _| !digests.contains(digest));
+        self.actors[actor.0].details.contents.retain(|digest, _| !digests.contains(digest));
     }
 
     /// Pauses a process for `span`, as SIGSTOP does.
@@ -209,8 +186,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         }
         host.is_paused = true;
-        self.event_queue
-            .schedule(self.now + span, ScheduledEvent::Resume { actor });
+        self.event_queue.schedule(self.now + span, ScheduledEvent::Resume { actor });
         self.update_silence(actor);
     }
 
@@ -228,15 +204,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Starts a process now, if it is down.
     pub fn restart_process(&mut self, actor: ActorId) {
-        self.event_queue
-            .schedule(self.now, ScheduledEvent::Restart { actor });
+        self.event_queue.schedule(self.now, ScheduledEvent::Restart { actor });
     }
 
     /// Blocks packets from `from` to `to` until `heals_at`.
     pub fn cut_direction(&mut self, from: ActorId, to: ActorId, heals_at: Time) {
         self.network.set_partition(from, to, PartitionState::Cut);
-        self.event_queue
-            .schedule(heals_at, ScheduledEvent::Heal { from, to });
+        self.event_queue.schedule(heals_at, ScheduledEvent::Heal { from, to });
         self.update_silence(from);
         self.update_silence(to);
     }

@@ -160,11 +160,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         // A host may override the cost per task. A nonzero override is charged here, and
         // `costs.task` is then not charged below.
         processor.add_work(self.now, (task_cost_override.0 * task_count / 2) as f64);
-        let task_count = if task_cost_override == Span::ZERO {
-            task_count
-        } else {
-            0
-        };
+        let task_count = if task_cost_override == Span::ZERO { task_count } else { 0 };
         self.charge(actor, |costs| {
             costs.message
                 + Span(

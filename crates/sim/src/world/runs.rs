@@ -43,11 +43,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let mut queues = process.queued_runs.values_mut();
         if process.runs.contains_key(preceding_run) {
-            process
-                .queued_runs
-                .entry(preceding_run)
-                .or_default()
-                .push_back(run_spec);
+            process.queued_runs.entry(preceding_run).or_default().push_back(run_spec);
         } else if let Some(queue) = queues.find(|queue| is_in_queue(queue)) {
             queue.push_back(run_spec);
         } else {
@@ -81,18 +77,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 format!("actor {} uses the number of a run twice", actor.0),
             );
         }
-        self.observe(&Observation::RunStarted {
-            actor,
-            run: &run_spec,
-        });
+        self.observe(&Observation::RunStarted { actor, run: &run_spec });
         if let Some(duration) = self.run_time(actor, &run_spec) {
             let at = self.now + duration;
             self.latest_run_end = self.latest_run_end.max(at);
-            let event = ScheduledEvent::RunDone {
-                actor,
-                incarnation,
-                run,
-            };
+            let event = ScheduledEvent::RunDone { actor, incarnation, run };
             self.event_queue.schedule(at, event);
         }
         if let Some(process) = &mut self.actors[actor.0].process {
@@ -139,11 +128,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Finishes a run, unless a raised time limit has moved the run's end to a later time.
     pub(super) fn run_done(&mut self, actor: ActorId, incarnation: u32, run: u64) {
-        if self
-            .extended_ends
-            .get(&(actor, incarnation, run))
-            .is_some_and(|end| self.now < *end)
-        {
+        if self.extended_ends.get(&(actor, incarnation, run)).is_some_and(|end| self.now < *end) {
             return;
         }
         let Some(run_spec) = self.remove_run(actor, incarnation, run) else {
@@ -162,25 +147,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         // A test may have injected a bug that alters results.
         self.mutate_result(&mut result);
-        let ended = Observation::RunEnded {
-            actor,
-            attempt,
-            result: &result,
-        };
+        let ended = Observation::RunEnded { actor, attempt, result: &result };
         self.observer.observe(self.now, &ended);
         self.start_next_queued(actor, run);
-        self.handle_input(
-            actor,
-            Input::Local(LocalInput::RunEnded(run, Box::new(result))),
-        );
+        self.handle_input(actor, Input::Local(LocalInput::RunEnded(run, Box::new(result))));
     }
 
     /// Raises the time limit of a run that has not reached its limit yet.
     pub(super) fn extend_run(&mut self, actor: ActorId, run: u64, limit: Option<Span>) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
-        if let Some(run_spec) = self
-            .process(actor, incarnation)
-            .and_then(|process| process.runs.get_mut(run))
+        if let Some(run_spec) =
+            self.process(actor, incarnation).and_then(|process| process.runs.get_mut(run))
             && let Some(old_limit) = run_spec.time_limit
             && now < run_spec.started + old_limit
             && limit.is_none_or(|new| new > old_limit)
@@ -188,14 +165,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             run_spec.time_limit = limit;
             let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;
             self.extended_ends.insert((actor, incarnation, run), end);
-            self.event_queue.schedule(
-                end.max(now),
-                ScheduledEvent::RunDone {
-                    actor,
-                    incarnation,
-                    run,
-                },
-            );
+            self.event_queue
+                .schedule(end.max(now), ScheduledEvent::RunDone { actor, incarnation, run });
         }
     }
 
@@ -207,24 +178,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
-        let queued = process
-            .queued_runs
-            .values()
-            .flatten()
-            .find(|queued| queued.run == run);
+        let queued = process.queued_runs.values().flatten().find(|queued| queued.run == run);
         if let Some(attempt) = queued.map(|queued| queued.attempt) {
             self.remove_queued_run(actor, incarnation, run);
             let loss = Loss::Evicted;
-            return self.event_queue.schedule(
-                now,
-                ScheduledEvent::RunLost {
-                    actor,
-                    incarnation,
-                    run,
-                    attempt,
-                    loss,
-                },
-            );
+            return self
+                .event_queue
+                .schedule(now, ScheduledEvent::RunLost { actor, incarnation, run, attempt, loss });
         }
         let Some(run_spec) = process.runs.get_mut(run) else {
             return;
@@ -234,11 +194,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.kill_run(actor, run);
         }
         let elapsed = now.since(run_spec.started);
-        run_spec.stop_after = Some(
-            run_spec
-                .stop_after
-                .map_or(elapsed, |existing| existing.min(elapsed)),
-        );
+        run_spec.stop_after =
+            Some(run_spec.stop_after.map_or(elapsed, |existing| existing.min(elapsed)));
         // Schedule a new `RunDone` event, which removes the run. The run's original `RunDone` event
         // then has no effect.
         let end = if is_scenario_task {
@@ -246,28 +203,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         } else {
             run_spec.started + chaos_task::run_result(run_spec).measured.wall
         };
-        self.event_queue.schedule(
-            end.max(now),
-            ScheduledEvent::RunDone {
-                actor,
-                incarnation,
-                run,
-            },
-        );
+        self.event_queue
+            .schedule(end.max(now), ScheduledEvent::RunDone { actor, incarnation, run });
     }
 
     /// Kills a run after a random delay, during which the run may end by itself.
     pub(super) fn kill_run(&mut self, actor: ActorId, run: u64) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(500, KILL_US_MAX));
-        self.event_queue.schedule(
-            at,
-            ScheduledEvent::KillDone {
-                actor,
-                incarnation,
-                run,
-            },
-        );
+        self.event_queue.schedule(at, ScheduledEvent::KillDone { actor, incarnation, run });
     }
 
     pub(super) fn kill_done(&mut self, actor: ActorId, incarnation: u32, run: u64) {
@@ -278,11 +222,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let attempt = run_spec.attempt;
-        self.observe(&Observation::RunKilled {
-            actor,
-            attempt,
-            loss: None,
-        });
+        self.observe(&Observation::RunKilled { actor, attempt, loss: None });
         self.start_next_queued(actor, run);
         self.handle_input(actor, Input::Local(LocalInput::RunKilled(run)));
     }
@@ -291,14 +231,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn read_output(&mut self, actor: ActorId, request: Box<OutputRead>) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(50, READ_OUTPUT_US_MAX));
-        self.event_queue.schedule(
-            at,
-            ScheduledEvent::OutputRead {
-                actor,
-                incarnation,
-                request,
-            },
-        );
+        self.event_queue.schedule(at, ScheduledEvent::OutputRead { actor, incarnation, request });
     }
 
     pub(super) fn output_read(
@@ -317,9 +250,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let chunk = OutputChunk {
             attempt_no: request.attempt.attempt_no,
             at: 0,
-            bytes: written
-                .unwrap_or_else(|| "another's".to_owned())
-                .into_bytes(),
+            bytes: written.unwrap_or_else(|| "another's".to_owned()).into_bytes(),
         };
         self.handle_input(actor, Input::Local(LocalInput::OutputRead(request, chunk)));
     }
@@ -328,14 +259,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn recall_run(&mut self, actor: ActorId, run: u64) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(50, RECALL_US_MAX));
-        self.event_queue.schedule(
-            at,
-            ScheduledEvent::RecallDone {
-                actor,
-                incarnation,
-                run,
-            },
-        );
+        self.event_queue.schedule(at, ScheduledEvent::RecallDone { actor, incarnation, run });
     }
 
     pub(super) fn recall_done(&mut self, actor: ActorId, incarnation: u32, run: u64) {

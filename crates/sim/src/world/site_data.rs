@@ -23,14 +23,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_data_read(&mut self, actor: ActorId, request: DataRequest) {
         let (incarnation, request) = (self.actors[actor.0].incarnation, Box::new(request));
         let at = self.now + Span(self.rng.between(50, IO_US_MAX));
-        self.event_queue.schedule(
-            at,
-            ScheduledEvent::DataRead {
-                actor,
-                incarnation,
-                request,
-            },
-        );
+        self.event_queue.schedule(at, ScheduledEvent::DataRead { actor, incarnation, request });
     }
 
     /// Writes a file after a random delay. A simulated write is never abandoned, so it may finish
@@ -38,20 +31,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_data_write(&mut self, actor: ActorId, request: Box<WriteRequest>) {
         let incarnation = self.actors[actor.0].incarnation;
         // One write in twenty can be very slow.
-        let delay_max_us = if self.rng.permille(50) {
-            20 * IO_US_MAX
-        } else {
-            IO_US_MAX
-        };
+        let delay_max_us = if self.rng.permille(50) { 20 * IO_US_MAX } else { IO_US_MAX };
         let at = self.now + Span(self.rng.between(50, delay_max_us));
-        self.event_queue.schedule(
-            at,
-            ScheduledEvent::DataWritten {
-                actor,
-                incarnation,
-                request,
-            },
-        );
+        self.event_queue.schedule(at, ScheduledEvent::DataWritten { actor, incarnation, request });
     }
 
     pub(super) fn finish_data_write(
@@ -88,21 +70,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         // Fail if the contents are missing. The injected bug `SkipRelay` reports success instead.
         if !write.sender_has_file
-            || !self.actors[actor.0]
-                .details
-                .contents
-                .contains_key(&file.digest)
+            || !self.actors[actor.0].details.contents.contains_key(&file.digest)
         {
             return self
                 .has_mutant(Mutant::SkipRelay)
                 .then_some(())
                 .ok_or(WriteFailure::NoContents);
         }
-        self.observe(&Observation::DataWritten {
-            place: &place,
-            file,
-            writer: write.version.task,
-        });
+        self.observe(&Observation::DataWritten { place: &place, file, writer: write.version.task });
         self.storage.insert(place, write.version);
         Ok(())
     }
@@ -114,19 +89,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         request: DataRequest,
     ) {
         if self.process(actor, incarnation).is_some() {
-            let (site, path) = (
-                self.actors[actor.0].details.spec.peer.site.clone(),
-                request.path.clone(),
-            );
+            let (site, path) =
+                (self.actors[actor.0].details.spec.peer.site.clone(), request.path.clone());
             let written = self.storage.get(&storage_key(&DataPlace { site, path }));
             // A file that no task has written is generated from its path.
             let file = written.map_or_else(|| site_data(&request.path), |version| version.file);
             self.put_content(actor, file.digest, file.bytes);
-            self.actors[actor.0]
-                .details
-                .store
-                .site_data
-                .insert(file.digest);
+            self.actors[actor.0].details.store.site_data.insert(file.digest);
             self.cancel_deletion(actor, file.digest);
             self.handle_input(actor, Input::Local(LocalInput::DataRead(request, file)));
         }

@@ -44,10 +44,7 @@ impl StaleFrames {
 
     /// Returns the latest attempt of `task` among the recent frames that `from` has sent.
     pub(super) fn latest_attempt(&self, from: ActorId, task: TaskId) -> Option<AttemptNo> {
-        let sent = self
-            .by_link
-            .iter()
-            .filter(|((parent, _), _)| *parent == from);
+        let sent = self.by_link.iter().filter(|((parent, _), _)| *parent == from);
         let tasks =
             sent.flat_map(|(_, history)| history.sent.iter().flat_map(|assign| &assign.tasks));
         let attempts = tasks.filter(|assigned| assigned.task == task);

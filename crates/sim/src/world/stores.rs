@@ -73,12 +73,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         // record survives the crash, its files do too, except with the injected bug `SkipFileSync`.
         let syncs_files = !self.has_mutant(Mutant::SkipFileSync);
         let host = &mut self.actors[actor.0];
-        for record in host
-            .journal
-            .unsynced_survivors()
-            .iter()
-            .filter(|_| syncs_files)
-        {
+        for record in host.journal.unsynced_survivors().iter().filter(|_| syncs_files) {
             host.details.sync_files_of(record);
         }
         if self.rng.below(4) > 0 {
@@ -115,17 +110,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let host = &mut self.actors[actor.0].details;
             // Count all of the template's inputs. The worker fetches a template input even if the
             // task overrides it with an input of the same name.
-            let inputs = run
-                .template
-                .files()
-                .chain(run.files())
-                .map(|input| input.file);
+            let inputs = run.template.files().chain(run.files()).map(|input| input.file);
             host.store
                 .grow_for(distinct_bytes(inputs.chain(result.files())) + REPLACED_INPUT_BYTES);
             let new_bytes = distinct_bytes(
-                result
-                    .files()
-                    .filter(|file| !host.contents.contains_key(&file.digest)),
+                result.files().filter(|file| !host.contents.contains_key(&file.digest)),
             );
             if !self.has_free_space(actor, new_bytes) {
                 return false;
@@ -155,9 +144,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     .into_iter()
                     .flat_map(|template| template.files());
                 store.grow_for(distinct_bytes(
-                    template_files
-                        .chain(task.body.files())
-                        .map(|input| input.file),
+                    template_files.chain(task.body.files()).map(|input| input.file),
                 ));
             }
         } else if let Frame::Reports(frame) = frame {
@@ -186,41 +173,26 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             StoreRequest::Save(contents) => {
                 let digest = digest_from_seed(
-                    contents
-                        .iter()
-                        .fold(0, |sum, byte| mix(sum ^ u64::from(*byte))),
+                    contents.iter().fold(0, |sum, byte| mix(sum ^ u64::from(*byte))),
                 );
                 let bytes = contents.len() as u64;
                 self.put_content(actor, digest, bytes);
-                self.actors[actor.0]
-                    .details
-                    .store
-                    .saved_contents
-                    .insert(digest, contents);
+                self.actors[actor.0].details.store.saved_contents.insert(digest, contents);
                 StoreEvent::Saved(Some(FileRef { digest, bytes }))
             }
             StoreRequest::Load(digest) => {
                 let host = &self.actors[actor.0].details;
                 StoreEvent::Loaded(
                     digest,
-                    host.contents
-                        .get(&digest)
-                        .and(host.store.saved_contents.get(&digest))
-                        .cloned(),
+                    host.contents.get(&digest).and(host.store.saved_contents.get(&digest)).cloned(),
                 )
             }
         };
-        let (at, incarnation) = (
-            self.now + Span(self.rng.between(50, 20_000)),
-            self.actors[actor.0].incarnation,
-        );
+        let (at, incarnation) =
+            (self.now + Span(self.rng.between(50, 20_000)), self.actors[actor.0].incarnation);
         self.event_queue.schedule(
             at,
-            ScheduledEvent::StoreAnswered {
-                actor,
-                incarnation,
-                event: Box::new(event),
-            },
+            ScheduledEvent::StoreAnswered { actor, incarnation, event: Box::new(event) },
         );
     }
 
@@ -238,10 +210,7 @@ impl StoreState {
 }
 
 fn distinct_bytes(files: impl Iterator<Item = FileRef>) -> u64 {
-    BTreeSet::from_iter(files)
-        .iter()
-        .map(|file| file.bytes)
-        .sum()
+    BTreeSet::from_iter(files).iter().map(|file| file.bytes).sum()
 }
 
 /// Extra space for submitted inputs that are fetched but then replaced by outputs of other tasks.

@@ -25,14 +25,8 @@ fn a_short_cut_delays_frames_and_loses_none() {
     let before = world.observer.numbers_received();
     world.run_until(secs(30));
     let after = world.observer.numbers_received();
-    assert!(
-        after.len() > before.len() + 15,
-        "the delayed frames arrive after the cut"
-    );
-    assert!(
-        after.windows(2).all(|two| two[1] == two[0] + 1),
-        "in order, without a gap: {after:?}"
-    );
+    assert!(after.len() > before.len() + 15, "the delayed frames arrive after the cut");
+    assert!(after.windows(2).all(|two| two[1] == two[0] + 1), "in order, without a gap: {after:?}");
     assert_eq!(world.observer.count("down"), 0);
 }
 
@@ -45,22 +39,13 @@ fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
     world.run_until(secs(59));
     let downs = world.observer.times("down");
     assert_eq!(downs.len(), 2);
-    assert!(
-        downs.iter().all(|at| (secs(19)..=secs(23)).contains(at)),
-        "{downs:?}"
-    );
-    assert_ne!(
-        downs[0], downs[1],
-        "the two ends time out at different times"
-    );
+    assert!(downs.iter().all(|at| (secs(19)..=secs(23)).contains(at)), "{downs:?}");
+    assert_ne!(downs[0], downs[1], "the two ends time out at different times");
     world.run_until(secs(70));
     // Each end logs "up" once for the first link and once for the new link.
     let ups = world.observer.times("up");
     assert_eq!(ups.len(), 4, "both ends report the new link");
-    assert!(
-        ups[2] > secs(60) && ups[2] < secs(64),
-        "the worker redials within 4 s: {ups:?}"
-    );
+    assert!(ups[2] > secs(60) && ups[2] < secs(64), "the worker redials within 4 s: {ups:?}");
 }
 
 #[test]
@@ -73,11 +58,7 @@ fn one_way_cut_times_out_the_receiver_first() {
     let worker = world.observer.times("1 link down");
     assert!((secs(19)..=secs(23)).contains(&master[0]), "{master:?}");
     assert!(worker[0] >= master[0] + Span::secs(8), "{worker:?}");
-    assert_eq!(
-        world.observer.count("up"),
-        2,
-        "no new link opens during the cut"
-    );
+    assert_eq!(world.observer.count("up"), 2, "no new link opens during the cut");
 }
 
 #[test]
@@ -86,11 +67,8 @@ fn quick_reconnect_replaces_the_old_link() {
     world.run_until(secs(10));
     world.kill_process(WORKER, Some(Span::millis(500)));
     world.run_until(secs(14));
-    let master: Vec<&str> = world
-        .observer
-        .lines("0 ")
-        .filter(|line| line.contains("link"))
-        .collect();
+    let master: Vec<&str> =
+        world.observer.lines("0 ").filter(|line| line.contains("link")).collect();
     assert_eq!(master, ["0 link up", "0 link down", "0 link up"]);
 }
 
@@ -124,10 +102,7 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
     world.run_until(Time(3_100_000));
     let durable = world.observer.times("1 durable");
     let sent = world.observer.times("1 left");
-    assert_eq!(
-        durable[0], sent[0],
-        "the frame is sent as soon as its record is durable"
-    );
+    assert_eq!(durable[0], sent[0], "the frame is sent as soon as its record is durable");
     // Now crash the worker before the fsync has finished, with 20 different seeds.
     let mut records_lost = 0;
     for seed in 0..20 {
@@ -160,25 +135,15 @@ fn fetch_succeeds_only_if_the_peer_has_the_file() {
         results.contains(&"1 fetched Stored") && results.contains(&"1 fetched Absent"),
         "{results:?}"
     );
-    assert!(
-        world
-            .contents(WORKER)
-            .contains_key(&chaos_task::digest_from_seed(1))
-    );
+    assert!(world.contents(WORKER).contains_key(&chaos_task::digest_from_seed(1)));
     world.kill_process(WORKER, None);
-    assert!(
-        world.contents(WORKER).is_empty(),
-        "a crash empties the worker's store"
-    );
+    assert!(world.contents(WORKER).is_empty(), "a crash empties the worker's store");
 }
 
 #[test]
 fn events_are_determined_by_seed() {
     let hash = |seed| {
-        let config = WorldConfig {
-            loss_permille: 100,
-            ..WorldConfig::default()
-        };
+        let config = WorldConfig { loss_permille: 100, ..WorldConfig::default() };
         let mut world: World<TestMachine, EventHash> = World::new(seed, config, EventHash::new());
         populate(&mut world, TestMachine::RECORDING);
         for n in 1..20 {
@@ -206,11 +171,7 @@ fn master_and_worker(seed: u64, child: TestMachine) -> World<TestMachine, EventR
 
 fn populate<O: Observer>(world: &mut World<TestMachine, O>, child: TestMachine) {
     let actor_spec = |role, name: &str, config, parents| ActorSpec {
-        peer: Peer {
-            role,
-            site: "here".into(),
-            name: name.into(),
-        },
+        peer: Peer { role, site: "here".into(), name: name.into() },
         config,
         parents,
         latency_us: 10_000,
@@ -221,14 +182,8 @@ fn populate<O: Observer>(world: &mut World<TestMachine, O>, child: TestMachine) 
         peer_bytes_per_s: 0,
         shape: Resources::cores(1),
     };
-    world.add_actor(
-        actor_spec(Role::Master, "m", TestMachine::SILENT, vec![]),
-        Span::ZERO,
-    );
-    world.add_actor(
-        actor_spec(Role::Worker, "w", child, vec![MASTER]),
-        Span::ZERO,
-    );
+    world.add_actor(actor_spec(Role::Master, "m", TestMachine::SILENT, vec![]), Span::ZERO);
+    world.add_actor(actor_spec(Role::Worker, "w", child, vec![MASTER]), Span::ZERO);
 }
 
 /// A minimal state machine. It either sends an increasing number every half second, optionally
@@ -252,18 +207,9 @@ impl TestMachine {
         next_send_at: None,
         last_number: 0,
     };
-    const SENDING: TestMachine = TestMachine {
-        sends_numbers: true,
-        ..TestMachine::SILENT
-    };
-    const RECORDING: TestMachine = TestMachine {
-        records_numbers: true,
-        ..TestMachine::SENDING
-    };
-    const FETCHING: TestMachine = TestMachine {
-        fetches: true,
-        ..TestMachine::SILENT
-    };
+    const SENDING: TestMachine = TestMachine { sends_numbers: true, ..TestMachine::SILENT };
+    const RECORDING: TestMachine = TestMachine { records_numbers: true, ..TestMachine::SENDING };
+    const FETCHING: TestMachine = TestMachine { fetches: true, ..TestMachine::SILENT };
 }
 
 impl RoleStateMachine for TestMachine {
@@ -275,10 +221,7 @@ impl RoleStateMachine for TestMachine {
         records: &[Vec<u8>],
         _: &BTreeMap<Digest, u64>,
     ) -> TestMachine {
-        TestMachine {
-            last_number: records.len() as u64,
-            ..config.clone()
-        }
+        TestMachine { last_number: records.len() as u64, ..config.clone() }
     }
 }
 
@@ -294,12 +237,7 @@ impl Machine for TestMachine {
                 // Fetch files 1 and 2. The test gives the master only file 1.
                 for n in if self.fetches { 1..3 } else { 0..0 } {
                     let digest = chaos_task::digest_from_seed(n);
-                    out.push(Output::Fetch {
-                        link,
-                        digest,
-                        bytes: 10,
-                        urgency: Urgency::Staging,
-                    });
+                    out.push(Output::Fetch { link, digest, bytes: 10, urgency: Urgency::Staging });
                 }
             }
             Input::LinkDown { .. } => (self.link, self.next_send_at) = (None, None),
@@ -314,16 +252,10 @@ impl Machine for TestMachine {
                 if self.records_numbers {
                     out.push(Output::Record(vec![0]));
                 }
-                let attempt_no = AttemptNo {
-                    epoch: Epoch(1),
-                    n: 1,
-                };
+                let attempt_no = AttemptNo { epoch: Epoch(1), n: 1 };
                 // Send the number as the task ID of a `Started` frame.
                 let attempts = vec![(TaskId(self.last_number), attempt_no)];
-                let frame = Frame::Started(Started {
-                    master: MasterId(1),
-                    attempts,
-                });
+                let frame = Frame::Started(Started { master: MasterId(1), attempts });
                 let link = self.link.expect("the machine ticks only while connected");
                 out.push(Output::Send { link, frame, gate });
             }
@@ -352,10 +284,7 @@ struct EventRecorder(Vec<(Time, String)>);
 
 impl EventRecorder {
     fn lines<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
-            .iter()
-            .map(|(_, line)| line.as_str())
-            .filter(move |line| line.contains(pattern))
+        self.0.iter().map(|(_, line)| line.as_str()).filter(move |line| line.contains(pattern))
     }
 
     fn count(&self, pattern: &str) -> usize {
@@ -363,17 +292,11 @@ impl EventRecorder {
     }
 
     fn times(&self, pattern: &str) -> Vec<Time> {
-        self.0
-            .iter()
-            .filter(|(_, line)| line.contains(pattern))
-            .map(|(at, _)| *at)
-            .collect()
+        self.0.iter().filter(|(_, line)| line.contains(pattern)).map(|(at, _)| *at).collect()
     }
 
     fn numbers_received(&self) -> Vec<u64> {
-        self.lines("came")
-            .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
-            .collect()
+        self.lines("came").filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
     }
 }
 
@@ -383,11 +306,7 @@ impl Observer for EventRecorder {
             Observation::LinkUp { actor, .. } => format!("{} link up", actor.0),
             Observation::LinkDown { actor, .. } => format!("{} link down", actor.0),
             Observation::FrameSent { from, .. } => format!("{} left", from.0),
-            Observation::FrameReceived {
-                to,
-                frame: Frame::Started(started),
-                ..
-            } => {
+            Observation::FrameReceived { to, frame: Frame::Started(started), .. } => {
                 // The first task ID is the number that `TestMachine` sent.
                 format!("{} came {}", to.0, started.attempts[0].0.0)
             }

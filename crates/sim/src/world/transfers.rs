@@ -36,10 +36,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_fetch(&mut self, actor: ActorId, link: LinkId, digest: Digest, bytes: u64) {
         let host = &self.actors[actor.0];
         let latency_us = host.details.spec.latency_us;
-        let Some(link_state) = host
-            .process
-            .as_ref()
-            .and_then(|process| process.links.get(link))
+        let Some(link_state) = host.process.as_ref().and_then(|process| process.links.get(link))
         else {
             return;
         };
@@ -62,9 +59,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         // The file is needed again, so cancel any pending deletion of it.
-        process
-            .gated_effects
-            .retain(|(_, effect)| !effect.deletes(digest));
+        process.gated_effects.retain(|(_, effect)| !effect.deletes(digest));
         let mut in_progress = process.fetches.values();
         // Skip the search for a duplicate if invariant checks are turned off.
         let is_checked = self.config.check_interval < u64::MAX;
@@ -84,10 +79,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         process.fetches.insert(fetch, pending);
         if is_duplicate {
-            let description = format!(
-                "actor {} fetches {digest:?} twice at once from one peer",
-                actor.0
-            );
+            let description =
+                format!("actor {} fetches {digest:?} twice at once from one peer", actor.0);
             self.report_violation("cache", description);
         }
         self.schedule_fetch(actor, fetch, 2 * round_trips * latency_us);
@@ -102,33 +95,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let (digest, bytes, source) = (pending.digest, pending.bytes, pending.source);
-        let route = Route {
-            latency_us,
-            loss_ppm: 0,
-        };
-        let full_disk_pause = self.actors[actor.0]
-            .details
-            .store
-            .paused_until
-            .since(self.now);
+        let route = Route { latency_us, loss_ppm: 0 };
+        let full_disk_pause = self.actors[actor.0].details.store.paused_until.since(self.now);
         let queueing_delay = self.queue_delay(actor, source) + self.queue_delay(source, actor);
         let delay =
             full_disk_pause + queueing_delay + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             // The file is already in the store, so finish immediately.
-            let event = ScheduledEvent::FetchDone {
-                actor,
-                incarnation,
-                fetch,
-            };
+            let event = ScheduledEvent::FetchDone { actor, incarnation, fetch };
             return self.event_queue.schedule(self.now, event);
         }
         if self.has_channel(actor, source) || self.is_streamed(bytes) {
-            let event = ScheduledEvent::FetchStarted {
-                actor,
-                incarnation,
-                fetch,
-            };
+            let event = ScheduledEvent::FetchStarted { actor, incarnation, fetch };
             let mut start = self.now + delay;
             if self.are_schedulers(actor, source)
                 && let Some(path) = self.path_between(actor, source)
@@ -143,11 +121,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         self.event_queue.schedule(
             self.now + delay + self.transfer_time(bytes),
-            ScheduledEvent::FetchDone {
-                actor,
-                incarnation,
-                fetch,
-            },
+            ScheduledEvent::FetchDone { actor, incarnation, fetch },
         );
     }
 
@@ -185,16 +159,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let is_from_parent = self.parents(actor).contains(&source);
         if !is_from_parent && !self.parents(source).contains(&actor) {
             let (from, to) = (self.peer_channel(source)?, self.peer_channel(actor)?);
-            return Some(Path {
-                channels: vec![from.up, to.down],
-                transfer_bytes_per_s_max: None,
-            });
+            return Some(Path { channels: vec![from.up, to.down], transfer_bytes_per_s_max: None });
         }
-        let (child, parent) = if is_from_parent {
-            (actor, source)
-        } else {
-            (source, actor)
-        };
+        let (child, parent) = if is_from_parent { (actor, source) } else { (source, actor) };
         let direction = |link: LinkChannels| if is_from_parent { link.down } else { link.up };
         let mut channels: Vec<ChannelId> =
             self.links_between(child, parent).map(direction).collect();
@@ -202,11 +169,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         channels.first()?;
         let host_channels = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
         channels.extend(host_channels(source).map(|host| host.transfers));
-        channels.extend(
-            host_channels(actor)
-                .iter()
-                .flat_map(|host| [host.transfers, host.disk]),
-        );
+        channels.extend(host_channels(actor).iter().flat_map(|host| [host.transfers, host.disk]));
         let spec = &self.actors[child.0].details.spec;
         let round_trip_us = 2 * self.latency_us(child, parent).unwrap_or(spec.latency_us);
         Some(Path {
@@ -220,11 +183,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// the parent has no simulated CPU. Callers that open a connection or start a transfer then use
     /// the configured `latency_us` directly.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
-        let (child, parent) = if self.parents(one).contains(&other) {
-            (one, other)
-        } else {
-            (other, one)
-        };
+        let (child, parent) =
+            if self.parents(one).contains(&other) { (one, other) } else { (other, one) };
         let (child, parent) = (&self.actors[child.0], &self.actors[parent.0]);
         parent.processor.as_ref()?;
         // The child's configured latency applies. Between a master and its foremen or workers, the
@@ -248,9 +208,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let channels = self
             .links_between(child, parent)
             .map(|link| if is_to_parent { link.up } else { link.down });
-        let saturated_since = channels
-            .filter_map(|channel| self.bandwidth.saturated_since(channel))
-            .min();
+        let saturated_since =
+            channels.filter_map(|channel| self.bandwidth.saturated_since(channel)).min();
         saturated_since.map_or(Span::ZERO, |saturated_since| {
             self.now
                 .since(saturated_since)
@@ -266,10 +225,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         parent: ActorId,
     ) -> impl Iterator<Item = LinkChannels> + use<'_, B, O> {
         let spec = &self.actors[actor.0].details.spec;
-        let index = spec
-            .parents
-            .iter()
-            .position(|candidate| *candidate == parent);
+        let index = spec.parents.iter().position(|candidate| *candidate == parent);
         let parent_link = index.and_then(|index| spec.parent_links.get(index));
         parent_link.into_iter().chain(&spec.own_link).copied()
     }
@@ -290,29 +246,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.wait_for_source(
                 source,
                 digest,
-                ScheduledEvent::FetchStarted {
-                    actor,
-                    incarnation,
-                    fetch,
-                },
+                ScheduledEvent::FetchStarted { actor, incarnation, fetch },
             );
         }
         self.start_streaming(actor, fetch);
         let Some(path) = self.path_between(actor, source) else {
-            let event = ScheduledEvent::FetchDone {
-                actor,
-                incarnation,
-                fetch,
-            };
-            return self
-                .event_queue
-                .schedule(now + self.transfer_time(bytes), event);
+            let event = ScheduledEvent::FetchDone { actor, incarnation, fetch };
+            return self.event_queue.schedule(now + self.transfer_time(bytes), event);
         };
         let transfer = transfer_id(actor, fetch);
         let started = self.bandwidth.start_transfer(now, path, transfer, bytes);
-        if let Some(pending) = self
-            .process(actor, incarnation)
-            .and_then(|process| process.fetches.get_mut(&fetch))
+        if let Some(pending) =
+            self.process(actor, incarnation).and_then(|process| process.fetches.get_mut(&fetch))
         {
             pending.transfer = Some(started);
         }
@@ -369,11 +314,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Suspends a transfer until its source has received more of the file.
     fn wait_for_source(&mut self, source: ActorId, digest: Digest, event: ScheduledEvent) {
         if let Some(process) = &mut self.actors[source.0].process {
-            process
-                .blocked_fetches
-                .entry(digest)
-                .or_default()
-                .push(event);
+            process.blocked_fetches.entry(digest).or_default().push(event);
         }
     }
 
@@ -384,22 +325,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         blocked_events: impl Iterator<Item = ScheduledEvent>,
     ) {
         for event in blocked_events {
-            let (ScheduledEvent::FetchStarted {
-                actor,
-                incarnation,
-                fetch,
-            }
-            | ScheduledEvent::FetchDone {
-                actor,
-                incarnation,
-                fetch,
-            }) = event
+            let (ScheduledEvent::FetchStarted { actor, incarnation, fetch }
+            | ScheduledEvent::FetchDone { actor, incarnation, fetch }) = event
             else {
                 continue;
             };
-            let pending = self
-                .process(actor, incarnation)
-                .map(|process| &process.fetches);
+            let pending = self.process(actor, incarnation).map(|process| &process.fetches);
             let pending = pending.and_then(|fetches| fetches.get(&fetch));
             if pending.is_some_and(|pending| !pending.other_sources.is_empty()) {
                 self.fetch_from_next_source(actor, fetch);
@@ -430,11 +361,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             if self.actors[actor.0].is_paused {
                 let backlog = &mut self.actors[actor.0].details.paused_events;
-                backlog.push(ScheduledEvent::FetchDone {
-                    actor,
-                    incarnation,
-                    fetch,
-                });
+                backlog.push(ScheduledEvent::FetchDone { actor, incarnation, fetch });
             } else {
                 self.fetch_done(actor, incarnation, fetch);
             }
@@ -445,21 +372,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn cancel_transfers(&mut self, actor: ActorId) {
         let process = self.actors[actor.0].process.as_ref();
         let fetches = process.into_iter().flat_map(|process| &process.fetches);
-        let transfers: Vec<_> = fetches
-            .filter_map(|(fetch, pending)| Some((*fetch, pending.transfer?)))
-            .collect();
+        let transfers: Vec<_> =
+            fetches.filter_map(|(fetch, pending)| Some((*fetch, pending.transfer?))).collect();
         for (fetch, transfer) in transfers {
-            self.bandwidth
-                .cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
+            self.bandwidth.cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
         }
     }
 
     /// Cancels the pending deletion of a file that is needed again.
     pub(super) fn cancel_deletion(&mut self, actor: ActorId, digest: Digest) {
         if let Some(process) = &mut self.actors[actor.0].process {
-            process
-                .gated_effects
-                .retain(|(_, effect)| !effect.deletes(digest));
+            process.gated_effects.retain(|(_, effect)| !effect.deletes(digest));
         }
     }
 
@@ -479,20 +402,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Handles the end of a transfer: finishes the fetch, waits, or tries the next source.
     pub(super) fn fetch_done(&mut self, actor: ActorId, incarnation: u32, fetch: u64) {
-        let Some(pending) = self
-            .process(actor, incarnation)
-            .and_then(|process| process.fetches.get(&fetch))
+        let Some(pending) =
+            self.process(actor, incarnation).and_then(|process| process.fetches.get(&fetch))
         else {
             return;
         };
         let (source, source_incarnation) = (pending.source, pending.source_incarnation);
         let (digest, bytes) = (pending.digest, pending.bytes);
         let is_last_source = pending.other_sources.is_empty();
-        let retry_event = ScheduledEvent::FetchDone {
-            actor,
-            incarnation,
-            fetch,
-        };
+        let retry_event = ScheduledEvent::FetchDone { actor, incarnation, fetch };
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             return self.finish_fetch(actor, fetch, FetchResult::Stored);
         }
@@ -502,9 +420,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if !is_last_source {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            return self
-                .event_queue
-                .schedule(self.now + STALL_RETRY, retry_event);
+            return self.event_queue.schedule(self.now + STALL_RETRY, retry_event);
         }
         let source_is_receiving =
             || host.is_streaming(digest) || (!is_last_source && host.is_fetching(digest));
@@ -529,9 +445,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let is_parent_of_source = self.parents(source).contains(&actor);
             if !is_parent_of_source && self.actors[source.0].is_fetching(digest) {
                 // The source is now fetching the file itself, so try again shortly.
-                return self
-                    .event_queue
-                    .schedule(self.now + SOURCE_RETRY, retry_event);
+                return self.event_queue.schedule(self.now + SOURCE_RETRY, retry_event);
             }
         }
         let is_refused = matches!(result, FetchResult::Absent | FetchResult::Failed);
@@ -580,27 +494,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(process) = &mut self.actors[actor.0].process
             && let Some(pending) = process.fetches.get_mut(&fetch)
         {
-            (
-                pending.source,
-                pending.source_incarnation,
-                pending.is_streaming,
-            ) = (source, source_incarnation, false);
+            (pending.source, pending.source_incarnation, pending.is_streaming) =
+                (source, source_incarnation, false);
         }
-        let event = ScheduledEvent::FetchStarted {
-            actor,
-            incarnation,
-            fetch,
-        };
+        let event = ScheduledEvent::FetchStarted { actor, incarnation, fetch };
         self.event_queue.schedule(self.now + SOURCE_RETRY, event);
     }
 
     /// Ends a fetch and reports its result.
     pub(super) fn finish_fetch(&mut self, actor: ActorId, fetch: u64, result: FetchResult) {
         let host = &mut self.actors[actor.0];
-        let Some(pending) = host
-            .process
-            .as_mut()
-            .and_then(|process| process.fetches.remove(&fetch))
+        let Some(pending) =
+            host.process.as_mut().and_then(|process| process.fetches.remove(&fetch))
         else {
             return;
         };
@@ -616,26 +521,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 self.now + super::stores::FULL_DISK_PAUSE;
         }
         if let Some(transfer) = pending.transfer {
-            self.bandwidth
-                .cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
+            self.bandwidth.cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
         }
         self.resume_blocked_fetches(actor, digest);
-        self.observe(&Observation::FetchEnded {
-            actor,
-            peer: source,
-            digest,
-            bytes,
-            result,
-        });
+        self.observe(&Observation::FetchEnded { actor, peer: source, digest, bytes, result });
         let result = self.mutate_fetch_result(result);
-        self.handle_input(
-            actor,
-            Input::Fetched {
-                link,
-                digest,
-                end: result,
-            },
-        );
+        self.handle_input(actor, Input::Fetched { link, digest, end: result });
         self.content_stored(actor, digest);
     }
 }

@@ -123,11 +123,7 @@ impl ContentStore {
                 }
                 let age = Stamp::of(&before).age();
                 let is_recently_written = age.is_none_or(|age| age < CLOCK_TICK);
-                let link = || ExclusiveLink {
-                    file,
-                    initial_metadata: before,
-                    is_recently_written,
-                };
+                let link = || ExclusiveLink { file, initial_metadata: before, is_recently_written };
                 Ok(is_same_file.then(link))
             }
         }
@@ -151,11 +147,7 @@ impl ContentStore {
         usage: FileUse,
     ) -> Result<(), ContentError> {
         if let Some(contents) = self.read_small(digest)? {
-            let writable = if placement == CheckoutMode::Copy {
-                OWNER_MAY_WRITE
-            } else {
-                0
-            };
+            let writable = if placement == CheckoutMode::Copy { OWNER_MAY_WRITE } else { 0 };
             return self.create_copy(target, usage.mode() | writable, |mut file| {
                 Ok(io::Write::write_all(&mut file, &contents)?)
             });
@@ -222,12 +214,7 @@ impl ContentStore {
 
     /// Creates the executable copy of an object.
     fn create_program(&self, digest: Digest) -> Result<(), ContentError> {
-        self.copy_source(
-            &mut self.open_source(digest)?,
-            digest,
-            FileUse::Program,
-            &|| (),
-        )
+        self.copy_source(&mut self.open_source(digest)?, digest, FileUse::Program, &|| ())
     }
 
     /// Copies an object and verifies it during the copy.
@@ -242,11 +229,7 @@ impl ContentStore {
             // stamp also changes when another process renews the seal.
             parallel_hash::copy(&source.file, file, source.stamp.size)?;
             source.stamp = Stamp::of(&source.file.metadata()?);
-            if source.is_sealed(digest) {
-                Ok(())
-            } else {
-                Err(source.changed_error())
-            }
+            if source.is_sealed(digest) { Ok(()) } else { Err(source.changed_error()) }
         })
     }
 
@@ -257,11 +240,7 @@ impl ContentStore {
         mode: u32,
         fill: impl FnOnce(&File) -> Result<(), ContentError>,
     ) -> Result<(), ContentError> {
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(target)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(target)?;
         let result =
             fill(&file).and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
         let result = result.and_then(|()| Ok(close(file)?));
@@ -325,11 +304,7 @@ fn copy_verified(
     })?;
     writer.finish()?;
     let found = Digest(*hasher.finalize().as_bytes());
-    if found == wanted {
-        Ok(())
-    } else {
-        Err(ContentError::WrongDigest { wanted, found })
-    }
+    if found == wanted { Ok(()) } else { Err(ContentError::WrongDigest { wanted, found }) }
 }
 
 /// Returns whether hard links are impossible: another file system, too many links, or a kernel or

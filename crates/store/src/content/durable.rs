@@ -45,10 +45,7 @@ impl ContentStore {
             return Ok(());
         }
         self.sync_files(self.find_unsynced(digests)?)?;
-        Ok(self
-            .segments
-            .iter()
-            .try_for_each(|segments| segments.make_durable(digests))?)
+        Ok(self.segments.iter().try_for_each(|segments| segments.make_durable(digests))?)
     }
 
     /// Returns the files among `digests` that may not be durable yet. Excludes files in segments,
@@ -58,12 +55,8 @@ impl ContentStore {
         digests: &BTreeSet<Digest>,
     ) -> Result<Vec<(Digest, Stamp)>, ContentError> {
         self.rewrite_failed()?;
-        let mut files = self.with_stamps(
-            digests
-                .iter()
-                .copied()
-                .filter(|digest| self.locate(*digest).is_none()),
-        );
+        let mut files = self
+            .with_stamps(digests.iter().copied().filter(|digest| self.locate(*digest).is_none()));
         let state = self.sync_state();
         files.retain(|(digest, stamp)| state.synced_files.get(digest) != Some(stamp));
         Ok(files)
@@ -84,29 +77,19 @@ impl ContentStore {
         // Start writeback for all files first, so that each sync has little left to wait for.
         let opened = paths.iter().filter_map(|path| File::open(path).ok());
         opened.for_each(|file| disk::start_writeback(&file));
-        let directories: BTreeSet<PathBuf> = paths
-            .iter()
-            .filter_map(|path| path.parent())
-            .map(Path::to_owned)
-            .collect();
+        let directories: BTreeSet<PathBuf> =
+            paths.iter().filter_map(|path| path.parent()).map(Path::to_owned).collect();
         paths.extend(directories.iter().cloned());
         // A directory may be new, so also sync the directories that lead to it.
         if !directories.is_subset(&self.sync_state().synced_directories) {
-            paths.extend([
-                self.objects(FileUse::Data),
-                self.root.clone(),
-                self.root.join(".."),
-            ]);
+            paths.extend([self.objects(FileUse::Data), self.root.clone(), self.root.join("..")]);
         }
         let results = in_parallel(&paths, |path| match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => sync(&opened?),
         });
         let mut state = self.sync_state();
-        let failed = files
-            .iter()
-            .zip(&results)
-            .filter(|(_, result)| result.is_err());
+        let failed = files.iter().zip(&results).filter(|(_, result)| result.is_err());
         state.failed.extend(failed.map(|((digest, _), _)| *digest));
         results.into_iter().collect::<io::Result<()>>()?;
         state.synced_directories.extend(directories);
@@ -126,11 +109,9 @@ impl ContentStore {
 
     /// Makes [`ContentStore::has_intact`] verify each of these files once.
     pub fn distrust(&self, digests: impl IntoIterator<Item = Digest>) {
-        self.sync_state().distrusted.extend(
-            digests
-                .into_iter()
-                .filter(|digest| self.locate(*digest).is_none()),
-        );
+        self.sync_state()
+            .distrusted
+            .extend(digests.into_iter().filter(|digest| self.locate(*digest).is_none()));
     }
 
     /// Returns whether the store has an intact copy of the file, so that it need not be transferred
@@ -153,21 +134,13 @@ impl ContentStore {
     ) -> io::Result<Durability> {
         let is_large =
             self.durability == Durability::Synced && file.metadata()?.len() > LARGE_BYTES;
-        Ok(if is_large {
-            Durability::Synced
-        } else {
-            self.durability_for_replacement(digest)
-        })
+        Ok(if is_large { Durability::Synced } else { self.durability_for_replacement(digest) })
     }
 
     /// Requires a sync if the new file replaces a stored file that a journal record may refer to.
     pub(super) fn durability_for_replacement(&self, digest: Digest) -> Durability {
         let replaces = self.durability == Durability::Synced && self.contains(digest).is_some();
-        if replaces {
-            Durability::Synced
-        } else {
-            Durability::Unsynced
-        }
+        if replaces { Durability::Synced } else { Durability::Unsynced }
     }
 
     /// Rewrites the files whose sync has failed, or removes them if they are corrupt.
@@ -185,9 +158,7 @@ impl ContentStore {
 
     fn sync_state(&self) -> MutexGuard<'_, SyncState> {
         // Ignore poisoning, because an interrupted update costs at most a redundant sync.
-        self.sync_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.sync_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

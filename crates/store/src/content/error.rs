@@ -53,11 +53,7 @@ impl From<ContentError> for io::Error {
 
 impl From<io::Error> for ContentError {
     fn from(error: io::Error) -> Self {
-        if disk::is_full(&error) {
-            Self::Full(error)
-        } else {
-            Self::Disk(error)
-        }
+        if disk::is_full(&error) { Self::Full(error) } else { Self::Disk(error) }
     }
 }
 

@@ -47,23 +47,14 @@ impl FullDiskTime {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => open(false)?,
             Err(error) => return Err(error),
         };
-        Ok(Self {
-            marker: file,
-            dir: File::open(root)?,
-            neighbours: root.join(NEIGHBOURS_LINK),
-        })
+        Ok(Self { marker: file, dir: File::open(root)?, neighbours: root.join(NEIGHBOURS_LINK) })
     }
 
     fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
         let device = self.dir.metadata().map(|metadata| metadata.dev()).ok();
-        let stores = fs::read_dir(&self.neighbours)
-            .into_iter()
-            .flatten()
-            .flatten();
+        let stores = fs::read_dir(&self.neighbours).into_iter().flatten().flatten();
         stores.map(|entry| entry.path()).filter(move |store| {
-            store
-                .metadata()
-                .is_ok_and(|metadata| Some(metadata.dev()) == device)
+            store.metadata().is_ok_and(|metadata| Some(metadata.dev()) == device)
         })
     }
 
@@ -71,21 +62,19 @@ impl FullDiskTime {
         // Use this host's clock, as the readers do. A file server's clock may differ.
         let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default();
         let is_quota = error.kind() == io::ErrorKind::QuotaExceeded;
-        let times = FileTimes::new()
-            .set_modified(now)
-            .set_accessed(if is_quota { now } else { UNIX_EPOCH });
+        let times = FileTimes::new().set_modified(now).set_accessed(if is_quota {
+            now
+        } else {
+            UNIX_EPOCH
+        });
         // If this fails, the full disk is only noticed if it is still full when a task ends.
         let _ = self.marker.set_times(times);
         // An error without an OS error code comes from `admits_input`, which refuses inputs before
         // the disk is really full. The neighbours need not know about that.
         if error.raw_os_error().is_some() {
             let mut options = OpenOptions::new();
-            options
-                .write(true)
-                .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
-            for marker in self
-                .neighbours()
-                .flat_map(|store| options.open(store.join(MARKER_FILE)))
+            options.write(true).custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
+            for marker in self.neighbours().flat_map(|store| options.open(store.join(MARKER_FILE)))
             {
                 let _ = marker.set_times(times);
             }
@@ -118,9 +107,7 @@ impl ContentStore {
     /// freeing space.
     pub fn record_if_disk_full(&self) -> bool {
         let space_error = self.file_system.find_lack_of_space(&self.full_disk.dir);
-        space_error
-            .inspect(|error| self.full_disk.record_now(error))
-            .is_some()
+        space_error.inspect(|error| self.full_disk.record_now(error)).is_some()
     }
 
     /// Records a full disk if `error` says that the OS refused a write for lack of space.
@@ -138,8 +125,7 @@ impl ContentStore {
         let has_space = measure_space(&self.full_disk.dir)
             .map_or(true, |space| space.has_room_for_input(bytes));
         if !has_space {
-            self.full_disk
-                .record_now(&io::ErrorKind::StorageFull.into());
+            self.full_disk.record_now(&io::ErrorKind::StorageFull.into());
         }
         has_space
     }
@@ -149,10 +135,7 @@ impl ContentStore {
     /// # Errors
     /// Fails if the marker file's metadata cannot be read.
     pub fn was_full_since(&self, wall_ms: u64) -> io::Result<bool> {
-        Ok(is_since(
-            self.full_disk.marker.metadata()?.modified()?,
-            wall_ms,
-        ))
+        Ok(is_since(self.full_disk.marker.metadata()?.modified()?, wall_ms))
     }
 
     /// Measures free space and reports whether the disk has been full since the Unix time

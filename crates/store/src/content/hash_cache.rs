@@ -61,12 +61,7 @@ struct CacheEntry {
 impl HashCache {
     /// A cache of at most `files_max` files.
     pub fn new(files_max: usize) -> Self {
-        Self {
-            files: BTreeMap::new(),
-            paths_by_use: BTreeMap::new(),
-            use_counter: 0,
-            files_max,
-        }
+        Self { files: BTreeMap::new(), paths_by_use: BTreeMap::new(), use_counter: 0, files_max }
     }
 
     /// Returns the digest of `path` if it was cached with this stamp. An entry with a different
@@ -115,14 +110,7 @@ impl HashCache {
     fn insert(&mut self, path: PathBuf, stamp: Stamp, digest: Digest) {
         self.use_counter += 1;
         self.paths_by_use.insert(self.use_counter, path.clone());
-        self.files.insert(
-            path,
-            CacheEntry {
-                stamp,
-                digest,
-                last_use: self.use_counter,
-            },
-        );
+        self.files.insert(path, CacheEntry { stamp, digest, last_use: self.use_counter });
     }
 }
 
@@ -134,12 +122,7 @@ pub const SETTLED_NS: i128 = 2_000_000_000;
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp {
-        size: 1,
-        mtime_ns: 5,
-        inode: 2,
-        device: 3,
-    };
+    const STAMP: Stamp = Stamp { size: 1, mtime_ns: 5, inode: 2, device: 3 };
     /// The earliest time at which a file with `STAMP` can be cached.
     const LATER: i128 = 5 + SETTLED_NS;
 
@@ -151,10 +134,7 @@ mod tests {
         assert_eq!(cache.get(path, STAMP), Some(digest));
         for changed_stamp in [
             Stamp { size: 2, ..STAMP },
-            Stamp {
-                mtime_ns: 6,
-                ..STAMP
-            },
+            Stamp { mtime_ns: 6, ..STAMP },
             Stamp { inode: 4, ..STAMP },
             Stamp { device: 4, ..STAMP },
         ] {

@@ -32,13 +32,7 @@ impl ProofInterleaver {
     pub fn new(tree: HashTree, groups: &Range<u64>, pairs: Vec<u8>) -> Self {
         let groups = std::slice::from_ref(groups);
         let mut items = ResponseIter::new(tree.bao_tree(), tree.chunks(groups));
-        Self {
-            next: items.next(),
-            items,
-            group_offset: 0,
-            pairs,
-            pairs_used: 0,
-        }
+        Self { next: items.next(), items, group_offset: 0, pairs, pairs_used: 0 }
     }
 
     /// Returns whether all groups have been added.
@@ -54,9 +48,7 @@ impl ProofInterleaver {
         while let Some(item) = &self.next {
             match item {
                 BaoChunk::Parent { .. } => {
-                    let pair = self
-                        .pairs
-                        .get(self.pairs_used..self.pairs_used + PAIR_BYTES);
+                    let pair = self.pairs.get(self.pairs_used..self.pairs_used + PAIR_BYTES);
                     // Missing pairs are replaced by zeros, which fail verification.
                     stream.extend_from_slice(pair.unwrap_or(&[0; PAIR_BYTES]));
                     self.pairs_used += PAIR_BYTES;

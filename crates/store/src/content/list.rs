@@ -42,11 +42,7 @@ impl ContentStore {
     pub fn list(&self) -> Listing<'_> {
         Listing {
             store: self,
-            segment_objects: self
-                .segments
-                .as_ref()
-                .map(Segments::list)
-                .unwrap_or_default(),
+            segment_objects: self.segments.as_ref().map(Segments::list).unwrap_or_default(),
             objects: self.objects(FileUse::Data),
             dirs: 0..=0xf,
             current_dir: None,
@@ -73,11 +69,7 @@ impl Iterator for Listing<'_> {
             }
             let Some(digit) = self.dirs.next() else {
                 let (digest, size) = self.segment_objects.pop_first()?;
-                return Some(Ok(StoredFile {
-                    digest,
-                    size,
-                    mtime_ns: 0,
-                }));
+                return Some(Ok(StoredFile { digest, size, mtime_ns: 0 }));
             };
             let dir = self.objects.join(format!("{digit:x}"));
             match fs::read_dir(dir) {
@@ -96,11 +88,7 @@ fn read_stored_file(entry: &fs::DirEntry) -> io::Result<Option<StoredFile>> {
     match entry.metadata() {
         Ok(metadata) if metadata.is_file() => {
             let Stamp { size, mtime_ns, .. } = Stamp::of(&metadata);
-            Ok(Some(StoredFile {
-                digest,
-                size,
-                mtime_ns,
-            }))
+            Ok(Some(StoredFile { digest, size, mtime_ns }))
         }
         Ok(_) => Ok(None),
         // The file was removed after the directory was read.

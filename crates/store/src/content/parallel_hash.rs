@@ -70,13 +70,7 @@ fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentEr
     let (mut read_at, mut write_at) = (range.start, range.start);
     while read_at < range.end {
         let bytes_left = usize::try_from(range.end - read_at).unwrap_or(usize::MAX);
-        match copy_file_range(
-            from,
-            Some(&mut read_at),
-            to,
-            Some(&mut write_at),
-            bytes_left,
-        ) {
+        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), bytes_left) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::IO)) => {
@@ -105,11 +99,7 @@ fn for_each_range<T: Send>(
     let range_bytes = bytes.div_ceil(threads as u64).next_multiple_of(GROUP_BYTES);
     let ranges = (0..bytes).step_by(range_bytes as usize);
     let ranges = ranges.map(|from| from..(from + range_bytes).min(bytes));
-    in_parallel(&Vec::from_iter(ranges), threads, |range| {
-        work(range.clone())
-    })
-    .into_iter()
-    .collect()
+    in_parallel(&Vec::from_iter(ranges), threads, |range| work(range.clone())).into_iter().collect()
 }
 
 /// Reads a file range and returns the hash of each group, a 16 KiB leaf of the BLAKE3 hash tree.
@@ -169,11 +159,7 @@ mod tests {
             ["a", "b"].map(|name| ContentStore::open(&dir.path().join(name)).unwrap());
         let path = dir.path().join("file");
         let threshold = PARALLEL_BYTES_MIN as usize;
-        for bytes in [
-            threshold,
-            threshold + 1,
-            threshold + 3 * GROUP_BYTES as usize + 7,
-        ] {
+        for bytes in [threshold, threshold + 1, threshold + 3 * GROUP_BYTES as usize + 7] {
             let contents: Vec<u8> = (0..bytes).map(|offset| (offset / 999) as u8).collect();
             fs::write(&path, &contents).unwrap();
             let (digest, size) = parallel_store.import(&path).unwrap();
@@ -197,21 +183,10 @@ mod tests {
         let path = dir.path().join("file");
         fs::write(&path, vec![7; PARALLEL_BYTES_MIN as usize]).unwrap();
         let mut source = SourceFile::open(&path, rustix::fs::OFlags::empty()).unwrap();
-        File::options()
-            .write(true)
-            .open(&path)
-            .unwrap()
-            .set_len(PARALLEL_BYTES_MIN - 1)
-            .unwrap();
+        File::options().write(true).open(&path).unwrap().set_len(PARALLEL_BYTES_MIN - 1).unwrap();
         let mut writer = store.writer(PARALLEL_BYTES_MIN).unwrap();
-        for result in [
-            source.copy_to(&mut writer, &|| ()),
-            source.hash_without_check().map(drop),
-        ] {
-            assert!(
-                matches!(result, Err(ContentError::Changed { .. })),
-                "{result:?}"
-            );
+        for result in [source.copy_to(&mut writer, &|| ()), source.hash_without_check().map(drop)] {
+            assert!(matches!(result, Err(ContentError::Changed { .. })), "{result:?}");
         }
     }
 }

@@ -117,10 +117,8 @@ impl Partial {
         mut offset: u64,
         mut slices: &mut [io::IoSlice<'_>],
     ) -> io::Result<()> {
-        let mut last_write_stamp = self
-            .last_write_stamp
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_write_stamp =
+            self.last_write_stamp.lock().unwrap_or_else(PoisonError::into_inner);
         let is_unmodified =
             last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
         // Skip leading empty slices.
@@ -144,16 +142,11 @@ impl Partial {
 
     /// Returns whether nobody else has modified the file, so that it need not be hashed again.
     fn is_untouched(&self) -> bool {
-        let last_write_stamp = *self
-            .last_write_stamp
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_write_stamp =
+            *self.last_write_stamp.lock().unwrap_or_else(PoisonError::into_inner);
         last_write_stamp.is_some()
             && last_write_stamp == stamp_of(&self.contents)
-            && self
-                .watch
-                .as_ref()
-                .is_some_and(OpenWatch::has_seen_no_opens)
+            && self.watch.as_ref().is_some_and(OpenWatch::has_seen_no_opens)
     }
 
     /// Returns whether the group that begins with chunk `start` is present.
@@ -193,9 +186,7 @@ impl Partial {
     }
 
     pub(super) fn verification_error(&self) -> ContentError {
-        ContentError::NotProved {
-            digest: self.tree.digest,
-        }
+        ContentError::NotProved { digest: self.tree.digest }
     }
 
     /// Verifies the data left by an earlier transfer, and marks the intact groups as present.
@@ -218,12 +209,7 @@ impl Partial {
                     expected_hashes.push(pair.map(|(_, right)| right));
                     expected_hashes.push(pair.map(|(left, _)| left));
                 }
-                BaoChunk::Leaf {
-                    start_chunk,
-                    size,
-                    is_root,
-                    ..
-                } => {
+                BaoChunk::Leaf { start_chunk, size, is_root, .. } => {
                     let Some(hash) = hash else { continue };
                     let bytes = &mut group[..size];
                     self.contents.read_exact_at(bytes, start_chunk.to_bytes())?;
@@ -251,9 +237,7 @@ impl ContentStore {
         let [name, pairs_name] = partial_names(tree.digest);
         let contents = dir.open_private(&name)?;
         if !try_lock(&contents)? {
-            return Err(ContentError::Busy {
-                digest: tree.digest,
-            });
+            return Err(ContentError::Busy { digest: tree.digest });
         }
         let pairs = dir.open_private(&pairs_name)?;
         let is_resumed = contents.metadata()?.len() == tree.bytes
@@ -304,9 +288,8 @@ impl ContentStore {
             store_total: Arc::clone(&self.reserved_bytes),
         };
         let already_reserved = self.reserved_bytes.fetch_add(missing_bytes, Relaxed);
-        let required_bytes = missing_bytes
-            .saturating_add(already_reserved)
-            .saturating_add(SPACE_LEFT_BYTES);
+        let required_bytes =
+            missing_bytes.saturating_add(already_reserved).saturating_add(SPACE_LEFT_BYTES);
         if is_size_known && missing_bytes > 0 && required_bytes > free {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -332,10 +315,7 @@ impl ContentStore {
         }
         let tree = partial.tree;
         flush(&partial.pairs, Durability::Unsynced)?;
-        flush(
-            &partial.contents,
-            self.durability_for_replacement(tree.digest),
-        )?;
+        flush(&partial.contents, self.durability_for_replacement(tree.digest))?;
         if partial.is_untouched() {
             // Mark the file as verified, so that it is not hashed again before use.
             self.seal(&partial.contents, tree.digest);
@@ -343,18 +323,8 @@ impl ContentStore {
         self.record_separate_file(tree.digest);
         let [name, pairs_name] = partial_names(tree.digest);
         for (file, from, to, mode) in [
-            (
-                &partial.pairs,
-                pairs_name,
-                self.proof_path(tree.digest),
-                PROOF_MODE,
-            ),
-            (
-                &partial.contents,
-                name,
-                self.path(tree.digest),
-                FileUse::Data.mode(),
-            ),
+            (&partial.pairs, pairs_name, self.proof_path(tree.digest), PROOF_MODE),
+            (&partial.contents, name, self.path(tree.digest), FileUse::Data.mode()),
         ] {
             file.set_permissions(Permissions::from_mode(mode))?;
             move_into(&self.partial_dir().join(from), &to)?;

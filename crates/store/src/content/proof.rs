@@ -57,13 +57,8 @@ impl HashTree {
     /// Returns the chunks of the groups in `ranges`, excluding chunks past the end of the file.
     pub(super) fn chunks(&self, ranges: &[Range<u64>]) -> ChunkRanges {
         let is_in_file = |range: &&Range<u64>| range.start < range.end.min(self.groups());
-        let chunk_ranges = ranges
-            .iter()
-            .filter(is_in_file)
-            .map(|range| self.chunk_range(range));
-        chunk_ranges.fold(ChunkRanges::empty(), |chunks, chunk_range| {
-            chunks | chunk_range
-        })
+        let chunk_ranges = ranges.iter().filter(is_in_file).map(|range| self.chunk_range(range));
+        chunk_ranges.fold(ChunkRanges::empty(), |chunks, chunk_range| chunks | chunk_range)
     }
 
     /// Returns the chunks of consecutive groups. A range that reaches the end of the file is
@@ -113,12 +108,7 @@ impl PartsReader {
     fn new(tree: HashTree, ranges: &[Range<u64>], source: PartsSource) -> Self {
         let mut items = ResponseIter::new(tree.bao_tree(), tree.chunks(ranges));
         let next = items.next();
-        Self {
-            tree,
-            items,
-            next,
-            source,
-        }
+        Self { tree, items, next, source }
     }
 
     pub fn tree(&self) -> HashTree {
@@ -149,9 +139,7 @@ impl PartsReader {
                     };
                     bytes.extend_from_slice(&pair);
                 }
-                BaoChunk::Leaf {
-                    start_chunk, size, ..
-                } => {
+                BaoChunk::Leaf { start_chunk, size, .. } => {
                     if !self.source.has_group(*start_chunk) {
                         break;
                     }
@@ -319,11 +307,7 @@ impl ContentStore {
                 object.pairs = Some(self.compute_pairs(&object.contents, object.tree)?);
             }
         }
-        let ObjectWithPairs {
-            contents,
-            tree,
-            pairs,
-        } = object;
+        let ObjectWithPairs { contents, tree, pairs } = object;
         let pairs = PairCache {
             file: pairs.ok_or(ContentError::Absent { digest })?,
             start_offset: 0,
@@ -346,21 +330,14 @@ impl ContentStore {
             Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        Ok(ObjectWithPairs {
-            contents: source.file,
-            tree,
-            pairs,
-        })
+        Ok(ObjectWithPairs { contents: source.file, tree, pairs })
     }
 
     /// Hashes an object and writes its proof file.
     fn compute_pairs(&self, contents: &File, tree: HashTree) -> Result<File, ContentError> {
         let temp = TempFile::create(&self.temp_dir())?;
         let reader = io::BufReader::with_capacity(READ_BYTES, contents);
-        let pairs = ProofFileWriter {
-            tree,
-            file: &temp.file,
-        };
+        let pairs = ProofFileWriter { tree, file: &temp.file };
         let wanted = tree.digest;
         let found = Digest(*outboard(reader, tree.bao_tree(), pairs)?.as_bytes());
         if found != wanted {
@@ -407,7 +384,5 @@ const BATCH_GROUPS_MAX: usize = 32;
 /// The permissions of a proof file, which only its owner reads.
 pub(super) const PROOF_MODE: u32 = 0o400;
 
-const _: () = assert!(
-    1024 << GROUP_CHUNKS_LOG == GROUP_BYTES,
-    "a group is a whole number of chunks"
-);
+const _: () =
+    assert!(1024 << GROUP_CHUNKS_LOG == GROUP_BYTES, "a group is a whole number of chunks");

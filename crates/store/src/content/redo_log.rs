@@ -89,20 +89,13 @@ mod tests {
     #[test]
     fn x10_truncated_legacy_redo_log_restores_complete_entries() {
         let entry = |contents: &[u8; 3]| {
-            [
-                &blake3::hash(contents).as_bytes()[..],
-                &[3, 0, 0, 0],
-                contents,
-            ]
-            .concat()
+            [&blake3::hash(contents).as_bytes()[..], &[3, 0, 0, 0], contents].concat()
         };
         let full_log = [b"one", b"two"].map(entry).concat();
         for length in 0..=full_log.len() {
             let dir = tempfile::tempdir().unwrap();
-            let (store, path) = (
-                ContentStore::open(dir.path()).unwrap(),
-                dir.path().join("redo-1"),
-            );
+            let (store, path) =
+                (ContentStore::open(dir.path()).unwrap(), dir.path().join("redo-1"));
             // Cut the log at `length` and add a few zeros. Only its 0, 1 or 2 complete entries
             // count.
             fs::write(&path, [&full_log[..length], &[0; 7]].concat()).unwrap();

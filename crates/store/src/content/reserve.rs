@@ -19,10 +19,8 @@ use crate::file_system::write_incompressible;
 impl ContentStore {
     /// Deletes the reserve so that the journal can use its space. Returns whether it existed.
     pub fn release_reserve(&self) -> bool {
-        let mut has_reserve = self
-            .has_journal_reserve
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut has_reserve =
+            self.has_journal_reserve.lock().unwrap_or_else(PoisonError::into_inner);
         *has_reserve = false;
         fs::remove_file(self.root.join(FILE_NAME)).is_ok()
     }
@@ -39,10 +37,8 @@ impl ContentStore {
     /// Recreates the reserve if it is missing. An unsynced store needs none, because it has no
     /// durable journal.
     pub(super) fn restore_reserve(&self) -> io::Result<()> {
-        let mut has_reserve = self
-            .has_journal_reserve
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut has_reserve =
+            self.has_journal_reserve.lock().unwrap_or_else(PoisonError::into_inner);
         if self.durability == Durability::Synced && !*has_reserve {
             let path = self.root.join(FILE_NAME);
             match File::create_new(&path) {

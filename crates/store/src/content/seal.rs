@@ -130,14 +130,8 @@ fn set_modified_time(file: &File, second: i64, nanoseconds: u32) -> io::Result<(
 
 fn file_times(second: i64, nanoseconds: u32) -> Timestamps {
     Timestamps {
-        last_access: Timespec {
-            tv_sec: 0,
-            tv_nsec: UTIME_OMIT,
-        },
-        last_modification: Timespec {
-            tv_sec: second,
-            tv_nsec: nanoseconds.into(),
-        },
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: second, tv_nsec: nanoseconds.into() },
     }
 }
 
@@ -191,20 +185,11 @@ mod tests {
         assert!(!is_sealed_now(&file, DIGEST));
         assert!(seal(&file, DIGEST).unwrap());
         assert!(is_sealed_now(&file, DIGEST));
-        assert!(
-            !is_sealed_now(&file, Digest([8; 32])),
-            "the seal is invalid for another digest"
-        );
+        assert!(!is_sealed_now(&file, Digest([8; 32])), "the seal is invalid for another digest");
         file.write_all(b"").unwrap();
-        assert!(
-            is_sealed_now(&file, DIGEST),
-            "an empty write keeps the seal"
-        );
+        assert!(is_sealed_now(&file, DIGEST), "an empty write keeps the seal");
         file.write_all(b"!").unwrap();
-        assert!(
-            !is_sealed_now(&file, DIGEST),
-            "a write breaks the seal immediately"
-        );
+        assert!(!is_sealed_now(&file, DIGEST), "a write breaks the seal immediately");
     }
 
     #[test]

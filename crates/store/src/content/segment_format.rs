@@ -67,11 +67,7 @@ pub(super) fn scan(file: &File, segment: u64) -> io::Result<Vec<(Digest, EntryLo
     let (mut entries, mut offset) = (Vec::new(), 0);
     while offset < bytes.len() {
         if let Some((digest, length)) = decode_entry(&bytes[offset..]) {
-            let location = EntryLocation {
-                segment,
-                offset: offset as u32,
-                length,
-            };
+            let location = EntryLocation { segment, offset: offset as u32, length };
             entries.push((digest, location));
             offset = location.end() as usize;
         } else {

@@ -94,15 +94,9 @@ impl Segments {
             // cache. They must be durable before a compaction deletes their older copies.
             let is_broken = durability == Durability::Synced && disk::sync_data(&file).is_err();
             let synced_bytes = if is_broken { 0 } else { bytes };
-            index.segments.insert(
-                number,
-                Segment {
-                    bytes,
-                    synced_bytes,
-                    is_broken,
-                    ..Segment::default()
-                },
-            );
+            index
+                .segments
+                .insert(number, Segment { bytes, synced_bytes, is_broken, ..Segment::default() });
             for (digest, location) in scan(&file, number)? {
                 // A newer copy replaces an older copy, unless the newer segment could not be
                 // synced.
@@ -215,10 +209,8 @@ impl Segments {
             }
             Some(_) | None => self.create_segment(appender)?,
         };
-        let (segment, start) = (
-            appender.number,
-            self.with_segment(appender.number, |segment| segment.bytes),
-        );
+        let (segment, start) =
+            (appender.number, self.with_segment(appender.number, |segment| segment.bytes));
         let (mut buffer, mut locations, mut end) = (Vec::new(), Vec::new(), start);
         let mut write = || {
             for (digest, contents) in files {
@@ -229,11 +221,8 @@ impl Segments {
                     disk::write_at(&file, &buffer, end - buffer.len() as u64)?;
                     buffer.clear();
                 }
-                let location = EntryLocation {
-                    segment,
-                    offset: end as u32,
-                    length: contents.len() as u32,
-                };
+                let location =
+                    EntryLocation { segment, offset: end as u32, length: contents.len() as u32 };
                 encode_entry(*digest, contents, &mut buffer);
                 locations.push(location);
                 end = location.end();
@@ -258,27 +247,20 @@ impl Segments {
     fn create_segment(&self, appender: &mut Appender) -> io::Result<Arc<File>> {
         appender.file = None;
         open_or_create(&self.root)?;
-        let file = Arc::new(disk::create(&segment_path(
-            &self.root,
-            appender.number + 1,
-        ))?);
+        let file = Arc::new(disk::create(&segment_path(&self.root, appender.number + 1))?);
         if self.durability == Durability::Synced {
             sync(&File::open(&self.root)?)?;
             sync(&File::open(self.root.join(".."))?)?;
         }
         appender.number += 1;
-        lock(&self.index)
-            .segments
-            .insert(appender.number, Segment::default());
+        lock(&self.index).segments.insert(appender.number, Segment::default());
         self.keep_open(appender.number, &file);
         Ok(Arc::clone(appender.file.insert(file)))
     }
 
     /// Syncs a segment. The caller holds the appender's lock.
     fn sync_segment(&self, number: u64) -> io::Result<()> {
-        let sync_result = self
-            .open(number)?
-            .map_or(Ok(()), |file| disk::sync_data(&file));
+        let sync_result = self.open(number)?.map_or(Ok(()), |file| disk::sync_data(&file));
         self.with_segment(number, |segment| match sync_result {
             Ok(()) => segment.synced_bytes = segment.bytes,
             Err(_) => segment.is_broken = true,
@@ -287,16 +269,12 @@ impl Segments {
     }
 
     fn read_at(&self, digest: Digest, location: EntryLocation) -> io::Result<Option<Vec<u8>>> {
-        self.open(location.segment)?
-            .map_or(Ok(None), |file| location.read(&file, digest))
+        self.open(location.segment)?.map_or(Ok(None), |file| location.read(&file, digest))
     }
 
     /// Returns a segment's descriptor, or `None` if the file is gone.
     fn open(&self, number: u64) -> io::Result<Option<Arc<File>>> {
-        if let Some((_, file)) = lock(&self.open_files)
-            .iter()
-            .find(|(open, _)| *open == number)
-        {
+        if let Some((_, file)) = lock(&self.open_files).iter().find(|(open, _)| *open == number) {
             return Ok(Some(Arc::clone(file)));
         }
         let file = open_segment(&self.root, number, Access::ReadWrite)?.map(Arc::new);
@@ -315,11 +293,7 @@ impl Segments {
 
     /// Reads or changes a segment's state. Returns the default if the segment has been deleted.
     fn with_segment<T: Default>(&self, number: u64, access: impl FnOnce(&mut Segment) -> T) -> T {
-        lock(&self.index)
-            .segments
-            .get_mut(&number)
-            .map(access)
-            .unwrap_or_default()
+        lock(&self.index).segments.get_mut(&number).map(access).unwrap_or_default()
     }
 }
 

@@ -36,10 +36,7 @@ impl ContentStore {
 
     /// Takes the outputs that were kept in memory. The caller must send them to the store's owner.
     pub fn end_attempt(&self) -> Vec<(Digest, Vec<u8>)> {
-        std::mem::take(&mut *lock(&self.slot_files))
-            .outputs
-            .into_iter()
-            .collect()
+        std::mem::take(&mut *lock(&self.slot_files)).outputs.into_iter().collect()
     }
 
     /// Reads an output into memory, and returns its digest. Returns `None` if the output is not
@@ -90,9 +87,7 @@ impl SlotFiles {
             last_searched = next;
             if let Some(file) = open_segment(root, next, Access::Read)? {
                 for (digest, new_location) in scan(&file, next)? {
-                    self.inputs
-                        .entry(digest)
-                        .and_modify(|location| *location = new_location);
+                    self.inputs.entry(digest).and_modify(|location| *location = new_location);
                 }
             }
         }

@@ -145,9 +145,7 @@ impl ContentStore {
     /// separate file of it is known. Otherwise a separate file may remain, which only `remove`
     /// deletes.
     pub fn remove_small(&self, digest: Digest) -> bool {
-        self.segments
-            .as_ref()
-            .is_some_and(|segments| segments.remove(digest))
+        self.segments.as_ref().is_some_and(|segments| segments.remove(digest))
             && !lock(&self.separate_files).known.contains(&digest)
     }
 
@@ -167,10 +165,7 @@ impl ContentStore {
             return Ok(false);
         };
         self.record_if_disk_full();
-        match segments
-            .compact(segment_number, need)
-            .map_err(ContentError::from)
-        {
+        match segments.compact(segment_number, need).map_err(ContentError::from) {
             Err(error @ ContentError::Full(_)) => {
                 self.note_error(&error);
                 // Retry with the disk space that the store keeps in reserve.

@@ -87,9 +87,7 @@ impl ContentStore {
     /// file cannot be linked.
     pub fn link_in(&self, path: &Path, digest: Digest) -> Result<(), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK)?;
-        source
-            .file
-            .set_permissions(Permissions::from_mode(FileUse::Data.mode()))?;
+        source.file.set_permissions(Permissions::from_mode(FileUse::Data.mode()))?;
         self.link_verified(&mut source, digest)
     }
 

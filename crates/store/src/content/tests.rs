@@ -23,12 +23,7 @@ fn object_appears_only_when_complete() {
     assert_eq!((digest, size), (digest_of(b"hello world"), 11));
     assert_eq!(fixture.store.contains(digest), Some(11));
     let mut text = String::new();
-    fixture
-        .store
-        .open_object(digest)
-        .unwrap()
-        .read_to_string(&mut text)
-        .unwrap();
+    fixture.store.open_object(digest).unwrap().read_to_string(&mut text).unwrap();
     assert_eq!(text, "hello world");
     assert_eq!(mode(&fixture.store.path(digest)), 0o444);
     fixture.assert_no_temp_files();
@@ -48,10 +43,7 @@ fn wrong_bytes_never_become_visible() {
 
     let mut writer = fixture.store.writer(6).unwrap();
     writer.write_all(b"poison").unwrap();
-    assert!(matches!(
-        writer.write_all(b"!"),
-        Err(ContentError::TooLong { bytes_max: 6 })
-    ));
+    assert!(matches!(writer.write_all(b"!"), Err(ContentError::TooLong { bytes_max: 6 })));
     drop(writer);
     assert_eq!(fixture.list_objects(), []);
     fixture.assert_no_temp_files();
@@ -65,9 +57,7 @@ fn concurrent_writers_can_store_the_same_object() {
         for _ in 0..8 {
             scope.spawn(|| {
                 let mut writer = fixture.store.writer(u64::MAX).unwrap();
-                bytes
-                    .chunks(1_000)
-                    .for_each(|piece| writer.write_all(piece).unwrap());
+                bytes.chunks(1_000).for_each(|piece| writer.write_all(piece).unwrap());
                 writer.finish(Some(digest_of(&bytes))).unwrap();
                 assert!(fixture.store.verify(digest_of(&bytes)).unwrap());
             });
@@ -85,10 +75,7 @@ fn import_copies_and_adopt_moves() {
     let stored = (digest_of(b"bytes of an input"), 17);
     assert_eq!(fixture.store.import(&file).unwrap(), stored);
     assert_eq!(
-        fixture
-            .store
-            .import(&fixture.dir.path().join("alias"))
-            .unwrap(),
+        fixture.store.import(&fixture.dir.path().join("alias")).unwrap(),
         stored,
         "import follows a symbolic link"
     );
@@ -119,35 +106,20 @@ fn only_regular_files_are_adopted() {
     let paths =
         ["link", "pipe", "dir", "socket", "device"].map(|name| fixture.dir.path().join(name));
     symlink(&target, &paths[0]).unwrap();
-    assert!(
-        Command::new("mkfifo")
-            .arg(&paths[1])
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(Command::new("mkfifo").arg(&paths[1]).status().unwrap().success());
     fs::create_dir(&paths[2]).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(&paths[3]).unwrap();
     symlink("/dev/zero", &paths[4]).unwrap();
     for path in &paths {
         let error = fixture.store.adopt(path).unwrap_err();
         assert!(matches!(error, ContentError::NotAFile { .. }), "{error}");
-        assert!(
-            path.symlink_metadata().is_ok(),
-            "a rejected path is not removed"
-        );
+        assert!(path.symlink_metadata().is_ok(), "a rejected path is not removed");
     }
     // Skip `link`, because `import` accepts a symbolic link to a regular file.
     for path in &paths[1..] {
-        assert!(matches!(
-            fixture.store.import(path),
-            Err(ContentError::NotAFile { .. })
-        ));
+        assert!(matches!(fixture.store.import(path), Err(ContentError::NotAFile { .. })));
     }
-    assert!(matches!(
-        fixture.store.adopt(Path::new("/nowhere")),
-        Err(ContentError::Disk(_))
-    ));
+    assert!(matches!(fixture.store.adopt(Path::new("/nowhere")), Err(ContentError::Disk(_))));
     assert_eq!(fixture.list_objects(), []);
     fixture.assert_no_temp_files();
 }
@@ -253,19 +225,9 @@ fn full_disk_time_is_shared_between_store_handles() {
 #[test]
 fn listing_skips_unrelated_files() {
     let fixture = TestStore::new();
-    let mut objects: Vec<_> = (0..40_u8)
-        .map(|n| fixture.put(&vec![n; n.into()]))
-        .collect();
-    fs::write(
-        fixture.store.objects(FileUse::Data).join("00-notes"),
-        b"not ours",
-    )
-    .unwrap();
-    fs::write(
-        fixture.store.path(objects[0].0).with_file_name("notes"),
-        b"not ours",
-    )
-    .unwrap();
+    let mut objects: Vec<_> = (0..40_u8).map(|n| fixture.put(&vec![n; n.into()])).collect();
+    fs::write(fixture.store.objects(FileUse::Data).join("00-notes"), b"not ours").unwrap();
+    fs::write(fixture.store.path(objects[0].0).with_file_name("notes"), b"not ours").unwrap();
     objects.sort_unstable();
     assert_eq!(fixture.list_objects(), objects);
     assert!(fixture.store.remove(objects[3].0).unwrap());
@@ -279,11 +241,8 @@ fn listing_skips_unrelated_files() {
 #[test]
 fn corrupt_contents_are_found_removed_and_counted() {
     let fixture = TestStore::new();
-    let (intact, corrupt, truncated) = (
-        fixture.put(b"sound").0,
-        fixture.put(b"rotten").0,
-        fixture.put(b"short").0,
-    );
+    let (intact, corrupt, truncated) =
+        (fixture.put(b"sound").0, fixture.put(b"rotten").0, fixture.put(b"short").0);
     fixture.overwrite(corrupt, b"rottem");
     fixture.overwrite(truncated, b"");
     assert!(fixture.store.verify(intact).unwrap());
@@ -291,10 +250,7 @@ fn corrupt_contents_are_found_removed_and_counted() {
     assert!(!fixture.store.verify(truncated).unwrap());
     assert_eq!(fixture.store.corrupt_found(), 2);
     assert_eq!(fixture.list_objects(), [(intact, 5)]);
-    assert!(matches!(
-        fixture.store.verify(corrupt),
-        Err(ContentError::Absent { .. })
-    ));
+    assert!(matches!(fixture.store.verify(corrupt), Err(ContentError::Absent { .. })));
     fixture.put(b"rotten");
     assert!(fixture.store.verify(corrupt).unwrap());
 }
@@ -304,34 +260,17 @@ fn contents_are_placed_as_links_or_copies() {
     let fixture = TestStore::new();
     let (digest, _) = fixture.put(b"an input");
     let [linked, copied] = ["linked", "copied"].map(|name| fixture.dir.path().join(name));
-    fixture
-        .store
-        .checkout(digest, &linked, CheckoutMode::HardLink, FileUse::Data)
-        .unwrap();
-    fixture
-        .store
-        .checkout(digest, &copied, CheckoutMode::Copy, FileUse::Data)
-        .unwrap();
+    fixture.store.checkout(digest, &linked, CheckoutMode::HardLink, FileUse::Data).unwrap();
+    fixture.store.checkout(digest, &copied, CheckoutMode::Copy, FileUse::Data).unwrap();
     assert_eq!(inode(&linked), inode(&fixture.store.path(digest)));
     assert_eq!((mode(&linked), mode(&copied)), (0o444, 0o644));
     fs::write(&copied, b"written by the task").unwrap();
+    assert!(fixture.store.verify(digest).unwrap(), "writing to a copy leaves the object intact");
     assert!(
-        fixture.store.verify(digest).unwrap(),
-        "writing to a copy leaves the object intact"
-    );
-    assert!(
-        fixture
-            .store
-            .checkout(digest, &linked, CheckoutMode::HardLink, FileUse::Data)
-            .is_err(),
+        fixture.store.checkout(digest, &linked, CheckoutMode::HardLink, FileUse::Data).is_err(),
         "checkout does not overwrite an existing file"
     );
-    assert!(
-        fixture
-            .store
-            .checkout(digest, &copied, CheckoutMode::Copy, FileUse::Data)
-            .is_err()
-    );
+    assert!(fixture.store.checkout(digest, &copied, CheckoutMode::Copy, FileUse::Data).is_err());
     let absent = digest_of(b"absent");
     for usage in [FileUse::Data, FileUse::Program] {
         for checkout_mode in [CheckoutMode::HardLink, CheckoutMode::Copy] {
@@ -358,10 +297,7 @@ fn corrupt_contents_are_not_copied_to_a_task() {
         (CheckoutMode::HardLink, FileUse::Data),
         (CheckoutMode::HardLink, FileUse::Program),
     ] {
-        let error = fixture
-            .store
-            .checkout(digest, &target, checkout_mode, usage)
-            .unwrap_err();
+        let error = fixture.store.checkout(digest, &target, checkout_mode, usage).unwrap_err();
         assert!(matches!(error, ContentError::WrongDigest { .. }), "{error}");
         assert!(!target.exists());
     }
@@ -381,9 +317,7 @@ fn modified_object_is_verified_again_before_linking() {
     };
     let checkout = |name: &str, usage| {
         let target = fixture.dir.path().join(name);
-        fixture
-            .store
-            .checkout(digest, &target, CheckoutMode::HardLink, usage)
+        fixture.store.checkout(digest, &target, CheckoutMode::HardLink, usage)
     };
     for usage in [FileUse::Data, FileUse::Program] {
         checkout(&format!("{usage:?}-first"), usage).unwrap();
@@ -407,18 +341,9 @@ fn executable_variant_is_created_once_and_removed_with_its_object() {
     let (digest, _) = fixture.put(b"#!/bin/sh\nexit 7\n");
     let [first, second, private_copy] =
         ["first", "second", "own"].map(|name| fixture.dir.path().join(name));
-    fixture
-        .store
-        .checkout(digest, &first, CheckoutMode::HardLink, FileUse::Program)
-        .unwrap();
-    fixture
-        .store
-        .checkout(digest, &second, CheckoutMode::HardLink, FileUse::Program)
-        .unwrap();
-    fixture
-        .store
-        .checkout(digest, &private_copy, CheckoutMode::Copy, FileUse::Program)
-        .unwrap();
+    fixture.store.checkout(digest, &first, CheckoutMode::HardLink, FileUse::Program).unwrap();
+    fixture.store.checkout(digest, &second, CheckoutMode::HardLink, FileUse::Program).unwrap();
+    fixture.store.checkout(digest, &private_copy, CheckoutMode::Copy, FileUse::Program).unwrap();
     assert_eq!(inode(&first), inode(&second));
     assert_eq!((mode(&first), mode(&private_copy)), (0o555, 0o755));
     assert_eq!(mode(&fixture.store.path(digest)), 0o444);
@@ -496,12 +421,7 @@ fn write_replacement(file: &Path) -> PathBuf {
     let path = file.with_extension("new");
     fs::write(&path, b"before").unwrap();
     let time = fs::metadata(file).unwrap().modified().unwrap();
-    File::options()
-        .write(true)
-        .open(&path)
-        .unwrap()
-        .set_modified(time)
-        .unwrap();
+    File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
     path
 }
 

@@ -55,12 +55,7 @@ impl TreeHasher {
     pub(super) fn from_offset(offset: u64) -> Self {
         let mut hasher = Hasher::new();
         hasher.set_input_offset(offset);
-        Self {
-            hasher,
-            group_bytes_left: GROUP_BYTES,
-            group_hashes: Vec::new(),
-            offset,
-        }
+        Self { hasher, group_bytes_left: GROUP_BYTES, group_hashes: Vec::new(), offset }
     }
 
     pub(super) fn update(&mut self, mut bytes: &[u8]) {
@@ -105,10 +100,7 @@ impl TreeHash {
         let mut pairs = vec![0; (groups.len() - 1) * PAIR_BYTES];
         let [left, right] = merge_groups(groups, &mut pairs);
         let root = merge_subtrees_root(&left, &right, Mode::Hash);
-        TreeHash {
-            digest: Digest(*root.as_bytes()),
-            pairs,
-        }
+        TreeHash { digest: Digest(*root.as_bytes()), pairs }
     }
 }
 
@@ -126,10 +118,8 @@ fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2
             merge_subtrees_non_root(&left, &right, Mode::Hash)
         }
     };
-    let pair = [
-        subtree_hash(&groups[..left], left_pairs),
-        subtree_hash(&groups[left..], right_pairs),
-    ];
+    let pair =
+        [subtree_hash(&groups[..left], left_pairs), subtree_hash(&groups[left..], right_pairs)];
     root_pair.copy_from_slice(pair.as_flattened());
     pair
 }
@@ -187,10 +177,7 @@ mod tests {
             let contents = vec![7; bytes];
             let mut tree_hasher = TreeHasher::new(*GROUPED_FILE_SIZES.start());
             tree_hasher.update(&contents);
-            assert_eq!(
-                tree_hasher.finish().digest.0,
-                *blake3::hash(&contents).as_bytes()
-            );
+            assert_eq!(tree_hasher.finish().digest.0, *blake3::hash(&contents).as_bytes());
         }
     }
 }

@@ -41,9 +41,7 @@ impl Upload {
     /// Returns [`ContentError::Busy`] while another upload of the same file is open.
     pub fn resume(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
         if !lock(&store.uploads).insert(expected.digest) {
-            return Err(ContentError::Busy {
-                digest: expected.digest,
-            });
+            return Err(ContentError::Busy { digest: expected.digest });
         }
         let guard = UploadGuard { store, expected };
         // Reserve disk space for the journal first, in case this upload fills the disk.
@@ -53,21 +51,12 @@ impl Upload {
         let (mut hasher, mut chunk, mut received_bytes) =
             (TreeHasher::new(expected.bytes), Vec::new(), 0);
         let mut received_data = (&file).take(expected.bytes);
-        while (&mut received_data)
-            .take(READ_BYTES as u64)
-            .read_to_end(&mut chunk)?
-            > 0
-        {
+        while (&mut received_data).take(READ_BYTES as u64).read_to_end(&mut chunk)? > 0 {
             hasher.update(&chunk);
             received_bytes += chunk.len() as u64;
             chunk.clear();
         }
-        Ok(Upload {
-            file,
-            hasher,
-            received_bytes,
-            guard,
-        })
+        Ok(Upload { file, hasher, received_bytes, guard })
     }
 
     /// Starts the upload of `expected` from its first byte.
@@ -76,13 +65,7 @@ impl Upload {
     /// See [`Upload::resume`].
     pub fn start(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
         // Resume with a length of 0, so that the bytes of an earlier upload are not rehashed.
-        let mut upload = Upload::resume(
-            store,
-            FileRef {
-                bytes: 0,
-                ..expected
-            },
-        )?;
+        let mut upload = Upload::resume(store, FileRef { bytes: 0, ..expected })?;
         if upload.file.metadata()?.len() > 0 {
             upload.file.set_len(0)?;
         }
@@ -106,10 +89,8 @@ impl Upload {
     /// Fails if the bytes exceed the file's length, or if the disk fails. The upload is then
     /// removed.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
-        let (bytes_max, end) = (
-            self.guard.expected.bytes,
-            self.received_bytes + bytes.len() as u64,
-        );
+        let (bytes_max, end) =
+            (self.guard.expected.bytes, self.received_bytes + bytes.len() as u64);
         let write = || {
             if end > bytes_max {
                 return Err(ContentError::TooLong { bytes_max });
@@ -135,15 +116,10 @@ impl Upload {
     /// Fails if the bytes do not match the digest, or if the disk fails. The upload is then removed.
     pub fn finish(self) -> Result<(), ContentError> {
         let (store, expected) = (&self.guard.store, self.guard.expected.digest);
-        let (temp, tree_hash) = (
-            TempFile::from_moved(self.file, self.guard.path()),
-            self.hasher.finish(),
-        );
+        let (temp, tree_hash) =
+            (TempFile::from_moved(self.file, self.guard.path()), self.hasher.finish());
         if tree_hash.digest != expected || temp.file.metadata()?.len() != self.received_bytes {
-            return Err(ContentError::WrongDigest {
-                wanted: expected,
-                found: tree_hash.digest,
-            });
+            return Err(ContentError::WrongDigest { wanted: expected, found: tree_hash.digest });
         }
         temp.publish(store, expected, FileUse::Data)?;
         store.store_hash_tree(&tree_hash);
@@ -153,9 +129,7 @@ impl Upload {
 
 impl UploadGuard {
     fn path(&self) -> PathBuf {
-        self.store
-            .partial_dir()
-            .join(file_name(self.expected.digest))
+        self.store.partial_dir().join(file_name(self.expected.digest))
     }
 }
 

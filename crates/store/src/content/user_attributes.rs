@@ -55,12 +55,8 @@ impl ContentStore {
         }
         self.ensure_verified(digest, FileUse::Data)?;
         let file = self.open_source(digest)?.file;
-        let expected_seal = seal_value(
-            digest,
-            &file.metadata()?,
-            mode,
-            i128::from(attributes.modified_ns),
-        );
+        let expected_seal =
+            seal_value(digest, &file.metadata()?, mode, i128::from(attributes.modified_ns));
         let Some(expected_seal) = expected_seal else {
             return Ok(None);
         };
@@ -94,11 +90,7 @@ pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSea
     let mode = metadata.mode() & 0o777;
     let is_valid = seal_value(digest, &metadata, mode, modified_ns(&metadata))
         .is_some_and(|expected_seal| stored_seal == expected_seal);
-    Ok(if is_valid {
-        AttributeSeal::Valid
-    } else {
-        AttributeSeal::Broken
-    })
+    Ok(if is_valid { AttributeSeal::Valid } else { AttributeSeal::Broken })
 }
 
 /// Renews the seal of a just-verified object that has a user's attributes.
@@ -158,10 +150,7 @@ fn set_time(file: &File, modified_ns: i64) -> Result<(), ContentError> {
 /// access time unchanged.
 pub fn mtime_only_timestamps(modified_ns: i64) -> Timestamps {
     Timestamps {
-        last_access: Timespec {
-            tv_sec: 0,
-            tv_nsec: UTIME_OMIT,
-        },
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec {
             tv_sec: modified_ns.div_euclid(1_000_000_000),
             tv_nsec: modified_ns.rem_euclid(1_000_000_000),
@@ -181,10 +170,8 @@ mod tests {
 
     use super::*;
 
-    const ATTRIBUTES: FileAttributes = FileAttributes {
-        mode: 0o640,
-        modified_ns: 1_234_567_890_123_456_789,
-    };
+    const ATTRIBUTES: FileAttributes =
+        FileAttributes { mode: 0o640, modified_ns: 1_234_567_890_123_456_789 };
 
     #[test]
     fn object_keeps_first_applied_attributes_and_stays_sealed() {
@@ -203,15 +190,9 @@ mod tests {
         assert_eq!(metadata.mode() & 0o777, 0o640);
         assert_eq!(modified_ns(&metadata), i128::from(ATTRIBUTES.modified_ns));
         assert!(store.is_sealed(digest, FileUse::Data));
-        let other = FileAttributes {
-            mode: 0o600,
-            ..ATTRIBUTES
-        };
+        let other = FileAttributes { mode: 0o600, ..ATTRIBUTES };
         assert_eq!(store.apply_user_attributes(digest, other).unwrap(), None);
-        assert_eq!(
-            store.apply_user_attributes(digest, ATTRIBUTES).unwrap(),
-            Some(path.clone())
-        );
+        assert_eq!(store.apply_user_attributes(digest, ATTRIBUTES).unwrap(), Some(path.clone()));
 
         // Verification renews a broken seal, and keeps the user's modification time.
         for stored in store.list() {
@@ -220,10 +201,7 @@ mod tests {
         assert!(!store.is_sealed(digest, FileUse::Data));
         store.ensure_verified(digest, FileUse::Data).unwrap();
         assert!(store.is_sealed(digest, FileUse::Data));
-        assert_eq!(
-            modified_ns(&std::fs::metadata(&path).unwrap()),
-            modified_ns(&metadata)
-        );
+        assert_eq!(modified_ns(&std::fs::metadata(&path).unwrap()), modified_ns(&metadata));
 
         let mut file = File::options().append(true).open(&path).unwrap();
         file.write_all(b"!").unwrap();

@@ -74,9 +74,8 @@ impl VerifiedWriter {
         let (split_item_end, rest) = bytes.split_at(missing_bytes.min(bytes.len()));
         split_item.extend_from_slice(split_item_end);
         let mut batch = WriteBatch::new(&partial);
-        let progress = self
-            .process(&split_item, &mut batch)
-            .and_then(|_| self.process(rest, &mut batch));
+        let progress =
+            self.process(&split_item, &mut batch).and_then(|_| self.process(rest, &mut batch));
         // Write the batch even after a verification error, because the earlier items are valid.
         batch.write()?;
         Ok((batch.written_bytes, progress?))
@@ -106,13 +105,7 @@ impl VerifiedWriter {
     fn verify_item(&mut self, item: &BaoChunk, bytes: &[u8]) -> Result<VerifiedItem, ContentError> {
         let expected_hash = self.expected_hashes.pop();
         match item {
-            BaoChunk::Parent {
-                node,
-                is_root,
-                left,
-                right,
-                ..
-            } => {
+            BaoChunk::Parent { node, is_root, left, right, .. } => {
                 let pair = bytes.try_into().map(split_pair).ok();
                 let pair = pair.filter(|pair| expected_hash == Some(parent_hash(pair, *is_root)));
                 let (left_hash, right_hash) =
@@ -123,11 +116,9 @@ impl VerifiedWriter {
                 let offset = self.partial.tree().pair_offset(*node);
                 Ok(VerifiedItem::Pair(offset.unwrap_or_default()))
             }
-            BaoChunk::Leaf {
-                start_chunk,
-                is_root,
-                ..
-            } if expected_hash == Some(leaf_hash(*start_chunk, bytes, *is_root)) => {
+            BaoChunk::Leaf { start_chunk, is_root, .. }
+                if expected_hash == Some(leaf_hash(*start_chunk, bytes, *is_root)) =>
+            {
                 Ok(VerifiedItem::Group(*start_chunk))
             }
             BaoChunk::Leaf { .. } => Err(self.partial.verification_error()),
@@ -213,10 +204,8 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         let Some(first_group) = self.group_starts.first() else {
             return Ok(());
         };
-        self.partial
-            .write_groups(first_group.to_bytes(), &mut self.slices)?;
-        self.partial
-            .mark_written(*first_group, self.group_starts.len() as u64);
+        self.partial.write_groups(first_group.to_bytes(), &mut self.slices)?;
+        self.partial.mark_written(*first_group, self.group_starts.len() as u64);
         self.group_starts.clear();
         self.slices.clear();
         self.written_bytes += std::mem::take(&mut self.pending_bytes);

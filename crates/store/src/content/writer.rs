@@ -80,9 +80,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// `bytes_max`. The writer should then be dropped.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         if bytes.len() as u64 > self.bytes_max - self.bytes {
-            return Err(ContentError::TooLong {
-                bytes_max: self.bytes_max,
-            });
+            return Err(ContentError::TooLong { bytes_max: self.bytes_max });
         }
         match &mut self.destination {
             Destination::Segment(contents) => contents.extend_from_slice(bytes),
@@ -110,9 +108,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         let target = match &self.destination {
             Destination::File(temp) if bytes <= self.bytes_max => &temp.file,
             Destination::File(_) | Destination::Segment(_) => {
-                return Err(ContentError::TooLong {
-                    bytes_max: self.bytes_max,
-                });
+                return Err(ContentError::TooLong { bytes_max: self.bytes_max });
             }
         };
         let tree_hash = parallel_hash::hash(file, bytes, &|piece, offset| {
@@ -137,9 +133,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         expected: Option<Digest>,
         usage: FileUse,
     ) -> Result<(Digest, u64), ContentError> {
-        let tree_hash = self
-            .precomputed_hash
-            .unwrap_or_else(|| self.tree_hasher.finish());
+        let tree_hash = self.precomputed_hash.unwrap_or_else(|| self.tree_hasher.finish());
         let found = tree_hash.digest;
         if let Some(wanted) = expected
             && wanted != found
@@ -183,11 +177,7 @@ impl TempFile {
             let name = random_name()?;
             match openat(&dir, &name, flags, Mode::RUSR | Mode::WUSR).map(File::from) {
                 Ok(file) if try_lock(&file)? => {
-                    return Ok(Self {
-                        file,
-                        path: temp_dir.join(name),
-                        is_published: false,
-                    });
+                    return Ok(Self { file, path: temp_dir.join(name), is_published: false });
                 }
                 // Try again, because another process removed the file as a leftover before we
                 // locked it.
@@ -201,11 +191,7 @@ impl TempFile {
 
     /// Wraps a locked file that has been moved to a [`random_path`].
     pub(super) fn from_moved(file: File, path: PathBuf) -> Self {
-        Self {
-            file,
-            path,
-            is_published: false,
-        }
+        Self { file, path, is_published: false }
     }
 
     /// Publishes the file as an object. An existing object is replaced, because it is either
@@ -218,10 +204,7 @@ impl TempFile {
     ) -> io::Result<()> {
         // Flush before sealing. `seal` marks the file as verified by setting its modification time.
         // On NFS, bytes that reach the server later would overwrite that time.
-        flush(
-            &self.file,
-            store.durability_for_new_file(digest, &self.file)?,
-        )?;
+        flush(&self.file, store.durability_for_new_file(digest, &self.file)?)?;
         store.seal(&self.file, digest);
         store.record_separate_file(digest);
         self.rename_to(&store.path_for(digest, usage), usage.mode())

@@ -30,12 +30,8 @@ enum LookupResult {
 
 #[test]
 fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
-    let cases: Vec<Case> = [
-        registration_entry_cases(),
-        stored_file_cases(),
-        claim_file_cases(),
-    ]
-    .concat();
+    let cases: Vec<Case> =
+        [registration_entry_cases(), stored_file_cases(), claim_file_cases()].concat();
     for (case, plant, expected) in &cases {
         let needs_root = case.ends_with("another-user") || case.ends_with("device");
         if needs_root && !require_root(case) {
@@ -43,9 +39,7 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
         }
         let host = Host::new();
         plant(&host);
-        let lookup_result = match host
-            .host_share
-            .copy_or_claim(&host.local_store, requested_file())
+        let lookup_result = match host.host_share.copy_or_claim(&host.local_store, requested_file())
         {
             Ok(ShareResult::Stored) => LookupResult::Stored,
             Ok(ShareResult::Claimed(claim)) => {
@@ -57,11 +51,7 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
         };
         assert_eq!(lookup_result, *expected, "{case}");
         let stored_length = host.local_store.contains(requested_file().digest);
-        assert_eq!(
-            stored_length.is_some(),
-            lookup_result == LookupResult::Stored,
-            "{case}"
-        );
+        assert_eq!(stored_length.is_some(), lookup_result == LookupResult::Stored, "{case}");
         host.protected.assert_untouched(case);
         // The planted entry must not prevent finding the file in an honest store.
         if lookup_result == LookupResult::Claimed {
@@ -69,28 +59,17 @@ fn hostile_entries_are_harmless_and_do_not_hide_valid_stores() {
             let _registration =
                 HostShare::register(&host.registry_dir, &honest, "honest", StoreOwner::Worker)
                     .unwrap();
-            let shared = host
-                .host_share
-                .copy_or_claim(&host.local_store, requested_file())
-                .unwrap();
+            let shared =
+                host.host_share.copy_or_claim(&host.local_store, requested_file()).unwrap();
             assert!(matches!(shared, ShareResult::Stored), "{case}");
         }
         drop(host.host_share);
         host.protected.assert_untouched(case);
     }
     assert_unsafe_directories_are_rejected();
-    let registration_cases = [
-        "share/directory-is-a-link",
-        "share/directory-is-open",
-        "share/directory-of-another-user",
-    ];
-    assert_listed(
-        "share",
-        cases
-            .iter()
-            .map(|(case, ..)| *case)
-            .chain(registration_cases),
-    );
+    let registration_cases =
+        ["share/directory-is-a-link", "share/directory-is-open", "share/directory-of-another-user"];
+    assert_listed("share", cases.iter().map(|(case, ..)| *case).chain(registration_cases));
 }
 
 /// Checks that registration fails if the directory is a symbolic link, is accessible to others, or
@@ -99,10 +78,9 @@ fn assert_unsafe_directories_are_rejected() {
     let host = Host::new();
     let private_dir = host.dir.path().join("alone");
     fs::create_dir(&private_dir).unwrap();
-    for (case, link_target) in [
-        ("a link", host.protected.path()),
-        ("a link to a good one", &private_dir),
-    ] {
+    for (case, link_target) in
+        [("a link", host.protected.path()), ("a link to a good one", &private_dir)]
+    {
         let link = host.dir.path().join("link");
         symlink(link_target, &link).unwrap();
         assert!(
@@ -131,11 +109,7 @@ fn assert_unsafe_directories_are_rejected() {
 fn registration_entry_cases() -> Vec<Case> {
     let claimed = LookupResult::Claimed;
     vec![
-        (
-            "share/entry-is-a-pipe",
-            |host| create_fifo(&host.registry_dir.join("copies-x")),
-            claimed,
-        ),
+        ("share/entry-is-a-pipe", |host| create_fifo(&host.registry_dir.join("copies-x")), claimed),
         (
             "share/entry-is-a-file",
             |host| fs::write(host.registry_dir.join("copies-x"), "x").unwrap(),
@@ -195,11 +169,7 @@ fn stored_file_cases() -> Vec<Case> {
             },
             claimed,
         ),
-        (
-            "share/contents-are-a-pipe",
-            |host| host.register_tampered_store(create_fifo),
-            claimed,
-        ),
+        ("share/contents-are-a-pipe", |host| host.register_tampered_store(create_fifo), claimed),
         (
             "share/contents-are-a-directory",
             |host| host.register_tampered_store(|path| fs::create_dir(path).unwrap()),
@@ -258,11 +228,7 @@ fn claim_file_cases() -> Vec<Case> {
             },
             claimed,
         ),
-        (
-            "share/claim-is-a-pipe",
-            |host| create_fifo(&host.claim_path()),
-            claimed,
-        ),
+        ("share/claim-is-a-pipe", |host| create_fifo(&host.claim_path()), claimed),
         (
             "share/claim-is-a-device",
             |host| {
@@ -311,13 +277,7 @@ impl Host {
         let host_share =
             HostShare::register(&registry_dir, &local_store, "own", StoreOwner::Worker).unwrap();
         let protected = ProtectedTree::create(&dir.path().join("protected"));
-        Self {
-            dir,
-            registry_dir,
-            local_store,
-            host_share,
-            protected,
-        }
+        Self { dir, registry_dir, local_store, host_share, protected }
     }
 
     /// Creates a store that holds `contents`.
@@ -343,16 +303,12 @@ impl Host {
     }
 
     fn claim_path(&self) -> PathBuf {
-        self.registry_dir
-            .join(format!("{CLAIM_PREFIX}{}", requested_file().digest))
+        self.registry_dir.join(format!("{CLAIM_PREFIX}{}", requested_file().digest))
     }
 }
 
 fn requested_file() -> HashTree {
-    HashTree {
-        digest: Digest(*blake3::hash(CONTENTS).as_bytes()),
-        bytes: CONTENTS.len() as u64,
-    }
+    HashTree { digest: Digest(*blake3::hash(CONTENTS).as_bytes()), bytes: CONTENTS.len() as u64 }
 }
 
 fn create_fifo(path: &Path) {

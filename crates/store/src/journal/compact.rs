@@ -54,12 +54,8 @@ impl Journal {
             preceding_lsn.ok_or_else(|| io::Error::other("there are more records than numbers"))?;
         self.commit()?;
         let header = self.next_generation(Lsn(preceding_lsn + 1))?;
-        let write_result = write_generation(
-            &self.dir,
-            header,
-            self.limits.segment_bytes,
-            records.into_iter(),
-        );
+        let write_result =
+            write_generation(&self.dir, header, self.limits.segment_bytes, records.into_iter());
         self.switch_generation(header.generation, write_result)
     }
 
@@ -99,10 +95,7 @@ impl Journal {
             for record in appended {
                 replacement.encode(&mut buffer, salt, &record);
             }
-            assert_eq!(
-                replacement.next_lsn, self.next_lsn,
-                "every record keeps its number"
-            );
+            assert_eq!(replacement.next_lsn, self.next_lsn, "every record keeps its number");
             replacement.writer.write(&buffer)?;
             replacement.writer.sync()?;
             Ok(replacement)
@@ -194,10 +187,7 @@ impl Compaction {
         if count > self.last_replaced.0 {
             return Err(io::Error::other("a compaction would make more records").into());
         }
-        let header = FileHeader {
-            lsn: Lsn(self.last_replaced.0 + 1 - count),
-            ..self.header
-        };
+        let header = FileHeader { lsn: Lsn(self.last_replaced.0 + 1 - count), ..self.header };
         let write_result =
             write_generation(&self.dir, header, self.segment_bytes, records.into_iter());
         Ok(CompactedRecords(write_result?))
@@ -217,23 +207,14 @@ struct NewGeneration {
 
 impl NewGeneration {
     fn manifest(&self) -> FileHeader {
-        FileHeader {
-            lsn: Lsn(self.next_lsn.0 - 1),
-            ..self.header
-        }
+        FileHeader { lsn: Lsn(self.next_lsn.0 - 1), ..self.header }
     }
 
     /// Appends the frame of the next record to `buffer`.
     fn encode(&mut self, buffer: &mut Vec<u8>, salt: u32, record: &[u8]) {
         // Each frame also stores the number of the last durable record. Here that is always the
         // previous record, because the whole generation is synced before any reader can see it.
-        encode_frame(
-            buffer,
-            salt,
-            self.next_lsn,
-            Lsn(self.next_lsn.0 - 1),
-            record,
-        );
+        encode_frame(buffer, salt, self.next_lsn, Lsn(self.next_lsn.0 - 1), record);
         self.next_lsn.0 += 1;
         self.bytes += (FRAME_HEADER_BYTES + record.len()) as u64;
     }
@@ -254,9 +235,7 @@ fn write_generation(
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     for record in records {
         let frame_bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
-        let is_full = !replacement
-            .writer
-            .has_capacity(buffer.len() as u64, frame_bytes);
+        let is_full = !replacement.writer.has_capacity(buffer.len() as u64, frame_bytes);
         if is_full || buffer.len() >= BUFFER_BYTES {
             replacement.writer.write(&buffer)?;
             buffer.clear();

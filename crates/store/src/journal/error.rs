@@ -71,11 +71,7 @@ pub enum JournalError {
 
 impl From<io::Error> for JournalError {
     fn from(error: io::Error) -> Self {
-        if disk::is_full(&error) {
-            Self::Full(error)
-        } else {
-            Self::Disk(error)
-        }
+        if disk::is_full(&error) { Self::Full(error) } else { Self::Disk(error) }
     }
 }
 

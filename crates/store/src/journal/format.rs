@@ -60,10 +60,7 @@ impl FileHeader {
         }
         let version = u16::from_le_bytes(read_array(bytes, 8));
         if version > VERSION_WITH_PACKED_OBJECTS {
-            return Err(JournalError::Newer {
-                file: file.into(),
-                version,
-            });
+            return Err(JournalError::Newer { file: file.into(), version });
         }
         let mut padded = [0; FILE_HEADER_BYTES];
         let available = bytes.len().min(FILE_HEADER_BYTES);
@@ -154,12 +151,7 @@ pub(super) fn encode_frame(out: &mut Vec<u8>, salt: u32, lsn: Lsn, durable: Lsn,
         "a record has at most {RECORD_BYTES_MAX} bytes"
     );
     let start = out.len();
-    let frame = Frame {
-        len: payload.len() as u32,
-        crc: salt,
-        lsn,
-        durable,
-    };
+    let frame = Frame { len: payload.len() as u32, crc: salt, lsn, durable };
     out.extend_from_slice(&frame.encode());
     out.extend_from_slice(payload);
     let crc = crc32fast::hash(&out[start..]);
@@ -195,16 +187,10 @@ pub(super) enum FileName {
 impl FileName {
     pub(super) fn parse(name: &str) -> Self {
         let without_tmp_suffix = name.strip_suffix(".tmp");
-        let segment = without_tmp_suffix
-            .unwrap_or(name)
-            .strip_suffix(".seg")
-            .and_then(|stem| {
-                let (generation, number) = stem.split_once('-')?;
-                Some((
-                    parse_twenty_digits(generation)?,
-                    parse_twenty_digits(number)?,
-                ))
-            });
+        let segment = without_tmp_suffix.unwrap_or(name).strip_suffix(".seg").and_then(|stem| {
+            let (generation, number) = stem.split_once('-')?;
+            Some((parse_twenty_digits(generation)?, parse_twenty_digits(number)?))
+        });
         match (segment, without_tmp_suffix) {
             (Some(_), Some(_)) | (None, Some("manifest")) => Self::Unfinished,
             (Some((generation, number)), None) => Self::Segment(generation, number),
@@ -218,10 +204,7 @@ pub(super) fn list_files(dir: &Path) -> io::Result<Vec<(PathBuf, FileName)>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        let name = entry
-            .file_name()
-            .to_str()
-            .map_or(FileName::Other, FileName::parse);
+        let name = entry.file_name().to_str().map_or(FileName::Other, FileName::parse);
         names.push((entry.path(), name));
     }
     names.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -260,24 +243,12 @@ mod tests {
 
     #[test]
     fn encoding_matches_the_documented_format() {
-        let header = FileHeader {
-            salt: 0x0403_0201,
-            generation: 5,
-            number: 6,
-            lsn: Lsn(7),
-        };
+        let header = FileHeader { salt: 0x0403_0201, generation: 5, number: 6, lsn: Lsn(7) };
         // Magic, version 1, padding, salt, generation 5, segment 6, first record 7.
         let golden = "MUSTERJ\n\u{1}\0\0\0\u{1}\u{2}\u{3}\u{4}\u{5}\0\0\0\0\0\0\0\u{6}\0\0\0\0\0\0\0\u{7}\0\0\0\0\0\0\0";
         let bytes = header.encode(FileKind::Segment);
-        assert_eq!(
-            &bytes[..40],
-            golden.as_bytes(),
-            "a changed header needs a new VERSION"
-        );
-        assert_eq!(
-            FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes).unwrap(),
-            header
-        );
+        assert_eq!(&bytes[..40], golden.as_bytes(), "a changed header needs a new VERSION");
+        assert_eq!(FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes).unwrap(), header);
 
         let mut frame = Vec::new();
         encode_frame(&mut frame, 0x0403_0201, Lsn(9), Lsn(8), b"hi");
@@ -288,10 +259,7 @@ mod tests {
             crc32fast::hash(salted_frame).to_le_bytes(),
             "a changed frame needs a new VERSION"
         );
-        assert_eq!(
-            (&frame[..4], &frame[8..]),
-            (&salted_frame[..4], &salted_frame[8..])
-        );
+        assert_eq!((&frame[..4], &frame[8..]), (&salted_frame[..4], &salted_frame[8..]));
     }
 
     #[test]
@@ -299,20 +267,9 @@ mod tests {
         let path = segment_path(Path::new("d"), 3, 14);
         let name = path.file_name().unwrap().to_str().unwrap();
         assert_eq!(FileName::parse(name), FileName::Segment(3, 14));
-        assert_eq!(
-            FileName::parse(&format!("{name}.tmp")),
-            FileName::Unfinished
-        );
+        assert_eq!(FileName::parse(&format!("{name}.tmp")), FileName::Unfinished);
         assert_eq!(FileName::parse("manifest.tmp"), FileName::Unfinished);
-        for other_name in [
-            "manifest",
-            "lock",
-            "notes.tmp",
-            "1-2.seg",
-            "thesis.seg",
-            ".tmp",
-            "",
-        ] {
+        for other_name in ["manifest", "lock", "notes.tmp", "1-2.seg", "thesis.seg", ".tmp", ""] {
             assert_eq!(FileName::parse(other_name), FileName::Other, "{other_name}");
         }
     }

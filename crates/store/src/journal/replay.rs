@@ -56,9 +56,7 @@ pub fn verify(dir: &Path) -> Result<Report, JournalError> {
 /// # Errors
 /// Fails if the manifest or the first segment cannot be used.
 pub fn read(dir: &Path) -> Result<Records, JournalError> {
-    Ok(Records {
-        replay: Some(Replay::open(dir)?),
-    })
+    Ok(Records { replay: Some(Replay::open(dir)?) })
 }
 
 /// The records of a journal in order. Ends after the first error.
@@ -71,10 +69,8 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         let replay = self.replay.as_mut()?;
-        let item = replay
-            .next()
-            .map(|lsn| lsn.map(|lsn| (lsn, replay.payload().to_vec())))
-            .transpose();
+        let item =
+            replay.next().map(|lsn| lsn.map(|lsn| (lsn, replay.payload().to_vec()))).transpose();
         if !matches!(item, Some(Ok(_))) {
             self.replay = None;
         }
@@ -128,9 +124,8 @@ impl Replay {
     /// Reads the next record into [`payload`](Self::payload). Returns `None` at the end of the
     /// journal or at a torn tail.
     pub(super) fn next(&mut self) -> Result<Option<Lsn>, JournalError> {
-        while let Some(next_segment) = self
-            .next_segment
-            .take_if(|next_segment| next_segment.header.lsn == self.next_lsn)
+        while let Some(next_segment) =
+            self.next_segment.take_if(|next_segment| next_segment.header.lsn == self.next_lsn)
         {
             self.segment = next_segment;
             (self.batch_offset, self.batch_durable_lsn) = (FILE_HEADER_BYTES as u64, None);
@@ -194,11 +189,7 @@ impl Replay {
             }
             (TailState::Clean, None) => Ok(()),
             (TailState::Torn(bytes), None) => {
-                self.torn = Some(Torn {
-                    file: self.segment.path.clone(),
-                    at: offset,
-                    bytes,
-                });
+                self.torn = Some(Torn { file: self.segment.path.clone(), at: offset, bytes });
                 Ok(())
             }
         }
@@ -226,8 +217,6 @@ impl Replay {
 pub(super) fn read_manifest(dir: &Path) -> Result<FileHeader, JournalError> {
     let path = manifest_path(dir);
     let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
-    open_file(&path)?
-        .take(FILE_HEADER_BYTES as u64)
-        .read_to_end(&mut bytes)?;
+    open_file(&path)?.take(FILE_HEADER_BYTES as u64).read_to_end(&mut bytes)?;
     FileHeader::decode(FileKind::Manifest, &path, &bytes)
 }

@@ -76,19 +76,11 @@ impl SegmentReader {
         let mut file = open_file(&path)?;
         let size = file.metadata()?.len();
         let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
-        file.by_ref()
-            .take(FILE_HEADER_BYTES as u64)
-            .read_to_end(&mut bytes)?;
+        file.by_ref().take(FILE_HEADER_BYTES as u64).read_to_end(&mut bytes)?;
         let header = FileHeader::decode(FileKind::Segment, &path, &bytes)?;
         // The header must have this segment's number, and a first record number (`lsn`) of at least
         // 1. Its other fields must equal those of the manifest.
-        if header
-            != (FileHeader {
-                number,
-                lsn: header.lsn.max(Lsn(1)),
-                ..manifest
-            })
-        {
+        if header != (FileHeader { number, lsn: header.lsn.max(Lsn(1)), ..manifest }) {
             return Err(JournalError::Foreign { file: path });
         }
         let input = BufReader::with_capacity(READ_BYTES, file);
@@ -111,20 +103,14 @@ impl SegmentReader {
         let frame = Frame::decode(&header);
         let mut hasher = frame.hasher(self.header.salt);
         if frame.len > RECORD_BYTES_MAX || frame.bytes() > bytes_left {
-            return Ok(ReadStep::Stop(Checksums {
-                found: hasher.finalize(),
-                wanted: frame.crc,
-            }));
+            return Ok(ReadStep::Stop(Checksums { found: hasher.finalize(), wanted: frame.crc }));
         }
         self.payload.resize(frame.len as usize, 0);
         self.input.read_exact(&mut self.payload)?;
         hasher.update(&self.payload);
         let found = hasher.finalize();
         if found != frame.crc {
-            return Ok(ReadStep::Stop(Checksums {
-                found,
-                wanted: frame.crc,
-            }));
+            return Ok(ReadStep::Stop(Checksums { found, wanted: frame.crc }));
         }
         self.next_offset += frame.bytes();
         Ok(ReadStep::Record(frame))
@@ -252,9 +238,7 @@ impl SegmentReader {
 
     /// Reads into `piece` from offset `offset`, up to the length that the file had when it was opened.
     fn read_available(&self, piece: &mut [u8], offset: u64) -> io::Result<usize> {
-        let available = piece
-            .len()
-            .min(self.file_bytes.saturating_sub(offset) as usize);
+        let available = piece.len().min(self.file_bytes.saturating_sub(offset) as usize);
         let mut count = 0;
         while count < available {
             match self

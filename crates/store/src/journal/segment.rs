@@ -49,11 +49,7 @@ impl SegmentWriter {
     /// the restart. Syncing alone would not help: after a failed fsync, the kernel marks the pages
     /// as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
-        let SegmentReader {
-            path,
-            next_offset: end_offset,
-            ..
-        } = &replay.segment;
+        let SegmentReader { path, next_offset: end_offset, .. } = &replay.segment;
         let (mut from, end_offset) = (replay.batch_offset, *end_offset);
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if replay.torn.is_some() {
@@ -67,12 +63,7 @@ impl SegmentWriter {
             from += count as u64;
         }
         disk::sync_all(&file)?;
-        Ok(Self {
-            file,
-            offset: end_offset,
-            preallocated_end: end_offset,
-            segment_bytes,
-        })
+        Ok(Self { file, offset: end_offset, preallocated_end: end_offset, segment_bytes })
     }
 
     /// Returns whether `additional_bytes` fit after `pending` buffered bytes. An empty segment
@@ -87,9 +78,8 @@ impl SegmentWriter {
         let end = self.offset + bytes.len() as u64;
         if end > self.preallocated_end {
             let capacity_left = self.segment_bytes.saturating_sub(self.preallocated_end);
-            let additional_bytes = PREALLOCATION_BYTES
-                .min(capacity_left)
-                .max(end - self.preallocated_end);
+            let additional_bytes =
+                PREALLOCATION_BYTES.min(capacity_left).max(end - self.preallocated_end);
             disk::preallocate(&self.file, self.preallocated_end, additional_bytes);
             self.preallocated_end += additional_bytes;
         }

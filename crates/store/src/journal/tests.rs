@@ -16,47 +16,21 @@ mod faults;
 fn only_committed_records_are_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, recovery) = open(dir.path());
+    assert_eq!(recovery, Recovery { records: 0, last: Lsn(0), torn: None });
     assert_eq!(
-        recovery,
-        Recovery {
-            records: 0,
-            last: Lsn(0),
-            torn: None
-        }
-    );
-    assert_eq!(
-        [
-            journal.append(b"one"),
-            journal.append(b""),
-            journal.append(b"three")
-        ],
+        [journal.append(b"one"), journal.append(b""), journal.append(b"three")],
         [Lsn(1), Lsn(2), Lsn(3)]
     );
     assert_eq!(journal.durable(), Lsn(0), "appending is not yet durable");
     assert_eq!(journal.commit().unwrap(), Lsn(3));
-    assert_eq!(
-        journal.commit().unwrap(),
-        Lsn(3),
-        "an empty commit changes nothing"
-    );
+    assert_eq!(journal.commit().unwrap(), Lsn(3), "an empty commit changes nothing");
     journal.append(b"never committed");
     drop(journal);
 
     assert_eq!(replay_records(dir.path()), ["1 one", "2 ", "3 three"]);
     let (mut journal, recovery) = open(dir.path());
-    assert_eq!(
-        recovery,
-        Recovery {
-            records: 3,
-            last: Lsn(3),
-            torn: None
-        }
-    );
-    assert_eq!(
-        journal.append(b"four"),
-        Lsn(4),
-        "numbering continues after reopening"
-    );
+    assert_eq!(recovery, Recovery { records: 3, last: Lsn(3), torn: None });
+    assert_eq!(journal.append(b"four"), Lsn(4), "numbering continues after reopening");
     journal.commit().unwrap();
     let bytes = journal.live_bytes();
     drop(journal);
@@ -92,10 +66,7 @@ fn records_span_segments_and_batch_may_exceed_segment_size() {
     assert!(journal.header.number > 4, "{:?}", journal.header);
     drop(journal);
     let report = verify(dir.path()).unwrap();
-    assert_eq!(
-        (report.records, report.last, report.torn),
-        (40, Lsn(40), None)
-    );
+    assert_eq!((report.records, report.last, report.torn), (40, Lsn(40), None));
     assert_eq!(replay_records(dir.path()).len(), 40);
     assert_eq!(replay_records(dir.path())[19], "20 record 19");
 }
@@ -125,10 +96,7 @@ fn record_of_maximum_length_round_trips() {
     journal.commit().unwrap();
     drop(journal);
     let mut lengths = Vec::new();
-    Journal::open(dir.path(), SMALL_SEGMENTS, |_, payload| {
-        lengths.push(payload.len())
-    })
-    .unwrap();
+    Journal::open(dir.path(), SMALL_SEGMENTS, |_, payload| lengths.push(payload.len())).unwrap();
     assert_eq!(lengths, [longest.len()]);
 }
 
@@ -178,10 +146,8 @@ fn replay_records(dir: &Path) -> Vec<String> {
         .map(|(lsn, payload)| describe(lsn, &payload))
         .collect();
     let mut records = Vec::new();
-    Journal::open(dir, SMALL_SEGMENTS, |lsn, payload| {
-        records.push(describe(lsn, payload))
-    })
-    .unwrap();
+    Journal::open(dir, SMALL_SEGMENTS, |lsn, payload| records.push(describe(lsn, payload)))
+        .unwrap();
     assert_eq!(records, exported);
     records
 }
@@ -201,9 +167,7 @@ fn read_all_files(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
         .unwrap()
         .into_iter()
         .filter(|(path, _)| !path.ends_with(crate::lock::LOCK_FILE));
-    files
-        .map(|(path, _)| (path.clone(), std::fs::read(path).unwrap()))
-        .collect()
+    files.map(|(path, _)| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
 fn copy_journal(source: &Path) -> tempfile::TempDir {

@@ -35,16 +35,8 @@ fn hostile_state_entries_cannot_modify_other_files() {
             },
             false,
         ),
-        (
-            "state/lock-is-a-directory",
-            |dir, _| fs::create_dir(dir.join("lock")).unwrap(),
-            false,
-        ),
-        (
-            "state/lock-is-a-device",
-            |dir, _| symlink("/dev/null", dir.join("lock")).unwrap(),
-            false,
-        ),
+        ("state/lock-is-a-directory", |dir, _| fs::create_dir(dir.join("lock")).unwrap(), false),
+        ("state/lock-is-a-device", |dir, _| symlink("/dev/null", dir.join("lock")).unwrap(), false),
         (
             "state/lock-has-another-name",
             |dir, protected| fs::hard_link(protected.join("precious"), dir.join("lock")).unwrap(),
@@ -67,13 +59,7 @@ fn hostile_state_entries_cannot_modify_other_files() {
     }
     let journal_case = "state/unfinished-journal-is-links";
     assert_journal_replaces_symlinks(journal_case);
-    assert_listed(
-        "state",
-        lock_cases
-            .iter()
-            .map(|(case, ..)| *case)
-            .chain([journal_case]),
-    );
+    assert_listed("state", lock_cases.iter().map(|(case, ..)| *case).chain([journal_case]));
 }
 
 /// Checks that a journal is created normally although there are symbolic links at the paths of its

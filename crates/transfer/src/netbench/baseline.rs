@@ -54,11 +54,8 @@ pub fn measure_quic(
             // Keep at least one segment in flight, and more while the window has space.
             while requested < segments && (requested == received || link.window().free_bytes() > 0)
             {
-                let (link, credit, sender) = (
-                    link.clone(),
-                    link.window().reserve_receive(segment_bytes),
-                    sender.clone(),
-                );
+                let (link, credit, sender) =
+                    (link.clone(), link.window().reserve_receive(segment_bytes), sender.clone());
                 requested += 1;
                 streams.spawn("bare stream", async move {
                     let bytes = receive_segment(&link).await;

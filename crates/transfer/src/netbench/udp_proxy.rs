@@ -100,9 +100,7 @@ impl UdpProxy {
     ) -> io::Result<UdpProxy> {
         // Endpoints treat `SIMULATED_HOST` as a remote host, so they do not send it the large
         // packets that they use on loopback.
-        let host = conditions
-            .mtu
-            .map_or(Ipv4Addr::LOCALHOST, |_| SIMULATED_HOST);
+        let host = conditions.mtu.map_or(Ipv4Addr::LOCALHOST, |_| SIMULATED_HOST);
         UdpProxy::start_at(host, target, seed, conditions)
     }
 
@@ -138,11 +136,7 @@ impl UdpProxy {
         let thread_state = Arc::clone(&shared);
         let thread = thread::Builder::new().name("relay".to_owned());
         let thread = thread.spawn(move || proxy.run(&thread_state))?;
-        Ok(UdpProxy {
-            address,
-            shared,
-            thread: Some(thread),
-        })
+        Ok(UdpProxy { address, shared, thread: Some(thread) })
     }
 
     /// Returns the address that clients connect to.
@@ -244,9 +238,8 @@ impl ProxyThread {
     /// Waits for a datagram to arrive or to be due.
     fn wait(&self) {
         let next = self.in_flight.first_key_value();
-        let timeout = next.map_or(POLL_INTERVAL, |((due, _), _)| {
-            due.since(self.clock.now()).min(POLL_INTERVAL)
-        });
+        let timeout = next
+            .map_or(POLL_INTERVAL, |((due, _), _)| due.since(self.clock.now()).min(POLL_INTERVAL));
         let sockets = self.flows.iter().map(|flow| &flow.socket);
         let mut poll_fds: Vec<PollFd<'_>> = sockets
             .chain([&self.client_socket])
@@ -301,9 +294,8 @@ impl ProxyThread {
         bytes: &[u8],
     ) {
         let is_lost = self.rng.below(1_000) < u64::from(conditions.lost_permille);
-        let is_too_large = conditions
-            .mtu
-            .is_some_and(|mtu| bytes.len() + HEADER_BYTES > mtu.into());
+        let is_too_large =
+            conditions.mtu.is_some_and(|mtu| bytes.len() + HEADER_BYTES > mtu.into());
         if is_lost || is_too_large || conditions.connectivity == Connectivity::Down {
             return;
         }
@@ -321,11 +313,7 @@ impl ProxyThread {
         }
         let due = send_end + conditions.delay + Span(self.rng.below(conditions.jitter.0 + 1));
         self.arrival_count += 1;
-        let in_flight = InFlight {
-            flow,
-            direction,
-            bytes: bytes.to_vec(),
-        };
+        let in_flight = InFlight { flow, direction, bytes: bytes.to_vec() };
         self.in_flight.insert((due, self.arrival_count), in_flight);
     }
 

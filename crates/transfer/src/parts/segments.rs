@@ -51,12 +51,10 @@ pub(super) async fn fetch_all(
             SegmentOutcome::NoTcp => {}
         }
     }
-    Ok(
-        match fetch_segments(link, &destination, StreamKind::Quic).await? {
-            SegmentOutcome::Received => FetchResult::Stored,
-            SegmentOutcome::Absent | SegmentOutcome::NoTcp => FetchResult::Absent,
-        },
-    )
+    Ok(match fetch_segments(link, &destination, StreamKind::Quic).await? {
+        SegmentOutcome::Received => FetchResult::Stored,
+        SegmentOutcome::Absent | SegmentOutcome::NoTcp => FetchResult::Absent,
+    })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,10 +90,8 @@ async fn fetch_segments(
                 StreamKind::Quic => link.runtime(),
                 StreamKind::Tcp => next_runtime(),
             };
-            let (segment, sender) = (
-                Segment::take(&mut missing, link, kind, destination),
-                sender.clone(),
-            );
+            let (segment, sender) =
+                (Segment::take(&mut missing, link, kind, destination), sender.clone());
             in_flight += 1;
             tasks.spawn_on(&runtime, "segment", async move {
                 sender.send(segment.fetch(kind).await).await.ok();
@@ -121,10 +117,8 @@ fn choose_link(link: &Link, kind: StreamKind, in_flight: usize) -> Option<Link> 
     if kind == StreamKind::Tcp {
         return (in_flight < transfer_threads()).then(|| link.clone());
     }
-    let parallel = link
-        .parallel_links()
-        .into_iter()
-        .max_by_key(|candidate| candidate.window().free_bytes());
+    let parallel =
+        link.parallel_links().into_iter().max_by_key(|candidate| candidate.window().free_bytes());
     let chosen = parallel.unwrap_or_else(|| link.clone());
     (in_flight < SEGMENTS_MIN || chosen.window().free_bytes() > 0).then_some(chosen)
 }
@@ -176,12 +170,7 @@ impl Segment {
         }
         let credit = (kind == StreamKind::Quic)
             .then(|| link.window().reserve_receive(group_count * GROUP_BYTES));
-        Segment {
-            groups,
-            link,
-            credit,
-            destination: Arc::clone(destination),
-        }
+        Segment { groups, link, credit, destination: Arc::clone(destination) }
     }
 
     async fn fetch(mut self, kind: StreamKind) -> Result<SegmentOutcome, ReceiveError> {
@@ -243,15 +232,12 @@ impl Segment {
             let written = async {
                 let open_writer = write.await;
                 write_done.notify_one();
-                open_writer
-                    .map_err(Err)?
-                    .ok_or(Ok(SegmentOutcome::Received))
+                open_writer.map_err(Err)?.ok_or(Ok(SegmentOutcome::Received))
             };
             let read = async {
                 Ok(match status {
                     Ok(ReadStatus::Data) => {
-                        self.read_during_write(stream, &mut next_chunk, &write_done)
-                            .await
+                        self.read_during_write(stream, &mut next_chunk, &write_done).await
                     }
                     end => end,
                 })
@@ -329,9 +315,7 @@ impl Segment {
         chunk.reserve_exact(bytes_max.saturating_sub(chunk.len()));
         let mut status = ReadStatus::Data;
         while status == ReadStatus::Data && chunk.len() < bytes_max {
-            status = stream
-                .read_arrived((bytes_max - chunk.len()) as u64, chunk)
-                .await?;
+            status = stream.read_arrived((bytes_max - chunk.len()) as u64, chunk).await?;
         }
         Ok(status)
     }
@@ -347,25 +331,15 @@ impl Destination {
         let _permit = self.write_permits.acquire().await;
         let content_store = Arc::clone(self.store.contents());
         let push = move || {
-            Ok((
-                writer
-                    .push(&chunk)
-                    .inspect_err(|error| content_store.note_error(error)),
-                writer,
-            ))
+            Ok((writer.push(&chunk).inspect_err(|error| content_store.note_error(error)), writer))
         };
-        let (push_result, writer) = self
-            .store
-            .threads()
-            .run(push)
-            .await
-            .map_err(|error| log_disk_error(&error.into()))?;
+        let (push_result, writer) =
+            self.store.threads().run(push).await.map_err(|error| log_disk_error(&error.into()))?;
         match push_result {
             Ok((written, progress)) => {
                 let mut is_first =
                     written > 0 && self.is_first_write.swap(false, Ordering::Relaxed);
-                self.incoming
-                    .record_received(written, &mut is_first, &self.store);
+                self.incoming.record_received(written, &mut is_first, &self.store);
                 Ok((progress == WriteProgress::Incomplete).then_some(writer))
             }
             Err(ContentError::NotProved { digest }) => {

@@ -23,10 +23,7 @@ pub(super) enum Job {
     Contains(Vec<Digest>, oneshot::Sender<Vec<bool>>),
     FindLocal(Vec<HashTree>, Option<PeerStore>, oneshot::Sender<Vec<bool>>),
     Store(Vec<(Digest, Vec<u8>)>, oneshot::Sender<Vec<StoreResult>>),
-    Publish(
-        Arc<IncomingParts>,
-        oneshot::Sender<Result<(), ContentError>>,
-    ),
+    Publish(Arc<IncomingParts>, oneshot::Sender<Result<(), ContentError>>),
     Forget(Vec<Digest>),
 }
 
@@ -62,9 +59,7 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                 Job::Publish(incoming, answer) => {
                     let published =
                         retry_on_descriptor_shortage(|| store.publish(incoming.partial()));
-                    answer
-                        .send(published.inspect_err(|error| store.note_error(error)))
-                        .ok();
+                    answer.send(published.inspect_err(|error| store.note_error(error))).ok();
                 }
                 // Perform the deferred writes first, so that a removal does not overtake them.
                 Job::Forget(digests) => {
@@ -122,9 +117,7 @@ fn remove_files(store: &ContentStore, mut digests: Vec<Digest>) {
 }
 
 fn remove(store: &ContentStore, digest: Digest) {
-    let result = store
-        .remove(digest)
-        .and_then(|_| store.remove_partial(digest));
+    let result = store.remove(digest).and_then(|_| store.remove_partial(digest));
     if let Err(error) = result {
         tracing::warn!(%digest, why = %error, "cannot remove a file from the content store");
     }
@@ -132,11 +125,7 @@ fn remove(store: &ContentStore, digest: Digest) {
 
 fn perform_writes(store: &ContentStore, disk: &Disk, mut deferred_writes: Vec<DeferredWrite>) {
     let counts = Vec::from_iter(deferred_writes.iter().map(|write| write.files.len()));
-    let files = Vec::from_iter(
-        deferred_writes
-            .iter_mut()
-            .flat_map(|write| write.files.drain(..)),
-    );
+    let files = Vec::from_iter(deferred_writes.iter_mut().flat_map(|write| write.files.drain(..)));
     // Write consecutive files of up to `SMALL_FILE_BYTES_MAX` together, and each larger file on its
     // own.
     let groups = files.chunk_by(|(_, current), (_, next)| {
@@ -144,10 +133,7 @@ fn perform_writes(store: &ContentStore, disk: &Disk, mut deferred_writes: Vec<De
     });
     let mut results = groups.flat_map(|group| store_group(store, disk, group));
     for (write, count) in deferred_writes.into_iter().zip(counts) {
-        write
-            .answer
-            .send(results.by_ref().take(count).collect())
-            .ok();
+        write.answer.send(results.by_ref().take(count).collect()).ok();
     }
 }
 
@@ -159,18 +145,15 @@ fn store_group(store: &ContentStore, disk: &Disk, files: &[(Digest, Vec<u8>)]) -
     {
         Ok(digest_matches) => digest_matches
             .into_iter()
-            .map(|is_intact| {
-                if is_intact {
-                    StoreResult::Stored
-                } else {
-                    StoreResult::WrongContents
-                }
-            })
+            .map(
+                |is_intact| {
+                    if is_intact { StoreResult::Stored } else { StoreResult::WrongContents }
+                },
+            )
             .collect(),
-        Err(_) if files.len() > 1 => files
-            .chunks(1)
-            .flat_map(|file| store_group(store, disk, file))
-            .collect(),
+        Err(_) if files.len() > 1 => {
+            files.chunks(1).flat_map(|file| store_group(store, disk, file)).collect()
+        }
         Err(_) => vec![StoreResult::DiskFailed],
     }
 }

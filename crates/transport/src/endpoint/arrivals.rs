@@ -17,9 +17,7 @@ pub(super) struct Arrivals<P> {
 
 impl<P> Arrivals<P> {
     pub(super) fn new() -> Arrivals<P> {
-        Arrivals {
-            waiting: Vec::new(),
-        }
+        Arrivals { waiting: Vec::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {

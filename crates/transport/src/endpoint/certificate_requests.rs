@@ -44,10 +44,7 @@ pub(crate) async fn ask_any(
             let (credentials, bytes, sender) =
                 (credentials.clone(), request.encode(), sender.clone());
             requests.spawn("certificate request", async move {
-                sender
-                    .send(send_request(address, &credentials, &bytes).await)
-                    .await
-                    .ok();
+                sender.send(send_request(address, &credentials, &bytes).await).await.ok();
             });
             in_flight += 1;
         } else if in_flight == 0 {
@@ -73,14 +70,8 @@ async fn send_request(
     request: &[u8],
 ) -> Result<CertificateReply, DialError> {
     let link = connect(address, credentials).await?;
-    let reply = exchange(&link, request)
-        .await
-        .and_then(|bytes| CertificateReply::decode(&bytes));
-    let reason = if link.is_closed() {
-        link.closed().await
-    } else {
-        CloseReason::TimedOut
-    };
+    let reply = exchange(&link, request).await.and_then(|bytes| CertificateReply::decode(&bytes));
+    let reason = if link.is_closed() { link.closed().await } else { CloseReason::TimedOut };
     // Close the link cleanly, or the peer would keep waiting after this process has exited.
     link.finish(CloseCode::Done).await;
     reply.ok_or(DialError::Handshake { address, reason })
@@ -91,19 +82,9 @@ pub(crate) async fn connect(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<Link, DialError> {
-    let timeouts = DialTimeouts {
-        answer: ANSWER_TIMEOUT,
-        before_tcp: Some(TCP_DELAY),
-    };
+    let timeouts = DialTimeouts { answer: ANSWER_TIMEOUT, before_tcp: Some(TCP_DELAY) };
     let expected = [Role::Master, Role::Foreman, Role::Catalog];
-    dial_once(
-        address,
-        credentials,
-        LinkKind::Certificates,
-        &expected,
-        timeouts,
-    )
-    .await
+    dial_once(address, credentials, LinkKind::Certificates, &expected, timeouts).await
 }
 
 /// Sends a message on a new stream, and returns the reply.

@@ -57,8 +57,7 @@ struct ForwardingGuard<'a> {
 
 impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
-        self.service
-            .with_forwarding(|state| state.forwarded_signatures.remove(self.signature));
+        self.service.with_forwarding(|state| state.forwarded_signatures.remove(self.signature));
     }
 }
 
@@ -87,10 +86,7 @@ impl CertificateService {
         // Do not log a peer that closed the connection itself, because it was only probing for
         // reachability.
         if code == CloseCode::Protocol && connection.close_reason().is_none() {
-            log_refusal(
-                connection.remote_address().ip(),
-                &CertificateRefusal::Malformed,
-            );
+            log_refusal(connection.remote_address().ip(), &CertificateRefusal::Malformed);
         }
         connection.close(VarInt::from_u32(code as u32), b"");
     }
@@ -98,10 +94,7 @@ impl CertificateService {
     async fn answer_message(&self, connection: &Connection) -> Option<()> {
         let received = async {
             let (send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
-            Some((
-                send_stream,
-                read(&mut recv_stream, REQUEST_BYTES_MAX).await?,
-            ))
+            Some((send_stream, read(&mut recv_stream, REQUEST_BYTES_MAX).await?))
         };
         let (mut send_stream, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
         if let Some(query) = TrustQuery::decode(&bytes) {
@@ -119,10 +112,7 @@ impl CertificateService {
             // The reply has been sent, but the connection stays open as a long poll: closing it
             // tells the peer to ask again. Allow time for the reply to arrive, and then close when
             // the list changes or `long_poll_time` expires.
-            if timeout(SHORT_REPLY_TIMEOUT, connection.closed())
-                .await
-                .is_err()
-            {
+            if timeout(SHORT_REPLY_TIMEOUT, connection.closed()).await.is_err() {
                 tokio::select! {
                     _ = connection.closed() => {}
                     _ = timeout(long_poll_time, changes.changed()) => {}
@@ -130,24 +120,15 @@ impl CertificateService {
             }
             return Some(());
         }
-        let reply = self
-            .answer(connection, CertificateRequest::decode(&bytes)?)
-            .await;
+        let reply = self.answer(connection, CertificateRequest::decode(&bytes)?).await;
         let send_reply = async {
             write(&mut send_stream, &reply.encode()).await?;
             send_stream.stopped().await.ok()
         };
         let is_refused = matches!(reply, CertificateReply::Refused(_));
-        timeout(
-            if is_refused {
-                SHORT_REPLY_TIMEOUT
-            } else {
-                TRANSFER_TIMEOUT
-            },
-            send_reply,
-        )
-        .await
-        .ok();
+        timeout(if is_refused { SHORT_REPLY_TIMEOUT } else { TRANSFER_TIMEOUT }, send_reply)
+            .await
+            .ok();
         Some(())
     }
 
@@ -172,10 +153,7 @@ impl CertificateService {
             None => FORWARD_TIMEOUT,
         };
         let signer = request.signer.clone().into();
-        let reply = timeout(time_limit, self.reach_authority(request))
-            .await
-            .ok()
-            .flatten();
+        let reply = timeout(time_limit, self.reach_authority(request)).await.ok().flatten();
         if let Some(CertificateReply::Refused(refusal)) = &reply
             && let Some(member) =
                 requests::member_of(credentials.trusted(), credentials.federation(), &signer)
@@ -187,9 +165,7 @@ impl CertificateService {
                 state.unreachable_until = self.clock.now() + UNREACHABLE_FOR
             });
         }
-        reply
-            .or(shared_reply)
-            .unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
+        reply.or(shared_reply).unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
     }
 
     /// Answers a request signed with a one-time token, which a foreman gives to each worker that it
@@ -214,10 +190,7 @@ impl CertificateService {
     async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
         if let Some(dir) = self.credentials.authority_dir() {
             let _permit = self.request_permits.acquire().await;
-            let response = self
-                .threads
-                .run(move || requests::answer(&dir, &request))
-                .await;
+            let response = self.threads.run(move || requests::answer(&dir, &request)).await;
             return Some(response.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
         }
         request.hops = request.hops.saturating_add(1);
@@ -229,18 +202,12 @@ impl CertificateService {
         {
             return None;
         }
-        let _guard = ForwardingGuard {
-            service: self,
-            signature: &request.signature,
-        };
+        let _guard = ForwardingGuard { service: self, signature: &request.signature };
         let _permit = self.request_permits.acquire().await;
         // Connect anonymously, because this process's own certificate may have expired.
-        let anonymous = Applicant::of(&self.credentials)
-            .and_then(|applicant| applicant.credentials())
-            .ok()?;
-        let reply = ask_any(&self.credentials.parents(), &anonymous, &request)
-            .await
-            .ok()?;
+        let anonymous =
+            Applicant::of(&self.credentials).and_then(|applicant| applicant.credentials()).ok()?;
+        let reply = ask_any(&self.credentials.parents(), &anonymous, &request).await.ok()?;
         if let CertificateReply::Issued(_, trust) = &reply {
             self.credentials.trusted().learn(trust);
         }
@@ -248,12 +215,7 @@ impl CertificateService {
     }
 
     fn with_forwarding<T>(&self, access: impl FnOnce(&mut ForwardingState) -> T) -> T {
-        access(
-            &mut self
-                .forwarding
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        access(&mut self.forwarding.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -59,14 +59,7 @@ impl Controller for AdaptiveController {
             return self.cubic.on_ack(now, sent, bytes, is_app_limited, rtt);
         };
         let sent = sent - self.started_at;
-        rate_model.on_ack(
-            now - self.started_at,
-            &Ack {
-                sent,
-                bytes,
-                is_app_limited,
-            },
-        );
+        rate_model.on_ack(now - self.started_at, &Ack { sent, bytes, is_app_limited });
     }
 
     fn on_congestion_event(
@@ -77,9 +70,7 @@ impl Controller for AdaptiveController {
         lost_bytes: u64,
     ) {
         let Some(rate_model) = &mut self.rate_model else {
-            return self
-                .cubic
-                .on_congestion_event(now, sent, is_persistent, lost_bytes);
+            return self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         };
         let (now, sent) = (now - self.started_at, sent - self.started_at);
         match lost_bytes {
@@ -98,9 +89,7 @@ impl Controller for AdaptiveController {
     }
 
     fn window(&self) -> u64 {
-        self.rate_model
-            .as_ref()
-            .map_or_else(|| self.cubic.window(), RateModel::window)
+        self.rate_model.as_ref().map_or_else(|| self.cubic.window(), RateModel::window)
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

@@ -51,16 +51,10 @@ pub enum DialError {
     NoAnswer { address: SocketAddr },
     /// The handshake failed. A refusal by this side has already been logged.
     #[error("the handshake with {address} failed: {reason}")]
-    Handshake {
-        address: SocketAddr,
-        reason: CloseReason,
-    },
+    Handshake { address: SocketAddr, reason: CloseReason },
     /// An unexpected peer answered. It has been disconnected and logged.
     #[error("the wrong peer answered at {address}: {rejection}")]
-    Denied {
-        address: SocketAddr,
-        rejection: PeerRejection,
-    },
+    Denied { address: SocketAddr, rejection: PeerRejection },
 }
 
 /// Dials `address` for a connection of `kind` with a peer that has one of the roles `expected_roles`.
@@ -84,10 +78,7 @@ pub fn dial<'a>(
     expected_roles: &'a [Role],
 ) -> BoxFuture<'a, Result<Link, DialError>> {
     Box::pin(async move {
-        let timeouts = DialTimeouts {
-            answer: HANDSHAKE_TIMEOUT,
-            before_tcp: Some(TCP_DELAY),
-        };
+        let timeouts = DialTimeouts { answer: HANDSHAKE_TIMEOUT, before_tcp: Some(TCP_DELAY) };
         dial_within(address, credentials, kind, expected_roles, timeouts).await
     })
 }
@@ -138,21 +129,12 @@ pub(crate) async fn dial_within(
     timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
     let dialled = dial_once(address, credentials, kind, expected_roles, timeouts).await;
-    let is_untrusted = matches!(
-        &dialled,
-        Err(DialError::Handshake {
-            reason: CloseReason::Rejected(_),
-            ..
-        })
-    );
+    let is_untrusted =
+        matches!(&dialled, Err(DialError::Handshake { reason: CloseReason::Rejected(_), .. }));
     if is_untrusted && !credentials.has_authority() && credentials.is_due_for(Need::UrgentRenewal) {
         let renewed = Box::pin(renew(credentials, &[address])).await;
         credentials.record_attempt(
-            if renewed.is_ok() {
-                Need::Nothing
-            } else {
-                Need::UrgentRenewal
-            },
+            if renewed.is_ok() { Need::Nothing } else { Need::UrgentRenewal },
             None,
         );
         if renewed.is_ok() {
@@ -170,22 +152,14 @@ pub(super) async fn dial_once(
     expected_roles: &[Role],
     timeouts: DialTimeouts,
 ) -> Result<Link, DialError> {
-    let target = Target {
-        address,
-        credentials,
-        kind,
-        expected_roles,
-        transfer_runtime: None,
-    };
+    let target = Target { address, credentials, kind, expected_roles, transfer_runtime: None };
     if route::is_tunnelled(address) {
         return Box::pin(target.dial_ssh_tunnel()).await;
     }
     let ssh_tunnel = legacy_ssh_tunnel(credentials);
     let tcp_delay = match ssh_tunnel {
         Some(_) => Some(KNOWN_TCP_DELAY),
-        None => dial_history(credentials.peer())
-            .tcp_delay(address)
-            .or(timeouts.before_tcp),
+        None => dial_history(credentials.peer()).tcp_delay(address).or(timeouts.before_tcp),
     };
     let udp = target.dial_udp(timeouts.answer);
     let tcp = async {
@@ -193,10 +167,7 @@ pub(super) async fn dial_once(
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
-        let (proxy, started_at) = (
-            ssh_tunnel.or_else(|| Proxy::for_peer(address)),
-            Instant::now(),
-        );
+        let (proxy, started_at) = (ssh_tunnel.or_else(|| Proxy::for_peer(address)), Instant::now());
         let tunnel = target.open_tunnel(proxy, timeouts.answer).await?;
         // TCP works, so the peer is up. Probe UDP again, because the peer may have started only
         // after the first UDP packets were sent.
@@ -209,9 +180,7 @@ pub(super) async fn dial_once(
         if tcp_delay != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
             return Err(DialError::NoAnswer { address });
         }
-        target
-            .connect(&tunnel, Carrier::Tcp, HANDSHAKE_TIMEOUT)
-            .await
+        target.connect(&tunnel, Carrier::Tcp, HANDSHAKE_TIMEOUT).await
     };
     tokio::pin!(udp, tcp);
     // Any answer over UDP or TCP is final, even a refusal.
@@ -254,11 +223,7 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
 pub(super) fn legacy_ssh_tunnel(credentials: &Credentials) -> Option<Proxy> {
     // A worker sees the forward's port file through the shared home directory. It cannot use the
     // forward, because it runs on another host.
-    if credentials.peer().role == Role::Worker {
-        None
-    } else {
-        Proxy::of_ssh_tunnel()
-    }
+    if credentials.peer().role == Role::Worker { None } else { Proxy::of_ssh_tunnel() }
 }
 
 /// Opens a TCP connection through the proxy, or directly if there is none or if it fails.
@@ -290,20 +255,15 @@ struct Target<'a> {
 impl Target<'_> {
     async fn dial_ssh_tunnel(&self) -> Result<Link, DialError> {
         let endpoint = self.open_tunnel(None, HANDSHAKE_TIMEOUT).await?;
-        self.connect(&endpoint, Carrier::Tcp, HANDSHAKE_TIMEOUT)
-            .await
+        self.connect(&endpoint, Carrier::Tcp, HANDSHAKE_TIMEOUT).await
     }
 
     async fn dial_udp(&self, answer_timeout: Duration) -> Result<Link, DialError> {
         if route::is_tunnelled(self.address) {
-            return Err(DialError::NoAnswer {
-                address: self.address,
-            });
+            return Err(DialError::NoAnswer { address: self.address });
         }
-        let (local, mut config) = (
-            local_address_for(self.address),
-            quinn::EndpointConfig::default(),
-        );
+        let (local, mut config) =
+            (local_address_for(self.address), quinn::EndpointConfig::default());
         if Route::to(self.address) == Route::Loopback
             || self.transfer_runtime.is_some() && tuning::has_jumbo_frames(local, self.address)
         {
@@ -323,9 +283,7 @@ impl Target<'_> {
     ) -> Result<Endpoint, DialError> {
         let address = self.address;
         let no_answer = || DialError::NoAnswer { address };
-        let socket = connect_tcp(address, proxy, answer_timeout)
-            .await
-            .map_err(|_| no_answer())?;
+        let socket = connect_tcp(address, proxy, answer_timeout).await.map_err(|_| no_answer())?;
         let tls_handshake = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
         let tls_handshake = async {
             let mut stream = tls_handshake.await?;
@@ -338,13 +296,9 @@ impl Target<'_> {
             Ok(Err(error)) => return Err(self.to_dial_error(&error)),
             Ok(Ok(None)) | Err(_) => return Err(no_answer()),
         };
-        let endpoint = tunnel::endpoint(
-            stream.into(),
-            address,
-            quinn::EndpointConfig::default(),
-            None,
-        )
-        .map_err(|source| EndpointError::Socket { address, source })?;
+        let endpoint =
+            tunnel::endpoint(stream.into(), address, quinn::EndpointConfig::default(), None)
+                .map_err(|source| EndpointError::Socket { address, source })?;
         Ok(endpoint)
     }
 
@@ -379,13 +333,7 @@ impl Target<'_> {
         carrier: Carrier,
         answer_timeout: Duration,
     ) -> Result<Link, DialError> {
-        let Target {
-            address,
-            credentials,
-            kind,
-            expected_roles,
-            transfer_runtime,
-        } = *self;
+        let Target { address, credentials, kind, expected_roles, transfer_runtime } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
         // Auxiliary links carry files or certificates, or connect a client to the catalog. A daemon
@@ -398,20 +346,13 @@ impl Target<'_> {
             None => Profile::Usual,
         };
         config.initial_dst_cid_provider(Arc::new(move || profile.new_connection_id()));
-        config.transport_config(Arc::new(profile.transport(
-            role,
-            Route::to(address),
-            streams,
-        )));
+        config.transport_config(Arc::new(profile.transport(role, Route::to(address), streams)));
         let connecting = {
             let _entered = transfer_runtime.map(Handle::enter);
             endpoint.connect_with(config, address, SERVER_NAME)
         };
         let mut connecting = connecting.map_err(|source| DialError::Address { address, source })?;
-        if timeout(answer_timeout, connecting.handshake_data())
-            .await
-            .is_err()
-        {
+        if timeout(answer_timeout, connecting.handshake_data()).await.is_err() {
             return Err(DialError::NoAnswer { address });
         }
         let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
@@ -421,10 +362,7 @@ impl Target<'_> {
             }
             Ok(Err(error)) => {
                 let reason = CloseReason::from(error);
-                if matches!(
-                    reason,
-                    CloseReason::Rejected(_) | CloseReason::NotValidToday(_)
-                ) {
+                if matches!(reason, CloseReason::Rejected(_) | CloseReason::NotValidToday(_)) {
                     log_refusal(address.ip(), &reason);
                 }
                 return Err(DialError::Handshake { address, reason });

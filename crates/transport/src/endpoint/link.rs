@@ -98,10 +98,7 @@ impl Link {
     /// Limits the rate of file contents on this link in each direction.
     pub fn with_rate_limit(self, rate: LinkRate) -> Link {
         let rate_limiter = Arc::new(RateLimiter::new(rate));
-        Link {
-            rate_limiter,
-            ..self
-        }
+        Link { rate_limiter, ..self }
     }
 
     /// Replaces the peer's identity, so that the peer acts with the permissions of `peer`.
@@ -185,9 +182,7 @@ impl Link {
 
     /// Returns the runtime for async tasks that use this link's streams.
     pub fn runtime(&self) -> Handle {
-        self.transfer_runtime
-            .clone()
-            .unwrap_or_else(Handle::current)
+        self.transfer_runtime.clone().unwrap_or_else(Handle::current)
     }
 
     /// Adds a parallel connection to the same peer. The returned link shares this link's rate
@@ -200,10 +195,7 @@ impl Link {
 
     /// Returns this link's open parallel connections, and drops the closed connections.
     pub fn parallel_links(&self) -> Vec<Link> {
-        let ParallelLinks {
-            open,
-            closed_traffic,
-        } = &mut *self.lock_parallel();
+        let ParallelLinks { open, closed_traffic } = &mut *self.lock_parallel();
         for link in open.extract_if(.., |link| link.is_closed()) {
             *closed_traffic = closed_traffic.plus(link.own_statistics());
         }
@@ -218,10 +210,7 @@ impl Link {
     pub fn statistics(&self) -> LinkStatistics {
         let parallel = self.lock_parallel();
         let others = parallel.open.iter().map(Link::own_statistics);
-        others.fold(
-            self.own_statistics().plus(parallel.closed_traffic),
-            LinkStatistics::plus,
-        )
+        others.fold(self.own_statistics().plus(parallel.closed_traffic), LinkStatistics::plus)
     }
 
     fn own_statistics(&self) -> LinkStatistics {
@@ -258,10 +247,7 @@ impl Link {
     /// connection times out.
     pub fn silence(&self, now: Time) -> Option<Span> {
         let stats = self.connection.stats();
-        let mut last_traffic = self
-            .last_traffic
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_traffic = self.last_traffic.lock().unwrap_or_else(PoisonError::into_inner);
         if stats.udp_rx.datagrams != last_traffic.received {
             *last_traffic = LastTraffic {
                 at: now,
@@ -460,9 +446,7 @@ impl CloseReason {
             EXPIRED_CODE => CloseReason::NotValidToday(
                 "the peer finds this process's certificate not valid yet, or expired".to_owned(),
             ),
-            code @ ALERT_CODE_BASE..0x200 => CloseReason::Refused {
-                alert: code - ALERT_CODE_BASE,
-            },
+            code @ ALERT_CODE_BASE..0x200 => CloseReason::Refused { alert: code - ALERT_CODE_BASE },
             code => CloseReason::Failed(code),
         }
     }

@@ -61,10 +61,7 @@ pub fn listen(
     };
     // The kind of a connection is known only after its handshake. Start with the low stream limits
     // of a control connection; `handshake` raises them for a file transfer connection.
-    let (role, streams) = (
-        credentials.peer().role,
-        tuning::streams_from_dialer(LinkKind::Control),
-    );
+    let (role, streams) = (credentials.peer().role, tuning::streams_from_dialer(LinkKind::Control));
     let routes = [Route::General, Route::Loopback];
     let configs = routes
         .map(|route| Profile::ALL.map(|profile| config(profile.transport(role, route, streams))));
@@ -72,9 +69,8 @@ pub fn listen(
     let mut endpoint_config = stateless_reset::endpoint_config(credentials);
     tuning::allow_large_packets(&mut endpoint_config);
     let endpoint = tuning::endpoint(address, endpoint_config, Some((*default_config).clone()))?;
-    let address = endpoint
-        .local_addr()
-        .map_err(|source| EndpointError::Socket { address, source })?;
+    let address =
+        endpoint.local_addr().map_err(|source| EndpointError::Socket { address, source })?;
     credentials.set_port(address.port());
     let (sender, links) = mpsc::channel(HANDSHAKES_MAX);
     let policy = PeerPolicy {
@@ -92,10 +88,7 @@ pub fn listen(
         is_overloaded: AtomicBool::new(false),
     });
     let mut accept_task = Tasks::new();
-    accept_task.spawn(
-        "listener",
-        accept_all(Arc::clone(&context), endpoint.clone()),
-    );
+    accept_task.spawn("listener", accept_all(Arc::clone(&context), endpoint.clone()));
     let close_tunnels = watch::Sender::new(None);
     match tcp_listener(address) {
         Ok(listener) => {
@@ -204,12 +197,8 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
         }
         // Serve the newest arrival first, because peers that have waited long may have given up.
         let newest = arrivals.pop();
-        arrivals
-            .remove_stale(clock.now())
-            .for_each(Incoming::ignore);
-        context
-            .is_overloaded
-            .store(arrivals.is_overloaded(), Ordering::Relaxed);
+        arrivals.remove_stale(clock.now()).for_each(Incoming::ignore);
+        context.is_overloaded.store(arrivals.is_overloaded(), Ordering::Relaxed);
         let Some(incoming) = newest else { continue };
         let context = Arc::clone(&context);
         handshakes.spawn("handshake", async move {
@@ -269,9 +258,8 @@ impl HandshakeContext {
                 // Skip workers. A worker carries the key of the host that requested its
                 // certificate, but connects from another host.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
-                if let Some(key) = link
-                    .member_key()
-                    .filter(|_| is_member && link.peer().role != Role::Worker)
+                if let Some(key) =
+                    link.member_key().filter(|_| is_member && link.peer().role != Role::Worker)
                 {
                     contacts::record(&self.credentials, key, remote.ip());
                 }

@@ -82,9 +82,7 @@ const HOST_NAMES_MAX: usize = 4_096;
 pub fn remember_host_name(text: &str, address: SocketAddr) {
     let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
     let is_name = host.parse::<IpAddr>().is_err()
-        && host
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     let mut names = HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     if is_name && names.len() < HOST_NAMES_MAX {
         names.insert(address.ip(), host.to_lowercase());
@@ -92,11 +90,7 @@ pub fn remember_host_name(text: &str, address: SocketAddr) {
 }
 
 fn host_name_of(target: SocketAddr) -> Option<String> {
-    HOST_NAMES
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .get(&target.ip())
-        .cloned()
+    HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner).get(&target.ip()).cloned()
 }
 
 /// Path of the file that holds the local port of the user's SSH tunnel. The file exists only while
@@ -112,14 +106,8 @@ impl Proxy {
     /// Returns the proxy behind the SSH tunnel, if there is one. Reads the port file each time,
     /// because every new tunnel has a different port.
     pub(crate) fn of_ssh_tunnel() -> Option<Proxy> {
-        let port: u16 = key_files::read(SSH_TUNNEL_FILE.get()?)?
-            .trim()
-            .parse()
-            .ok()?;
-        Some(Proxy {
-            address: format!("127.0.0.1:{port}"),
-            login: None,
-        })
+        let port: u16 = key_files::read(SSH_TUNNEL_FILE.get()?)?.trim().parse().ok()?;
+        Some(Proxy { address: format!("127.0.0.1:{port}"), login: None })
     }
 
     /// Returns the proxy for connections to `target`, according to `https_proxy`, `all_proxy` and
@@ -135,9 +123,7 @@ impl Proxy {
         let name = host_name_of(target);
         let is_match = |entry: &str| {
             matches_ip(entry, target.ip())
-                || name
-                    .as_deref()
-                    .is_some_and(|name| matches_domain(entry, name))
+                || name.as_deref().is_some_and(|name| matches_domain(entry, name))
         };
         if target.ip().is_loopback() || no_proxy.split([',', ' ']).any(is_match) {
             return None;
@@ -157,14 +143,8 @@ impl Proxy {
             Some((login, host)) => (Some(login.to_owned()), host),
             None => (None, rest),
         };
-        let has_port = host
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let address = if has_port {
-            host.to_owned()
-        } else {
-            format!("{host}:{DEFAULT_PORT}")
-        };
+        let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };
         (!host.is_empty()).then_some(Proxy { address, login })
     }
 
@@ -178,10 +158,9 @@ impl Proxy {
         };
         match self.connect_to(&format!("{name}:{}", target.port())).await {
             // Retry with the IP address, because the proxy may be unable to resolve the name.
-            Err(refusal @ ProxyError::Refused { .. }) => self
-                .connect_to(&target.to_string())
-                .await
-                .map_err(|_| refusal),
+            Err(refusal @ ProxyError::Refused { .. }) => {
+                self.connect_to(&target.to_string()).await.map_err(|_| refusal)
+            }
             connected => connected,
         }
     }
@@ -189,10 +168,8 @@ impl Proxy {
     async fn connect_to(&self, target: &str) -> Result<TcpStream, ProxyError> {
         let connected = timeout(CONNECT_TIMEOUT, self.send_connect(target)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let (stream, response) = connected.map_err(|source| ProxyError::Unreachable {
-            proxy: self.address.clone(),
-            source,
-        })?;
+        let (stream, response) = connected
+            .map_err(|source| ProxyError::Unreachable { proxy: self.address.clone(), source })?;
         let line = response.lines().next().unwrap_or_default();
         let is_open = line.starts_with("HTTP/1.") && line.split(' ').nth(1) == Some("200");
         if is_open {
@@ -229,9 +206,7 @@ fn percent_decode(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let code = part
-            .get(..2)
-            .and_then(|code| u8::from_str_radix(code, 16).ok());
+        let code = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
         match code {
             Some(code) => {
                 bytes.push(code);
@@ -263,9 +238,7 @@ fn matches_ip(entry: &str, ip: IpAddr) -> bool {
     };
     let ((network_bits, length), (ip_bits, _)) = (to_bits(network), to_bits(ip));
     let prefix_length: u32 = prefix_length.unwrap_or(length).min(length);
-    let differing = (network_bits ^ ip_bits)
-        .checked_shr(128 - prefix_length)
-        .unwrap_or(0);
+    let differing = (network_bits ^ ip_bits).checked_shr(128 - prefix_length).unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0
 }
 
@@ -273,9 +246,7 @@ fn matches_ip(entry: &str, ip: IpAddr) -> bool {
 fn matches_domain(entry: &str, name: &str) -> bool {
     let domain = entry.trim_start_matches(['*', '.']).to_lowercase();
     !domain.is_empty()
-        && name
-            .strip_suffix(&domain)
-            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        && name.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]
@@ -286,17 +257,11 @@ mod tests {
     fn proxy_urls_are_parsed() {
         let parse = |text: &str| Proxy::parse(text).map(|proxy| (proxy.address, proxy.login));
         let plain = |address: &str| Some((address.to_owned(), None));
-        assert_eq!(
-            parse("http://proxy.example.org:8080/"),
-            plain("proxy.example.org:8080")
-        );
+        assert_eq!(parse("http://proxy.example.org:8080/"), plain("proxy.example.org:8080"));
         assert_eq!(parse("proxy"), plain("proxy:1080"));
         assert_eq!(parse("[2001:db8::1]:3128"), plain("[2001:db8::1]:3128"));
         let login = Some("me:p%40ss".to_owned());
-        assert_eq!(
-            parse("http://me:p%40ss@proxy:8080"),
-            Some(("proxy:8080".to_owned(), login))
-        );
+        assert_eq!(parse("http://me:p%40ss@proxy:8080"), Some(("proxy:8080".to_owned(), login)));
         assert_eq!(parse("socks5://proxy:1080"), None);
         assert_eq!(percent_decode("me:p%40s%s%"), b"me:p@s%s%");
     }

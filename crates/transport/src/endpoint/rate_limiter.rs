@@ -18,9 +18,7 @@ impl LinkRate {
 
     /// Creates a rate, or returns `None` if it is below [`LinkRate::MIN`].
     pub fn new(bytes_per_s: u64) -> Option<LinkRate> {
-        NonZeroU64::new(bytes_per_s)
-            .filter(|rate| rate.get() >= Self::MIN)
-            .map(LinkRate)
+        NonZeroU64::new(bytes_per_s).filter(|rate| rate.get() >= Self::MIN).map(LinkRate)
     }
 
     /// Schedules `bytes` after all previously scheduled bytes, and returns when they may be sent.
@@ -64,9 +62,7 @@ impl RateLimiter {
 
     /// Returns whether there is a limit, and it is less than `bytes_per_s`.
     pub(super) fn is_below(&self, bytes_per_s: u64) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|directions| directions.rate.0.get() < bytes_per_s)
+        self.0.as_ref().is_some_and(|directions| directions.rate.0.get() < bytes_per_s)
     }
 
     /// Returns how many of `bytes` to send at once. Chunks are small enough for all transfers on
@@ -74,11 +70,7 @@ impl RateLimiter {
     pub fn chunk_bytes(&self, bytes: usize) -> usize {
         self.0.as_ref().map_or(bytes, |directions| {
             let share = usize::try_from(directions.rate.0.get() / CHUNKS_PER_S);
-            bytes.min(
-                share
-                    .unwrap_or(CHUNK_BYTES_MAX)
-                    .clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX),
-            )
+            bytes.min(share.unwrap_or(CHUNK_BYTES_MAX).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX))
         })
     }
 
@@ -134,17 +126,11 @@ mod tests {
     fn queued_chunks_are_scheduled_at_the_configured_rate() {
         let (rate, mut free_at, now) = idle_limiter();
         let send_times: Vec<Duration> = (0..64)
-            .map(|_| {
-                rate.schedule(&mut free_at, now, 64 << 10)
-                    .saturating_duration_since(now)
-            })
+            .map(|_| rate.schedule(&mut free_at, now, 64 << 10).saturating_duration_since(now))
             .collect();
         let total = Duration::from_secs(4);
         assert_eq!(send_times[63], total - BURST, "64 chunks take 1/16 s each");
-        assert!(
-            send_times.windows(2).all(|pair| pair[0] < pair[1]),
-            "the send times increase"
-        );
+        assert!(send_times.windows(2).all(|pair| pair[0] < pair[1]), "the send times increase");
     }
 
     #[test]

@@ -24,9 +24,7 @@ pub(super) fn endpoint_config(credentials: &Credentials) -> EndpointConfig {
     // Disable the rate limit on resets, because every peer of a restarted parent needs a reset. At
     // the default interval of 20 ms, 500 peers would take 10 s. Even a tiny interval would allow
     // only one reset per batch of received packets.
-    config
-        .cid_generator(|| Box::new(RandomIds))
-        .min_reset_interval(Duration::ZERO);
+    config.cid_generator(|| Box::new(RandomIds)).min_reset_interval(Duration::ZERO);
     config
 }
 

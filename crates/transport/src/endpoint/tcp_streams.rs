@@ -73,11 +73,7 @@ impl Link {
     /// Long or lossy paths use QUIC, whose congestion control does better there. This does not
     /// apply if the QUIC packets are themselves tunnelled through TCP.
     pub fn prefers_tcp(&self, bytes: u64) -> bool {
-        let bytes_min = if self.is_distant() {
-            DISTANT_BYTES_MIN
-        } else {
-            NEAR_BYTES_MIN
-        };
+        let bytes_min = if self.is_distant() { DISTANT_BYTES_MIN } else { NEAR_BYTES_MIN };
         bytes >= bytes_min
             && (self.carrier() == Carrier::Tcp || !self.is_distant())
             && self.may_use_tcp()
@@ -97,16 +93,12 @@ impl Link {
         }
         let permit = OPEN_STREAMS.try_acquire().ok()?;
         let (mut token, id) = (Token::default(), u64::from(send_stream.id()));
-        self.connection
-            .export_keying_material(&mut token, ALPN, &id.to_le_bytes())
-            .ok()?;
+        self.connection.export_keying_material(&mut token, ALPN, &id.to_le_bytes()).ok()?;
         let connect = async {
             if let Some(credentials) = &self.tcp.dialer_credentials {
                 recv_stream.read_u8().await.ok()?;
                 let dialled = self.dial_stream(credentials, token).await;
-                let stream = dialled
-                    .inspect_err(|error| self.tcp.record_failure(error))
-                    .ok()?;
+                let stream = dialled.inspect_err(|error| self.tcp.record_failure(error)).ok()?;
                 send_stream.write_u8(1).await.ok()?;
                 Some(stream)
             } else {
@@ -151,22 +143,15 @@ impl Link {
                 HANDSHAKE_TIMEOUT,
                 HANDSHAKE_TIMEOUT,
             ),
-            Carrier::Udp => (
-                None,
-                NEAR_CONNECT_TIMEOUT + 4 * self.connection.rtt(),
-                NEAR_TLS_TIMEOUT,
-            ),
+            Carrier::Udp => {
+                (None, NEAR_CONNECT_TIMEOUT + 4 * self.connection.rtt(), NEAR_TLS_TIMEOUT)
+            }
         };
         let socket = connect_tcp(address, proxy, connect_timeout).await?;
-        let (connecting, started_at) = (
-            tls::connect(credentials, LinkKind::Bulk, ALPN, socket),
-            Instant::now(),
-        );
-        let mut stream = Box::new(
-            timeout(tls_timeout, connecting.map_err(io::Error::other)?)
-                .await??
-                .into(),
-        );
+        let (connecting, started_at) =
+            (tls::connect(credentials, LinkKind::Bulk, ALPN, socket), Instant::now());
+        let mut stream =
+            Box::new(timeout(tls_timeout, connecting.map_err(io::Error::other)?).await??.into());
         if !has_key(&stream, &self.keys) {
             return Err(io::Error::other("another process listens at the TCP port"));
         }
@@ -218,10 +203,7 @@ impl TcpTransfer {
 
 impl ThroughputCheck {
     fn start() -> ThroughputCheck {
-        ThroughputCheck {
-            deadline: Box::pin(sleep(CHECK_INTERVAL)),
-            bytes: 0,
-        }
+        ThroughputCheck { deadline: Box::pin(sleep(CHECK_INTERVAL)), bytes: 0 }
     }
 
     async fn enforce(
@@ -243,10 +225,7 @@ impl ThroughputCheck {
 
 impl TcpPath {
     pub fn new(dialer: Option<Credentials>) -> TcpPath {
-        TcpPath {
-            dialer_credentials: dialer,
-            ..TcpPath::default()
-        }
+        TcpPath { dialer_credentials: dialer, ..TcpPath::default() }
     }
 
     fn record_failure(&self, error: &dyn std::fmt::Display) {
@@ -313,9 +292,7 @@ async fn while_open<T>(
 fn has_key(stream: &TlsOverTcp, keys: &[Digest]) -> bool {
     let (_, session) = stream.get_ref();
     let chain = session.peer_certificates().unwrap_or_default();
-    chain
-        .first()
-        .is_some_and(|certificate| keys_of(certificate).first() == keys.first())
+    chain.first().is_some_and(|certificate| keys_of(certificate).first() == keys.first())
 }
 
 /// Moves a stream's socket to the current runtime, and gives the stream large buffers. Without them,
@@ -385,14 +362,8 @@ mod tests {
             authority.issue(&Peer { role, site, name }).unwrap()
         });
         let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Worker]).unwrap();
-        let dialer_link = dial(
-            listener.local_address(),
-            &worker,
-            LinkKind::Bulk,
-            &[Role::Master],
-        )
-        .await
-        .unwrap();
+        let dialer_link =
+            dial(listener.local_address(), &worker, LinkKind::Bulk, &[Role::Master]).await.unwrap();
         let listener_link = listener.accept().await.unwrap();
 
         // The listener expects token 1 from `worker`. Try a wrong key, a wrong token, and then the
@@ -402,10 +373,7 @@ mod tests {
         {
             let _expected = ExpectedStream::register([1; 32], Arc::clone(&listener_link.keys));
             assert_eq!(
-                dialer_link
-                    .dial_stream(credentials, [token; 32])
-                    .await
-                    .is_ok(),
+                dialer_link.dial_stream(credentials, [token; 32]).await.is_ok(),
                 is_accepted
             );
         }

@@ -119,9 +119,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     // Prefer AES-128, which is as strong as the handshake's keys and about 25 % faster than
     // AES-256.
     let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != preferred);
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
     Arc::new(provider)
 }
 
@@ -274,7 +272,5 @@ fn verify_signature(
 }
 
 fn schemes() -> Vec<SignatureScheme> {
-    provider()
-        .signature_verification_algorithms
-        .supported_schemes()
+    provider().signature_verification_algorithms.supported_schemes()
 }

@@ -42,9 +42,7 @@ pub fn next_runtime() -> Handle {
             runtimes.push(runtime.clone());
             return runtime;
         }
-        let least_used = runtimes
-            .iter()
-            .min_by_key(|runtime| runtime.metrics().num_alive_tasks());
+        let least_used = runtimes.iter().min_by_key(|runtime| runtime.metrics().num_alive_tasks());
         least_used.cloned().unwrap_or_else(Handle::current)
     })
 }
@@ -53,15 +51,8 @@ fn start_thread() -> Option<Handle> {
     crate::memory::reuse_transfer_buffers();
     let runtime = Runtime::for_daemon().ok()?;
     let (handle, (sender, receiver)) = (runtime.handle().clone(), mpsc::sync_channel::<Runtime>(1));
-    let run = move || {
-        receiver
-            .recv()
-            .map(|runtime| runtime.block_on(std::future::pending::<()>()))
-    };
-    if let Err(error) = thread::Builder::new()
-        .name("transfer".to_owned())
-        .spawn(run)
-    {
+    let run = move || receiver.recv().map(|runtime| runtime.block_on(std::future::pending::<()>()));
+    if let Err(error) = thread::Builder::new().name("transfer".to_owned()).spawn(run) {
         limits::warn_limit_reached(&error);
         runtime.shutdown_background();
         return None;

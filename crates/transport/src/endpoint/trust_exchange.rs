@@ -42,12 +42,8 @@ pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
                 parents.contains(address)
             });
             for address in parents {
-                let start = || {
-                    tasks.spawn(
-                        "trust exchange",
-                        exchange_with(credentials.clone(), address),
-                    )
-                };
+                let start =
+                    || tasks.spawn("trust exchange", exchange_with(credentials.clone(), address));
                 running.entry(address).or_insert_with(start);
             }
             next_tick().await;
@@ -67,12 +63,8 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         // A foreman polls rarely, because it also receives the list over its regular links. It
         // polls only so that the peer learns which version of the list the foreman has.
         let is_foreman = credentials.peer().role == Role::Foreman;
-        let mut next_poll = Instant::now()
-            + if is_foreman {
-                RARE_POLL_INTERVAL
-            } else {
-                POLL_INTERVAL
-            };
+        let mut next_poll =
+            Instant::now() + if is_foreman { RARE_POLL_INTERVAL } else { POLL_INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
             let is_answered = sync_trust_list(&link, &credentials).await.is_some();
             if !is_answered && link.is_closed() {
@@ -99,9 +91,8 @@ pub async fn push_trust_list(
     credentials: &Credentials,
     address: SocketAddr,
 ) -> Option<(Peer, Option<Digest>)> {
-    let anonymous = Applicant::of(credentials)
-        .and_then(|applicant| applicant.credentials())
-        .ok()?;
+    let anonymous =
+        Applicant::of(credentials).and_then(|applicant| applicant.credentials()).ok()?;
     // The first exchange delivers the list, and the second confirms that the peer has it.
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
@@ -151,9 +142,8 @@ pub(super) async fn answer_query(
     let owns_key = peer_chain(connection)
         .first()
         .is_some_and(|presented| keys_of(presented).first() == keys_of(&certificate).first());
-    let member = check_signer(trusted, credentials.federation(), &certificate)
-        .ok()
-        .filter(|_| owns_key);
+    let member =
+        check_signer(trusted, credentials.federation(), &certificate).ok().filter(|_| owns_key);
     let our_number = trusted.number();
     if let Some((_, keys)) = &member {
         // `keys[0]` is the peer's own key. `keys[1]` is its host's key, which exists only if the
@@ -163,10 +153,8 @@ pub(super) async fn answer_query(
         // host. Remember its address, so that certificate requests reach the authority even after
         // it has moved.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
-            credentials.add_parent(SocketAddr::new(
-                connection.remote_address().ip().to_canonical(),
-                port,
-            ));
+            credentials
+                .add_parent(SocketAddr::new(connection.remote_address().ip().to_canonical(), port));
         }
         if let Some(host_key) = keys.get(1) {
             contacts::record(credentials, *host_key, connection.remote_address().ip());
@@ -180,31 +168,16 @@ pub(super) async fn answer_query(
                 .await;
         }
     }
-    let trust = trusted
-        .signed()
-        .filter(|_| member.is_some() && query.number < our_number);
-    write(
-        &mut send_stream,
-        &postcard::to_stdvec(&TrustReply {
-            number: our_number,
-            trust,
-        })
-        .ok()?,
-    )
-    .await?;
+    let trust = trusted.signed().filter(|_| member.is_some() && query.number < our_number);
+    write(&mut send_stream, &postcard::to_stdvec(&TrustReply { number: our_number, trust }).ok()?)
+        .await?;
     if query.number > our_number {
         let (mut send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;
         let _permit = list_permits.acquire().await;
-        trusted.learn(&decode(
-            &read(&mut recv_stream, CERTIFICATE_MESSAGE_BYTES_MAX).await?,
-        )?);
+        trusted.learn(&decode(&read(&mut recv_stream, CERTIFICATE_MESSAGE_BYTES_MAX).await?)?);
         write(&mut send_stream, &[]).await?;
     }
-    Some(if member.is_some() {
-        LONG_POLL_MAX
-    } else {
-        POLL_INTERVAL
-    })
+    Some(if member.is_some() { LONG_POLL_MAX } else { POLL_INTERVAL })
 }
 
 /// Minimum interval between queries, short enough for a list to travel three hops within ten

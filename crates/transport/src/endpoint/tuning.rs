@@ -82,22 +82,14 @@ const RECEIVE_BYTES_MAX: u16 = 6_600;
 
 /// quinn passes up to ten packets to the kernel as one buffer, which must not exceed the largest
 /// UDP payload of 65,507 bytes.
-const _: () = assert!(
-    LARGE_MTU_BYTES as u32 * 10 <= 65_507,
-    "a batch of packets fits one system call"
-);
+const _: () =
+    assert!(LARGE_MTU_BYTES as u32 * 10 <= 65_507, "a batch of packets fits one system call");
 const _: () = assert!(
     STREAM_WINDOW_BYTES <= 2_048 * 1_100,
     "a stream's window is no more than 2 048 packets"
 );
-const _: () = assert!(
-    KEEP_ALIVES_PER_TIMEOUT > 3,
-    "a connection survives two lost keep-alives"
-);
-const _: () = assert!(
-    LARGE_MTU_BYTES <= RECEIVE_BYTES_MAX,
-    "what is sent can be received"
-);
+const _: () = assert!(KEEP_ALIVES_PER_TIMEOUT > 3, "a connection survives two lost keep-alives");
+const _: () = assert!(LARGE_MTU_BYTES <= RECEIVE_BYTES_MAX, "what is sent can be received");
 
 /// Returns the idle timeout in milliseconds: [`IDLE_TIMEOUT_MS`], or the value of the environment
 /// variable `MUSTER_IDLE_TIMEOUT_MS`.
@@ -107,9 +99,7 @@ fn idle_timeout_ms() -> u32 {
     static MS: OnceLock<u32> = OnceLock::new();
     *MS.get_or_init(|| {
         let value = std::env::var("MUSTER_IDLE_TIMEOUT_MS").ok();
-        value
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(IDLE_TIMEOUT_MS)
+        value.and_then(|text| text.parse().ok()).unwrap_or(IDLE_TIMEOUT_MS)
     })
 }
 
@@ -135,11 +125,7 @@ pub(super) enum Route {
 impl Route {
     pub(super) fn to(address: SocketAddr) -> Route {
         let ip = address.ip().to_canonical();
-        if ip.is_loopback() && ip != SIMULATED_HOST {
-            Route::Loopback
-        } else {
-            Route::General
-        }
+        if ip.is_loopback() && ip != SIMULATED_HOST { Route::Loopback } else { Route::General }
     }
 }
 
@@ -207,9 +193,7 @@ pub(super) fn transport(role: Role, route: Route, streams: StreamLimits) -> Tran
         // Skip MTU discovery: the MTU is known, and discovery would account for a quarter of a
         // connection's cost.
         Route::Loopback => {
-            config
-                .initial_mtu(LARGE_MTU_BYTES)
-                .mtu_discovery_config(None);
+            config.initial_mtu(LARGE_MTU_BYTES).mtu_discovery_config(None);
         }
     }
     config
@@ -219,8 +203,7 @@ pub(super) fn transport(role: Role, route: Route, streams: StreamLimits) -> Tran
 fn parallel_transport(role: Role, route: Route, streams: StreamLimits) -> TransportConfig {
     let mut config = transport(role, route, streams);
     let mut acks = AckFrequencyConfig::default();
-    acks.max_ack_delay(Some(ACK_DELAY))
-        .ack_eliciting_threshold(PARALLEL_ACK_PACKETS.into());
+    acks.max_ack_delay(Some(ACK_DELAY)).ack_eliciting_threshold(PARALLEL_ACK_PACKETS.into());
     let known_bytes_per_s = FAST_BYTES_PER_S / 2;
     config
         .ack_frequency_config(Some(acks))
@@ -307,9 +290,7 @@ pub(super) fn has_jumbo_frames(local: SocketAddr, address: SocketAddr) -> bool {
 
 /// Lets an endpoint receive the largest packets that are sent.
 pub(super) fn allow_large_packets(config: &mut EndpointConfig) {
-    config
-        .max_udp_payload_size(RECEIVE_BYTES_MAX)
-        .expect("the size is within QUIC's bounds");
+    config.max_udp_payload_size(RECEIVE_BYTES_MAX).expect("the size is within QUIC's bounds");
 }
 
 /// Creates a QUIC endpoint on its own socket at `address`.
@@ -320,21 +301,12 @@ pub(super) fn endpoint(
 ) -> Result<Endpoint, EndpointError> {
     let to_error = |source| EndpointError::Socket { address, source };
     let socket = socket(address).map_err(to_error)?;
-    Endpoint::new(
-        config,
-        server,
-        socket.into(),
-        Arc::new(super::timers::CoarseTimers),
-    )
-    .map_err(to_error)
+    Endpoint::new(config, server, socket.into(), Arc::new(super::timers::CoarseTimers))
+        .map_err(to_error)
 }
 
 fn socket(address: SocketAddr) -> std::io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::DGRAM,
-        Some(Protocol::UDP),
-    )?;
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         // Accept IPv4 too, regardless of the host's default.
         socket.set_only_v6(false)?;

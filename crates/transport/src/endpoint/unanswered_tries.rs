@@ -34,13 +34,7 @@ pub(super) fn dial_history(peer: &Peer) -> Arc<DialHistory> {
     static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<DialHistory>>> =
         Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
-    Arc::clone(
-        HISTORIES
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(worker)
-            .or_default(),
-    )
+    Arc::clone(HISTORIES.lock().unwrap_or_else(PoisonError::into_inner).entry(worker).or_default())
 }
 
 /// The number of failed attempts since each address last answered. An address that was last reached

@@ -75,11 +75,7 @@ impl PathWindow {
             send_window: WINDOW_BYTES_MIN,
             charged_bytes: 0,
         });
-        PathWindow {
-            connection,
-            state,
-            credit_taken: Notify::new(),
-        }
+        PathWindow { connection, state, credit_taken: Notify::new() }
     }
 
     /// Returns how many bytes may be requested at once: the amount that arrives in three round
@@ -101,9 +97,7 @@ impl PathWindow {
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             state.measured_at += elapsed;
         }
-        state
-            .outstanding_max
-            .min(state.outstanding.max(WINDOW_BYTES_MIN) + free_budget())
+        state.outstanding_max.min(state.outstanding.max(WINDOW_BYTES_MIN) + free_budget())
     }
 
     /// Returns how many bytes may be requested in addition to the outstanding bytes.
@@ -118,11 +112,7 @@ impl PathWindow {
             state.receiving_bytes += bytes;
         });
         self.credit_taken.notify_one();
-        ReceiveCredit {
-            window: Arc::clone(self),
-            bytes,
-            outstanding: bytes,
-        }
+        ReceiveCredit { window: Arc::clone(self), bytes, outstanding: bytes }
     }
 
     /// Reserves window space for sending a response of at most `bytes` bytes.
@@ -130,10 +120,7 @@ impl PathWindow {
         let bytes = bytes.min(WINDOW_BYTES_MAX);
         self.change(|state| state.sending_bytes += bytes);
         self.credit_taken.notify_one();
-        SendCredit {
-            window: Arc::clone(self),
-            bytes,
-        }
+        SendCredit { window: Arc::clone(self), bytes }
     }
 
     /// Returns whether any transfer holds a credit.
@@ -158,26 +145,20 @@ impl PathWindow {
             // Grow the window to fit all requested responses, so that unread responses cannot block
             // the one being read.
             let bytes = u64::from(WINDOW_BYTES) + excess(state.receiving_bytes);
-            self.connection
-                .set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
+            self.connection.set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
         }
-        let send_window = self
-            .needed_send_window(state.sending_bytes)
-            .min(state.send_window + free_budget());
+        let send_window =
+            self.needed_send_window(state.sending_bytes).min(state.send_window + free_budget());
         if send_window != std::mem::replace(&mut state.send_window, send_window) {
             self.connection.set_send_window(send_window);
             // Each stream carries at most `STREAM_WINDOW_BYTES` at a time, so a larger window needs
             // more streams. Allow twice as many extra streams as it takes to fill the excess.
             let streams = BULK_STREAMS + (2 * excess(send_window)) as u32 / STREAM_WINDOW_BYTES;
-            self.connection
-                .set_max_concurrent_bi_streams(streams.into());
+            self.connection.set_max_concurrent_bi_streams(streams.into());
         }
         let charged = excess(state.outstanding) + excess(send_window);
         CHARGED_BYTES.fetch_add(charged, Relaxed);
-        CHARGED_BYTES.fetch_sub(
-            std::mem::replace(&mut state.charged_bytes, charged),
-            Relaxed,
-        );
+        CHARGED_BYTES.fetch_sub(std::mem::replace(&mut state.charged_bytes, charged), Relaxed);
     }
 
     fn needed_send_window(&self, sending_bytes: u64) -> u64 {
@@ -187,9 +168,7 @@ impl PathWindow {
         // Keep a generous minimum, because on a slow path a stream that had to wait for buffer
         // space would appear to have stalled.
         let needed = (2 * self.connection.stats().path.cwnd).max(4 * WINDOW_BYTES_MIN);
-        needed
-            .min(sending_bytes + WINDOW_BYTES_MIN)
-            .min(WINDOW_BYTES_MAX)
+        needed.min(sending_bytes + WINDOW_BYTES_MIN).min(WINDOW_BYTES_MAX)
     }
 
     fn state(&self) -> MutexGuard<'_, WindowState> {
@@ -224,8 +203,7 @@ impl SendCredit {
 
 impl Drop for SendCredit {
     fn drop(&mut self) {
-        self.window
-            .change(|state| state.sending_bytes -= self.bytes);
+        self.window.change(|state| state.sending_bytes -= self.bytes);
     }
 }
 

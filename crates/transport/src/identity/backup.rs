@@ -75,9 +75,7 @@ impl Authority {
         };
         for key in self.members()?.iter().map(|member| member.key) {
             let text = key_files::read(&dir.join(format!("members/{key}.pem")))?;
-            backup
-                .members
-                .extend(text.map(|text| (key.to_string(), text)));
+            backup.members.extend(text.map(|text| (key.to_string(), text)));
         }
         backup.check = backup.hash();
         let text = serde_json::to_string_pretty(&backup).unwrap_or_default() + "\n";
@@ -142,10 +140,7 @@ impl Backup {
                     "the file is not a backup written by `muster key backup`, or it is truncated",
                 )
             })?;
-        let has_valid_keys = backup
-            .members
-            .keys()
-            .all(|key| key.parse::<Digest>().is_ok());
+        let has_valid_keys = backup.members.keys().all(|key| key.parse::<Digest>().is_ok());
         let is_deployment_damaged = backup
             .deployment
             .as_ref()

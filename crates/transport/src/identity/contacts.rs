@@ -31,10 +31,7 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
     };
     let (host, at_ms) = (host.to_canonical(), wall_ms());
     let mut recorded = LAST_CONTACTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if recorded
-        .get(&key)
-        .is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS)
-    {
+    if recorded.get(&key).is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS) {
         return;
     }
     recorded.insert(key, Contact { host, at_ms });
@@ -43,11 +40,7 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
         if dir.join(format!("members/{key}.pem")).exists()
             && key_files::ensure_private_dir(&dir.join(DIR)).is_ok()
         {
-            fs::write(
-                dir.join(DIR).join(key.to_string()),
-                format!("{host} {at_ms}\n"),
-            )
-            .ok();
+            fs::write(dir.join(DIR).join(key.to_string()), format!("{host} {at_ms}\n")).ok();
         }
     });
 }
@@ -56,10 +49,7 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
 pub(super) fn read(dir: &Path, key: &Digest) -> Option<Contact> {
     let text = fs::read_to_string(dir.join(DIR).join(key.to_string())).ok()?;
     let (host, at_ms) = text.trim().split_once(' ')?;
-    Some(Contact {
-        host: host.parse().ok()?,
-        at_ms: at_ms.parse().ok()?,
-    })
+    Some(Contact { host: host.parse().ok()?, at_ms: at_ms.parse().ok()? })
 }
 
 const DIR: &str = "contacts";

@@ -115,12 +115,9 @@ impl Credentials {
     pub fn from_pem(text: &str) -> Result<Credentials, PemError> {
         let certificate = Certificate::parse(text)?;
         let federation = federation_of(&certificate.authority)?;
-        let peer = peer_of_chain(
-            &certificate.leaf,
-            certificate.name_certificate.as_slice(),
-            &federation,
-        )
-        .map_err(PemError::Peer)?;
+        let peer =
+            peer_of_chain(&certificate.leaf, certificate.name_certificate.as_slice(), &federation)
+                .map_err(PemError::Peer)?;
         let trusted = TrustedKeys::of(certificate.authority.clone())?;
         Ok(Credentials::new(peer, federation, certificate, trusted))
     }
@@ -136,11 +133,7 @@ impl Credentials {
             trusted,
             sources: Mutex::default(),
         };
-        Credentials {
-            peer,
-            federation,
-            inner: Arc::new(inner),
-        }
+        Credentials { peer, federation, inner: Arc::new(inner) }
     }
 
     /// Returns the credentials as PEM, including the private key. [`Credentials::from_pem`] parses
@@ -202,12 +195,7 @@ impl Credentials {
             Standing::Current
         };
         let (begins_ms, ends_ms) = (current.valid_from_ms, current.valid_until_ms);
-        HeldCertificate {
-            begins_ms,
-            ends_ms,
-            standing,
-        }
-        .need(wall_ms())
+        HeldCertificate { begins_ms, ends_ms, standing }.need(wall_ms())
     }
 
     /// Returns whether these credentials use a site's shared worker certificate.
@@ -218,10 +206,7 @@ impl Credentials {
     /// Returns a copy of a site's shared worker credentials that identifies the worker `name`.
     pub(crate) fn with_worker_name(&self, name: &str) -> Result<Credentials, IdentityError> {
         let current = self.current_certificate();
-        let peer = Peer {
-            name: name.to_owned(),
-            ..self.peer.clone()
-        };
+        let peer = Peer { name: name.to_owned(), ..self.peer.clone() };
         let certificate =
             current.with_leaf(current.leaf.clone(), current.authority.clone(), &peer)?;
         Ok(Credentials::new(
@@ -236,10 +221,7 @@ impl Credentials {
     /// not the worker's own name.
     pub(crate) fn certified_peer(&self) -> Peer {
         if self.is_shared() {
-            Peer {
-                name: SHARED_WORKER.to_owned(),
-                ..self.peer.clone()
-            }
+            Peer { name: SHARED_WORKER.to_owned(), ..self.peer.clone() }
         } else {
             self.peer.clone()
         }
@@ -248,11 +230,7 @@ impl Credentials {
     /// Installs and saves a renewed certificate for the same key and peer.
     pub(crate) fn replace(&self, leaf: CertificateDer<'static>) -> Result<(), IdentityError> {
         let old = self.current_certificate();
-        let authority = self
-            .inner
-            .trusted
-            .issuer_of(&leaf)
-            .ok_or(IdentityError::OtherAuthority)?;
+        let authority = self.inner.trusted.issuer_of(&leaf).ok_or(IdentityError::OtherAuthority)?;
         if peer_of(&leaf, &self.federation) != Ok(self.certified_peer()) {
             return Err(IdentityError::Unusable(PemError::OtherKey));
         }
@@ -264,19 +242,13 @@ impl Credentials {
         if other.peer != self.peer || other.federation != self.federation {
             return Err(IdentityError::Unusable(PemError::OtherKey));
         }
-        other
-            .trusted()
-            .signed()
-            .map(|trust| self.inner.trusted.learn(&trust));
+        other.trusted().signed().map(|trust| self.inner.trusted.learn(&trust));
         self.install(other.current_certificate())
     }
 
     fn install(&self, certificate: Arc<Certificate>) -> Result<(), IdentityError> {
-        *self
-            .inner
-            .certificate
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::clone(&certificate);
+        *self.inner.certificate.write().unwrap_or_else(PoisonError::into_inner) =
+            Arc::clone(&certificate);
         let Some(dir) = self.with_sources(|sources| sources.saved_in.clone()) else {
             return Ok(());
         };
@@ -321,11 +293,7 @@ impl Credentials {
     }
 
     fn current_certificate(&self) -> Arc<Certificate> {
-        let current = self
-            .inner
-            .certificate
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let current = self.inner.certificate.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&current)
     }
 
@@ -356,9 +324,8 @@ impl Certificate {
                 .map_err(|_| PemError::OtherKey)
         };
         let ValidityPeriod { begins_ms, ends_ms } = validity_ms(&leaf)?;
-        let peer = federation_of(&authority)
-            .ok()
-            .and_then(|federation| peer_of(&leaf, &federation).ok());
+        let peer =
+            federation_of(&authority).ok().and_then(|federation| peer_of(&leaf, &federation).ok());
         Ok(Certificate {
             certified: Arc::new(certified(vec![leaf.clone()])?),
             certified_with_authority: Arc::new(certified(vec![leaf.clone(), authority.clone()])?),
@@ -450,10 +417,7 @@ pub(super) fn federation_of(authority: &CertificateDer<'_>) -> Result<String, Pe
     let (_, certificate) =
         X509Certificate::from_der(authority).map_err(|_| PemError::NotACertificate)?;
     let mut names = certificate.subject().iter_common_name();
-    let subject = names
-        .next()
-        .and_then(|name| name.as_str().ok())
-        .ok_or(PemError::NoFederation)?;
+    let subject = names.next().and_then(|name| name.as_str().ok()).ok_or(PemError::NoFederation)?;
     let federation = subject
         .strip_prefix(SUBJECT_PREFIX)
         .filter(|name| is_name(name))
@@ -480,10 +444,7 @@ pub(super) fn validity_ms(leaf: &CertificateDer<'_>) -> Result<ValidityPeriod, P
     let validity = parsed.validity();
     let to_ms =
         |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1_000;
-    Ok(ValidityPeriod {
-        begins_ms: to_ms(validity.not_before),
-        ends_ms: to_ms(validity.not_after),
-    })
+    Ok(ValidityPeriod { begins_ms: to_ms(validity.not_before), ends_ms: to_ms(validity.not_after) })
 }
 
 /// Returns a certificate's DER-encoded `SubjectPublicKeyInfo`.

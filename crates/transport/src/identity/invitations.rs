@@ -42,9 +42,7 @@ pub struct Token {
 
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Token")
-            .field("addresses", &self.addresses)
-            .finish_non_exhaustive()
+        f.debug_struct("Token").field("addresses", &self.addresses).finish_non_exhaustive()
     }
 }
 
@@ -75,12 +73,8 @@ const CHECKSUM_BYTES: usize = 4;
 
 impl std::fmt::Display for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut bytes = [
-            &self.secret[..],
-            &self.federation.to_be_bytes(),
-            &self.authority_digest,
-        ]
-        .concat();
+        let mut bytes =
+            [&self.secret[..], &self.federation.to_be_bytes(), &self.authority_digest].concat();
         // Mark the end of the catalog replicas by repeating the first address. For example, the
         // replicas A and B and another address C are written as `A,B,A,C`. Older releases, which do
         // not know this marker, just try A twice.
@@ -258,10 +252,7 @@ impl Authority {
         }
         self.remember_addresses(&addresses)?;
         Ok(Token {
-            replica_count: addresses
-                .iter()
-                .filter(|address| replicas.contains(address))
-                .count(),
+            replica_count: addresses.iter().filter(|address| replicas.contains(address)).count(),
             secret,
             federation: u64::from_str_radix(&self.federation, 16).unwrap_or(0),
             authority_digest: authority,
@@ -271,24 +262,17 @@ impl Authority {
 
     /// Returns the addresses in the authority's latest tokens, newest first.
     pub fn invited_addresses(&self) -> Vec<String> {
-        let text = self
-            .dir()
-            .and_then(|dir| key_files::read(&dir.join(ADDRESSES_FILE)));
+        let text = self.dir().and_then(|dir| key_files::read(&dir.join(ADDRESSES_FILE)));
         let text = text.ok().flatten().unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
     fn remember_addresses(&self, addresses: &[String]) -> Result<(), IdentityError> {
         let previous = self.invited_addresses();
-        let all = addresses.iter().chain(
-            previous
-                .iter()
-                .filter(|address| !addresses.contains(address)),
-        );
-        let text: String = all
-            .take(ADDRESSES_KEPT_MAX)
-            .map(|address| format!("{address}\n"))
-            .collect();
+        let all =
+            addresses.iter().chain(previous.iter().filter(|address| !addresses.contains(address)));
+        let text: String =
+            all.take(ADDRESSES_KEPT_MAX).map(|address| format!("{address}\n")).collect();
         key_files::write_atomically(&self.dir()?.join(ADDRESSES_FILE), &text, WriteMode::Replace)
     }
 
@@ -337,9 +321,7 @@ impl Authority {
     /// Fails if the authority's directory cannot be updated.
     pub fn withdraw(&self, token: &Token) -> Result<(), IdentityError> {
         let (_, certificate) = one_time_key(&token.secret)?;
-        let id = key_digest(&certificate)
-            .ok_or(IdentityError::NoRandom)?
-            .to_string();
+        let id = key_digest(&certificate).ok_or(IdentityError::NoRandom)?.to_string();
         let is_open = |path: &Path| {
             !is_used_or_temporary(path) && path.file_stem().is_some_and(|stem| *stem == *id)
         };
@@ -353,12 +335,8 @@ impl Authority {
     /// the member could use a saved token to join again.
     pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
         let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));
-        let name = |path: &Path| {
-            path.file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned()
-        };
+        let name =
+            |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let ids = Vec::from_iter(
             files(&dir).filter_map(|path| name(&path).strip_suffix(&suffix).map(str::to_owned)),
         );
@@ -455,10 +433,7 @@ mod tests {
             replica_count: 1,
             federation: 0x0123_4567_89ab_cdef,
             authority_digest: [9; 16],
-            addresses: vec![
-                "a.example.org:9123".to_owned(),
-                "[2001:db8::1]:9123".to_owned(),
-            ],
+            addresses: vec!["a.example.org:9123".to_owned(), "[2001:db8::1]:9123".to_owned()],
         };
         let text = token.to_string();
         assert_eq!(text.parse(), Ok(token.clone()));
@@ -468,17 +443,9 @@ mod tests {
         // Change one character at a time, leaving the prefix `muster1` intact.
         for position in 8..text.len() {
             let mut changed = text.clone();
-            let other = if &text[position..=position] == "a" {
-                "b"
-            } else {
-                "a"
-            };
+            let other = if &text[position..=position] == "a" { "b" } else { "a" };
             changed.replace_range(position..=position, other);
-            assert_eq!(
-                changed.parse::<Token>(),
-                Err(InvalidToken::Damaged),
-                "{position}"
-            );
+            assert_eq!(changed.parse::<Token>(), Err(InvalidToken::Damaged), "{position}");
         }
         assert_eq!("muster2xyz".parse::<Token>(), Err(InvalidToken::Later));
         for text in ["", "hello", "muster", "musterx"] {

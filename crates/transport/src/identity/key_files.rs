@@ -18,11 +18,7 @@ pub(super) enum WriteMode {
 
 /// Creates `dir` if it is missing, and checks that only this user can access it.
 pub(super) fn ensure_private_dir(dir: &Path) -> Result<(), IdentityError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(disk_error(dir))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(disk_error(dir))?;
     let metadata = fs::metadata(dir).map_err(disk_error(dir))?;
     check_private(dir, &metadata)
 }
@@ -41,9 +37,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     let metadata = file.metadata().map_err(disk_error(path))?;
     check_private(path, &metadata)?;
     let mut text = String::new();
-    file.take(FILE_BYTES_MAX)
-        .read_to_string(&mut text)
-        .map_err(disk_error(path))?;
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(disk_error(path))?;
     Ok(Some(text))
 }
 
@@ -58,16 +52,14 @@ pub(super) fn write_atomically(
     let temp = path.with_extension(format!("{:016x}.tmp", u64::from_be_bytes(bytes)));
     let published = write(&temp, text).and_then(|()| match mode {
         WriteMode::KeepExisting => {
-            fs::hard_link(&temp, path)
-                .or_else(ignore_existing)
-                .or_else(|_| {
-                    // Fall back to `RENAME_NOREPLACE` on a file system without hard links. File
-                    // systems without that flag, such as NFS, do support hard links.
-                    let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
-                    rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
-                        .map_err(io::Error::from)
-                        .or_else(ignore_existing)
-                })
+            fs::hard_link(&temp, path).or_else(ignore_existing).or_else(|_| {
+                // Fall back to `RENAME_NOREPLACE` on a file system without hard links. File
+                // systems without that flag, such as NFS, do support hard links.
+                let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
+                rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
+                    .map_err(io::Error::from)
+                    .or_else(ignore_existing)
+            })
         }
         WriteMode::Replace => fs::rename(&temp, path),
     });
@@ -78,9 +70,7 @@ pub(super) fn write_atomically(
     }
     published.map_err(disk_error(path))?;
     let dir = path.parent().unwrap_or(Path::new("."));
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(disk_error(dir))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(disk_error(dir))
 }
 
 /// Takes an exclusive lock on the certificate authority's directory, to serialise changes to its
@@ -107,44 +97,28 @@ pub(super) fn fill_random(bytes: &mut [u8]) -> Result<(), IdentityError> {
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
 
 fn ignore_existing(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::AlreadyExists {
-        Ok(())
-    } else {
-        Err(error)
-    }
+    if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) }
 }
 
 fn check_private(path: &Path, metadata: &Metadata) -> Result<(), IdentityError> {
     if metadata.uid() != rustix::process::geteuid().as_raw() {
-        return Err(IdentityError::NotYours {
-            path: path.to_owned(),
-        });
+        return Err(IdentityError::NotYours { path: path.to_owned() });
     }
     let mode = metadata.mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(IdentityError::Exposed {
-            path: path.to_owned(),
-            mode,
-        });
+        return Err(IdentityError::Exposed { path: path.to_owned(), mode });
     }
     Ok(())
 }
 
 fn disk_error(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
-    move |source| IdentityError::Disk {
-        path: path.to_owned(),
-        source,
-    }
+    move |source| IdentityError::Disk { path: path.to_owned(), source }
 }
 
 /// Maximum number of bytes read from a file, enough for the longest list of revoked keys in

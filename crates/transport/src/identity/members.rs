@@ -124,10 +124,7 @@ impl Authority {
                 .or((member.peer.role == Role::Observer).then_some(&*member.peer.name));
             member.key != *key && name.is_some_and(is_same)
         };
-        let mut invitations = self
-            .invitations()?
-            .into_iter()
-            .map(|(invitation, _)| invitation);
+        let mut invitations = self.invitations()?.into_iter().map(|(invitation, _)| invitation);
         Ok(is_same(OWNER)
             || self.members()?.iter().any(has_name)
             || invitations.any(|invitation| {

@@ -62,17 +62,9 @@ pub(crate) fn peer_of_chain(
     federation: &str,
 ) -> Result<Peer, CertificateError> {
     let mut peer = peer_of(leaf, federation)?;
-    let uri = intermediates
-        .last()
-        .filter(|_| is_shared(&peer))
-        .and_then(|last| uri_of(last).ok());
-    if let Some(name) = uri
-        .as_ref()
-        .and_then(|uri| uri.strip_prefix(WORKER_NAME_PREFIX))
-    {
-        peer.name = is_name(name)
-            .then(|| name.to_owned())
-            .ok_or(CertificateError::BadName)?;
+    let uri = intermediates.last().filter(|_| is_shared(&peer)).and_then(|last| uri_of(last).ok());
+    if let Some(name) = uri.as_ref().and_then(|uri| uri.strip_prefix(WORKER_NAME_PREFIX)) {
+        peer.name = is_name(name).then(|| name.to_owned()).ok_or(CertificateError::BadName)?;
     }
     Ok(peer)
 }
@@ -120,27 +112,16 @@ pub(crate) fn keys_of(certificate: &CertificateDer<'_>) -> Vec<Digest> {
     };
     let own_key = blake3::hash(&certificate.public_key().subject_public_key.data);
     let mut units = certificate.subject().iter_organizational_unit();
-    let host_key = units
-        .next()
-        .and_then(|unit| unit.as_str().ok()?.parse().ok());
-    [Some(Digest(*own_key.as_bytes())), host_key]
-        .into_iter()
-        .flatten()
-        .collect()
+    let host_key = units.next().and_then(|unit| unit.as_str().ok()?.parse().ok());
+    [Some(Digest(*own_key.as_bytes())), host_key].into_iter().flatten().collect()
 }
 
 fn parse_uri(uri: &str, federation: &str) -> Result<Peer, CertificateError> {
-    let path = uri
-        .strip_prefix("muster://")
-        .ok_or(CertificateError::BadUri)?;
+    let path = uri.strip_prefix("muster://").ok_or(CertificateError::BadUri)?;
     let mut parts = path.split('/');
-    let (Some(peer_federation), Some(site), Some(role), Some(name), None) = (
-        parts.next(),
-        parts.next(),
-        parts.next(),
-        parts.next(),
-        parts.next(),
-    ) else {
+    let (Some(peer_federation), Some(site), Some(role), Some(name), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next(), parts.next())
+    else {
         return Err(CertificateError::BadUri);
     };
     if peer_federation != federation {
@@ -150,11 +131,7 @@ fn parse_uri(uri: &str, federation: &str) -> Result<Peer, CertificateError> {
     if !is_name(site) || !is_name(name) {
         return Err(CertificateError::BadName);
     }
-    Ok(Peer {
-        role,
-        site: site.to_owned(),
-        name: name.to_owned(),
-    })
+    Ok(Peer { role, site: site.to_owned(), name: name.to_owned() })
 }
 
 #[cfg(test)]
@@ -171,28 +148,13 @@ mod tests {
             ("muster://fed/site/worker", CertificateError::BadUri),
             ("muster://fed/site/worker/w1/", CertificateError::BadUri),
             ("muster://fed/site/worker/w1/x", CertificateError::BadUri),
-            (
-                "muster://user@fed/site/worker/w1",
-                CertificateError::OtherFederation,
-            ),
-            (
-                "muster://fed:1/site/worker/w1",
-                CertificateError::OtherFederation,
-            ),
-            (
-                "muster://fe/site/worker/w1",
-                CertificateError::OtherFederation,
-            ),
-            (
-                "muster:///site/worker/w1",
-                CertificateError::OtherFederation,
-            ),
+            ("muster://user@fed/site/worker/w1", CertificateError::OtherFederation),
+            ("muster://fed:1/site/worker/w1", CertificateError::OtherFederation),
+            ("muster://fe/site/worker/w1", CertificateError::OtherFederation),
+            ("muster:///site/worker/w1", CertificateError::OtherFederation),
             ("muster://fed/site/Worker/w1", CertificateError::UnknownRole),
             ("muster://fed/site/chief/w1", CertificateError::UnknownRole),
-            (
-                "muster://fed/site/worker/w1?role=master",
-                CertificateError::BadName,
-            ),
+            ("muster://fed/site/worker/w1?role=master", CertificateError::BadName),
             ("muster://fed/site/worker/w%31", CertificateError::BadName),
             ("muster://fed/../worker/w1", CertificateError::BadName),
             ("muster://fed//worker/w1", CertificateError::BadName),
@@ -208,14 +170,7 @@ mod tests {
     fn valid_uri_is_parsed() {
         for role in Role::ALL {
             let peer = parse_uri(&format!("muster://fed/cern/{role}/n-1.a"), "fed");
-            assert_eq!(
-                peer,
-                Ok(Peer {
-                    role,
-                    site: "cern".into(),
-                    name: "n-1.a".into()
-                })
-            );
+            assert_eq!(peer, Ok(Peer { role, site: "cern".into(), name: "n-1.a".into() }));
         }
     }
 }

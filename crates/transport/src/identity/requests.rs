@@ -51,11 +51,7 @@ impl Applicant {
         key: PrivateKeyDer<'static>,
     ) -> Result<Applicant, IdentityError> {
         let certificate = applicant_certificate(&key)?;
-        Ok(Applicant {
-            federation,
-            key,
-            certificate,
-        })
+        Ok(Applicant { federation, key, certificate })
     }
 
     /// Creates an applicant with the key of `credentials`, for a renewal.
@@ -68,18 +64,11 @@ impl Applicant {
     /// certificate.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let self_signed = self.certificate.clone();
-        let certificate = Certificate::new(
-            self_signed.clone(),
-            self.key.clone_key(),
-            self_signed.clone(),
-            None,
-        );
+        let certificate =
+            Certificate::new(self_signed.clone(), self.key.clone_key(), self_signed.clone(), None);
         // This value is an unused placeholder, because the certificate identifies no peer.
-        let peer = Peer {
-            role: Role::User,
-            site: "applicant".to_owned(),
-            name: "applicant".to_owned(),
-        };
+        let peer =
+            Peer { role: Role::User, site: "applicant".to_owned(), name: "applicant".to_owned() };
         Ok(Credentials::new(
             peer,
             self.federation.clone(),
@@ -147,27 +136,18 @@ impl Applicant {
         trusted: Arc<TrustedKeys>,
     ) -> Result<Credentials, IdentityError> {
         let leaf = CertificateDer::from(leaf);
-        let authority = trusted
-            .issuer_of(&leaf)
-            .ok_or(IdentityError::OtherAuthority)?;
+        let authority = trusted.issuer_of(&leaf).ok_or(IdentityError::OtherAuthority)?;
         let peer = peer_of(&leaf, &self.federation)
             .map_err(|error| IdentityError::Unusable(PemError::Peer(error)))?;
         let certificate = Certificate::new(leaf, self.key, authority, None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
-        Ok(Credentials::new(
-            peer,
-            self.federation,
-            certificate,
-            trusted,
-        ))
+        Ok(Credentials::new(peer, self.federation, certificate, trusted))
     }
 }
 
 /// Returns when a certificate was issued, in milliseconds since 1970.
 pub(crate) fn issued_ms(leaf: &CertificateDer<'_>) -> Result<u64, IdentityError> {
-    let begins_ms = validity_ms(leaf)
-        .map_err(IdentityError::Unusable)?
-        .begins_ms;
+    let begins_ms = validity_ms(leaf).map_err(IdentityError::Unusable)?.begins_ms;
     Ok(begins_ms + CLOCK_SLACK.as_millis() as u64)
 }
 
@@ -184,11 +164,7 @@ pub(crate) fn trusted_by_token(
         .find(|authority| token.is_issued_by(authority));
     let trusted = TrustedKeys::of(authority.ok_or(IdentityError::OtherAuthority)?);
     let trusted = trusted.map_err(IdentityError::Unusable)?;
-    if trusted.learn(trust) {
-        Ok(trusted)
-    } else {
-        Err(IdentityError::OtherAuthority)
-    }
+    if trusted.learn(trust) { Ok(trusted) } else { Err(IdentityError::OtherAuthority) }
 }
 
 /// Answers a request using the authority in `dir`, and logs the result.
@@ -213,9 +189,7 @@ pub(crate) fn check_signer(
     federation: &str,
     signer: &CertificateDer<'_>,
 ) -> Result<(Peer, Vec<Digest>), CertificateRefusal> {
-    let ends_ms = validity_ms(signer)
-        .map_err(|_| CertificateRefusal::Malformed)?
-        .ends_ms;
+    let ends_ms = validity_ms(signer).map_err(|_| CertificateRefusal::Malformed)?.ends_ms;
     let signer_peer =
         member_of(trusted, federation, signer).ok_or(CertificateRefusal::OtherFederation)?;
     let keys = keys_of(signer);
@@ -232,9 +206,7 @@ pub(crate) fn member_of(
     federation: &str,
     certificate: &CertificateDer<'_>,
 ) -> Option<Peer> {
-    trusted
-        .issuer_of(certificate)
-        .and_then(|_| peer_of(certificate, federation).ok())
+    trusted.issuer_of(certificate).and_then(|_| peer_of(certificate, federation).ok())
 }
 
 /// Answers a worker's request with the site's shared worker credentials. A foreman does this when
@@ -250,12 +222,8 @@ pub(crate) fn shared_credentials_reply(
 ) -> Option<CertificateReply> {
     let shared = credentials.shared()?;
     let signer = CertificateDer::from(request.signer.clone());
-    let has_valid_signature = is_signed(
-        &signer,
-        Purpose::Request,
-        &request.wanted,
-        &request.signature,
-    );
+    let has_valid_signature =
+        is_signed(&signer, Purpose::Request, &request.wanted, &request.signature);
     let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature)?;
     let (signer_peer, keys) =
         check_signer(credentials.trusted(), credentials.federation(), &signer).ok()?;
@@ -283,12 +251,8 @@ struct ApprovedCertificate {
 impl Authority {
     fn answer(&self, request: &CertificateRequest) -> Result<Answer, IdentityError> {
         let signer = CertificateDer::from(request.signer.clone());
-        let has_valid_signature = is_signed(
-            &signer,
-            Purpose::Request,
-            &request.wanted,
-            &request.signature,
-        );
+        let has_valid_signature =
+            is_signed(&signer, Purpose::Request, &request.wanted, &request.signature);
         let wanted = WantedCertificate::decode(&request.wanted).filter(|_| has_valid_signature);
         let Some(wanted) = wanted else {
             return Ok(Err(CertificateRefusal::Malformed));
@@ -347,17 +311,10 @@ impl Authority {
         };
         // Reuse the name from an earlier request with this key, so that a retry cannot change it.
         let existing_name = self.member(applicant)?.map(|member| member.peer.name);
-        let name = invitation
-            .name
-            .or(existing_name)
-            .unwrap_or_else(|| wanted.name.clone());
+        let name = invitation.name.or(existing_name).unwrap_or_else(|| wanted.name.clone());
         tracing::info!(name, role = %invitation.role, site = invitation.site, "an invitation was used");
         Ok(Ok(ApprovedCertificate {
-            subject: Peer {
-                role: invitation.role,
-                site: invitation.site,
-                name,
-            },
+            subject: Peer { role: invitation.role, site: invitation.site, name },
             host_key: None,
             lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
@@ -389,10 +346,7 @@ impl Authority {
         let (signer_peer, keys) = check_signer(self.trusted(), self.federation(), signer)?;
         let subject = Peer {
             role: wanted.role.unwrap_or(signer_peer.role),
-            site: wanted
-                .site
-                .clone()
-                .unwrap_or_else(|| signer_peer.site.clone()),
+            site: wanted.site.clone().unwrap_or_else(|| signer_peer.site.clone()),
             name: wanted.name.clone(),
         };
         let signer_host_key = keys.get(1).copied();
@@ -422,11 +376,7 @@ impl Authority {
         };
         Ok(ApprovedCertificate {
             subject,
-            host_key: if is_renewal {
-                signer_host_key
-            } else {
-                keys.first().copied()
-            },
+            host_key: if is_renewal { signer_host_key } else { keys.first().copied() },
             lifetime_ms,
             is_member: is_renewal && signer_host_key.is_none(),
         })

@@ -33,9 +33,7 @@ impl Authority {
         let mut list = self.trusted.list();
         let already_revoked: BTreeSet<Digest> =
             list.revoked.iter().map(|revoked| revoked.key).collect();
-        let newly_revoked = members
-            .iter()
-            .filter(|member| !already_revoked.contains(&member.key));
+        let newly_revoked = members.iter().filter(|member| !already_revoked.contains(&member.key));
         let reason: String = reason.chars().filter(|c| !c.is_control()).collect();
         let mut end = reason.len().min(REASON_BYTES_MAX);
         while !reason.is_char_boundary(end) {
@@ -97,10 +95,7 @@ impl Authority {
         let list = trusted_keys::load(dir).and_then(|trust| TrustList::decode(&trust.list));
         let newest = list.and_then(|list| list.authorities.into_iter().next());
         let next = Authority::parse(&text).ok();
-        let disk_error = |source| IdentityError::Disk {
-            path: staged_key_path.clone(),
-            source,
-        };
+        let disk_error = |source| IdentityError::Disk { path: staged_key_path.clone(), source };
         if newest.is_none() || next.map(|next| next.certificate.to_vec()) != newest {
             return fs::remove_file(&staged_key_path).map_err(disk_error);
         }
@@ -120,13 +115,10 @@ impl Authority {
         list.authorities.truncate(1);
         // Drop revocations from before the rotation. Those keys have certificates only from the old
         // authority, which is no longer trusted, so they are refused anyway.
-        let begins_ms = validity_ms(&self.certificate)
-            .map_err(IdentityError::Unusable)?
-            .begins_ms;
+        let begins_ms = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?.begins_ms;
         // Certificates are backdated by `CLOCK_SLACK`, so this is the time of the rotation.
         let rotated_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
-        list.revoked
-            .retain(|revoked| revoked.revoked_ms >= rotated_ms);
+        list.revoked.retain(|revoked| revoked.revoked_ms >= rotated_ms);
         self.publish(list, self.successors())
     }
 
@@ -176,11 +168,8 @@ impl Authority {
         // Peers adopt a list only if its number is higher than the number of their current list.
         list.number = (list.number + 1).max(wall_ms());
         let list = list.encode();
-        let trust = Trust {
-            signature: sign(&self.key, Purpose::TrustList, &list)?,
-            list,
-            successors,
-        };
+        let trust =
+            Trust { signature: sign(&self.key, Purpose::TrustList, &list)?, list, successors };
         trusted_keys::save(dir, &trust)?;
         trusted.learn(&trust);
         Ok(trust)

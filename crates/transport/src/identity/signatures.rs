@@ -52,9 +52,5 @@ pub(super) fn is_signed(
     let algorithms = ring::default_provider().signature_verification_algorithms;
     // Trying every algorithm is safe, because only the algorithm for the key's type can succeed.
     let mut algorithms = algorithms.all.iter();
-    algorithms.any(|algorithm| {
-        algorithm
-            .verify_signature(&key, &message, signature)
-            .is_ok()
-    })
+    algorithms.any(|algorithm| algorithm.verify_signature(&key, &message, signature).is_ok())
 }

@@ -173,9 +173,7 @@ impl Credentials {
         let (trust_list_number, failure) =
             (self.trusted().number(), error.map(ToString::to_string));
         self.with_sources(|sources| {
-            sources
-                .attempts
-                .note(wall_ms(), remaining_need, trust_list_number);
+            sources.attempts.note(wall_ms(), remaining_need, trust_list_number);
             if let Some(error) = failure.as_ref().filter(|_| failure != sources.last_error) {
                 tracing::warn!(%error, "cannot renew a certificate; trying again");
             }

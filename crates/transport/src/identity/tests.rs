@@ -19,11 +19,7 @@ fn key_files_are_private() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("config/muster");
     let authority = Authority::open_or_create(&dir).unwrap();
-    authority
-        .issue(&worker())
-        .unwrap()
-        .save(&dir.join("w1"))
-        .unwrap();
+    authority.issue(&worker()).unwrap().save(&dir.join("w1")).unwrap();
 
     for (path, mode) in [
         ("", 0o700),
@@ -40,11 +36,7 @@ fn key_files_are_private() {
         "no temporary files remain"
     );
     assert_eq!(names_in(&dir.join("w1")), ["identity.pem"]);
-    assert!(
-        !fs::read_to_string(dir.join("authority.pem"))
-            .unwrap()
-            .contains("PRIVATE")
-    );
+    assert!(!fs::read_to_string(dir.join("authority.pem")).unwrap().contains("PRIVATE"));
     assert!(
         !format!("{authority:?} {:?}", authority.issue(&worker()).unwrap()).contains("PRIVATE")
     );
@@ -75,13 +67,9 @@ fn same_secret_derives_the_same_authority() {
 
 #[test]
 fn exposed_keys_are_refused_with_a_chmod_hint() {
-    for (path, mode) in [
-        ("", 0o755),
-        ("", 0o710),
-        ("", 0o702),
-        ("authority.key", 0o640),
-        ("authority.key", 0o604),
-    ] {
+    for (path, mode) in
+        [("", 0o755), ("", 0o710), ("", 0o702), ("authority.key", 0o640), ("authority.key", 0o604)]
+    {
         let fixture = TempAuthority::new();
         let exposed = fixture.dir().join(path);
         fs::set_permissions(&exposed, Permissions::from_mode(mode)).unwrap();
@@ -91,24 +79,13 @@ fn exposed_keys_are_refused_with_a_chmod_hint() {
             "{path} {mode:o}"
         );
         assert!(error.to_string().contains("chmod go-rwx"), "{error}");
-        assert_eq!(
-            mode_of(&exposed),
-            mode,
-            "the permissions are left unchanged"
-        );
+        assert_eq!(mode_of(&exposed), mode, "the permissions are left unchanged");
     }
 
     let fixture = TempAuthority::new();
     fixture.credentials(&worker()).save(fixture.dir()).unwrap();
-    fs::set_permissions(
-        fixture.dir().join("identity.pem"),
-        Permissions::from_mode(0o644),
-    )
-    .unwrap();
-    assert!(matches!(
-        Credentials::load(fixture.dir()),
-        Err(IdentityError::Exposed { .. })
-    ));
+    fs::set_permissions(fixture.dir().join("identity.pem"), Permissions::from_mode(0o644)).unwrap();
+    assert!(matches!(Credentials::load(fixture.dir()), Err(IdentityError::Exposed { .. })));
 }
 
 #[test]
@@ -116,17 +93,9 @@ fn concurrent_creation_yields_one_authority() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("muster");
     let federations: BTreeSet<String> = std::thread::scope(|scope| {
-        let open = || {
-            Authority::open_or_create(&dir)
-                .unwrap()
-                .federation()
-                .to_owned()
-        };
+        let open = || Authority::open_or_create(&dir).unwrap().federation().to_owned();
         let threads: Vec<_> = (0..16).map(|_| scope.spawn(open)).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().unwrap())
-            .collect()
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
     assert_eq!(federations.len(), 1, "{federations:?}");
     assert_eq!(names_in(&dir), ["authority.key", "authority.pem"]);
@@ -139,14 +108,10 @@ fn concurrent_creation_yields_one_authority() {
 #[test]
 fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     let fixture = TempAuthority::new();
-    let (key, certificate_path) = (
-        fixture.dir().join("authority.key"),
-        fixture.dir().join("authority.pem"),
-    );
-    let (key_text, certificate_text) = (
-        fs::read_to_string(&key).unwrap(),
-        fs::read_to_string(&certificate_path).unwrap(),
-    );
+    let (key, certificate_path) =
+        (fixture.dir().join("authority.key"), fixture.dir().join("authority.pem"));
+    let (key_text, certificate_text) =
+        (fs::read_to_string(&key).unwrap(), fs::read_to_string(&certificate_path).unwrap());
     let other = TempAuthority::new();
     let other_text = fs::read_to_string(other.dir().join("authority.key")).unwrap();
     let other_key = &other_text[..other_text.find("-----BEGIN CERTIFICATE").unwrap()];
@@ -161,54 +126,34 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     ] {
         fs::write(&key, damaged).unwrap();
         let error = Authority::open_or_create(fixture.dir()).unwrap_err();
-        assert!(
-            matches!(error, IdentityError::Damaged { .. }),
-            "{damaged:?}: {error}"
-        );
+        assert!(matches!(error, IdentityError::Damaged { .. }), "{damaged:?}: {error}");
     }
 
     // The key is missing, but its certificate remains.
     fs::remove_file(&key).unwrap();
     let error = Authority::open_or_create(fixture.dir()).unwrap_err();
-    assert!(
-        error.to_string().contains("the private key is gone"),
-        "{error}"
-    );
-    assert!(
-        !key.exists(),
-        "no new authority takes the place of a lost one"
-    );
+    assert!(error.to_string().contains("the private key is gone"), "{error}");
+    assert!(!key.exists(), "no new authority takes the place of a lost one");
 
     // The key belongs to another authority.
     fs::write(&key, &other_text).unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     let error = Authority::open_or_create(fixture.dir()).unwrap_err();
-    assert!(
-        error.to_string().contains("do not belong together"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("do not belong together"), "{error}");
 
     // The key is intact, so the missing certificate can be recreated.
     fs::write(&key, &key_text).unwrap();
     fs::remove_file(&certificate_path).unwrap();
     assert_eq!(
-        Authority::open_or_create(fixture.dir())
-            .unwrap()
-            .federation(),
+        Authority::open_or_create(fixture.dir()).unwrap().federation(),
         fixture.authority.federation()
     );
-    assert_eq!(
-        fs::read_to_string(&certificate_path).unwrap(),
-        certificate_text
-    );
+    assert_eq!(fs::read_to_string(&certificate_path).unwrap(), certificate_text);
 
     fs::rename(&key, fixture.dir().join("elsewhere")).unwrap();
     std::os::unix::fs::symlink("elsewhere", &key).unwrap();
     assert!(
-        matches!(
-            Authority::open_or_create(fixture.dir()),
-            Err(IdentityError::Disk { .. })
-        ),
+        matches!(Authority::open_or_create(fixture.dir()), Err(IdentityError::Disk { .. })),
         "a key file that is a symbolic link is refused"
     );
 }
@@ -216,26 +161,10 @@ fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
 #[test]
 fn invalid_names_get_no_certificate() {
     let authority = Authority::ephemeral().unwrap();
-    for bad in [
-        "",
-        "-w",
-        ".w",
-        "a/b",
-        "a b",
-        "a\n",
-        "ä",
-        "a%2f",
-        &"x".repeat(65),
-    ] {
-        for identity in [
-            peer(Role::Worker, bad, "w1"),
-            peer(Role::Worker, "cern", bad),
-        ] {
+    for bad in ["", "-w", ".w", "a/b", "a b", "a\n", "ä", "a%2f", &"x".repeat(65)] {
+        for identity in [peer(Role::Worker, bad, "w1"), peer(Role::Worker, "cern", bad)] {
             assert!(
-                matches!(
-                    authority.issue(&identity),
-                    Err(IdentityError::BadName { .. })
-                ),
+                matches!(authority.issue(&identity), Err(IdentityError::BadName { .. })),
                 "{identity:?}"
             );
         }
@@ -249,10 +178,7 @@ fn invalid_names_get_no_certificate() {
 fn saved_credentials_can_be_loaded_and_replaced() {
     let fixture = TempAuthority::new();
     let state = fixture.dir().join("state");
-    assert!(
-        Credentials::load(&state).unwrap().is_none(),
-        "no credentials are saved yet"
-    );
+    assert!(Credentials::load(&state).unwrap().is_none(), "no credentials are saved yet");
     let first = fixture.credentials(&worker());
     first.save(&state).unwrap();
     let reopened = Credentials::load(&state).unwrap().unwrap();
@@ -270,10 +196,7 @@ fn saved_credentials_can_be_loaded_and_replaced() {
     assert_eq!(names_in(&state), ["identity.pem"]);
 
     fs::write(state.join("identity.pem"), &first.to_pem()[..300]).unwrap();
-    assert!(matches!(
-        Credentials::load(&state),
-        Err(IdentityError::Damaged { .. })
-    ));
+    assert!(matches!(Credentials::load(&state), Err(IdentityError::Damaged { .. })));
 }
 
 /// A certificate authority in a temporary directory.
@@ -288,11 +211,7 @@ impl TempAuthority {
         let home = TempDir::new().expect("a temporary directory");
         let dir = home.path().join("muster");
         let authority = Authority::open_or_create(&dir).expect("a new authority");
-        TempAuthority {
-            _home: home,
-            dir,
-            authority,
-        }
+        TempAuthority { _home: home, dir, authority }
     }
 
     fn dir(&self) -> &Path {
@@ -300,18 +219,12 @@ impl TempAuthority {
     }
 
     fn credentials(&self, identity: &Peer) -> Credentials {
-        self.authority
-            .issue(identity)
-            .expect("the peer's name is valid")
+        self.authority.issue(identity).expect("the peer's name is valid")
     }
 }
 
 fn peer(role: Role, site: &str, name: &str) -> Peer {
-    Peer {
-        role,
-        site: site.into(),
-        name: name.into(),
-    }
+    Peer { role, site: site.into(), name: name.into() }
 }
 
 fn worker() -> Peer {
@@ -328,8 +241,7 @@ fn mode_of(path: &Path) -> u32 {
 
 fn names_in(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
-    let names: BTreeSet<String> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
+    let names: BTreeSet<String> =
+        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.into_iter().collect()
 }

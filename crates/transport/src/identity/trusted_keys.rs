@@ -83,11 +83,7 @@ impl TrustedKeys {
         let list = list.and_then(|signed| TrustList::decode(&signed.list));
         list.unwrap_or_else(|| TrustList {
             number: 0,
-            authorities: current
-                .authorities
-                .iter()
-                .map(|authority| authority.to_vec())
-                .collect(),
+            authorities: current.authorities.iter().map(|authority| authority.to_vec()).collect(),
             revoked: Vec::new(),
         })
     }
@@ -104,10 +100,7 @@ impl TrustedKeys {
 
     /// Returns whether `authority` is trusted.
     pub(crate) fn has_authority(&self, authority: &CertificateDer<'_>) -> bool {
-        self.known()
-            .authorities
-            .iter()
-            .any(|trusted| trusted == authority)
+        self.known().authorities.iter().any(|trusted| trusted == authority)
     }
 
     /// Returns the trusted authority that issued a certificate, ignoring the validity period.
@@ -126,8 +119,7 @@ impl TrustedKeys {
     /// Returns the reason why one of `keys` is no longer trusted, or `None` if none is revoked.
     pub fn revocation(&self, keys: &[Digest]) -> Option<String> {
         let current = self.known();
-        keys.iter()
-            .find_map(|key| current.revoked.get(key).cloned())
+        keys.iter().find_map(|key| current.revoked.get(key).cloned())
     }
 
     /// Adopts a list if it is newer and signed by a trusted authority. Returns whether the list was
@@ -194,10 +186,7 @@ impl TrustedKeys {
 
     /// Returns the directories whose lists are kept up to date.
     pub(crate) fn dirs(&self) -> Vec<PathBuf> {
-        self.dirs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.dirs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -209,10 +198,7 @@ pub(super) fn load(dir: &Path) -> Option<Trust> {
 /// Parses the contents of a trust list file.
 pub(super) fn parse(text: &str) -> Option<Trust> {
     let hex = text.trim().as_bytes();
-    data_encoding::HEXLOWER
-        .decode(hex)
-        .ok()
-        .and_then(|bytes| postcard::from_bytes(&bytes).ok())
+    data_encoding::HEXLOWER.decode(hex).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok())
 }
 
 /// Writes the list into `dir`, unless `dir` already has the same or a newer list.
@@ -238,9 +224,7 @@ impl TrustSnapshot {
         let name = ServerName::try_from(SERVER_NAME);
         let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
         name.is_ok_and(|name| {
-            let verified = self
-                .server_verifier
-                .verify_server_cert(leaf, &[], &name, &[], at);
+            let verified = self.server_verifier.verify_server_cert(leaf, &[], &name, &[], at);
             verified.is_ok()
         })
     }
@@ -248,9 +232,7 @@ impl TrustSnapshot {
     fn new(authorities: Vec<CertificateDer<'static>>) -> Result<TrustSnapshot, PemError> {
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
-            roots
-                .add(authority.clone())
-                .map_err(|_| PemError::NotACertificate)?;
+            roots.add(authority.clone()).map_err(|_| PemError::NotACertificate)?;
         }
         let roots = Arc::new(roots);
         let clients =
@@ -278,12 +260,7 @@ impl TrustSnapshot {
         for next in &signed.successors {
             let certificate = CertificateDer::from(next.certificate.clone());
             let is_successor = |predecessor: &CertificateDer<'_>| {
-                is_signed(
-                    predecessor,
-                    Purpose::Successor,
-                    &certificate,
-                    &next.signature,
-                )
+                is_signed(predecessor, Purpose::Successor, &certificate, &next.signature)
             };
             if !trusted.contains(&certificate) && trusted.iter().any(is_successor) {
                 trusted.push(certificate);
@@ -308,10 +285,7 @@ impl TrustSnapshot {
         if authorities.is_empty() || !authorities.iter().all(is_same_federation) {
             return None;
         }
-        let revoked = list
-            .revoked
-            .into_iter()
-            .map(|revoked| (revoked.key, revoked.reason));
+        let revoked = list.revoked.into_iter().map(|revoked| (revoked.key, revoked.reason));
         Some(TrustSnapshot {
             number: list.number,
             signed: Some(signed.clone()),

@@ -36,19 +36,10 @@ const TOKENS_DIR: &str = "tokens";
 /// Fails if the token's file cannot be written.
 pub fn issue_worker_token(pool: &Path, credentials: &Credentials) -> Result<Token, IdentityError> {
     let dir = pool.join(TOKENS_DIR);
-    fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk {
-        path: dir.clone(),
-        source,
-    })?;
-    let files = fs::read_dir(&dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
+    fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk { path: dir.clone(), source })?;
+    let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
     // Clean up expired tokens. Errors are ignored, because an expired token is refused anyway.
-    files
-        .filter(|path| is_expired(path))
-        .for_each(|path| drop(fs::remove_file(path)));
+    files.filter(|path| is_expired(path)).for_each(|path| drop(fs::remove_file(path)));
     let pem = credentials.to_pem();
     let token = Token::for_text(credentials.federation(), &pem)?;
     let id = key_digest(&token.key()?.1).ok_or(IdentityError::NoRandom)?;
@@ -68,12 +59,7 @@ pub(crate) fn redeem(
 ) -> Option<CertificateReply> {
     let signer = CertificateDer::from(request.signer.clone());
     if !is_applicant(&signer)
-        || !is_signed(
-            &signer,
-            Purpose::Request,
-            &request.wanted,
-            &request.signature,
-        )
+        || !is_signed(&signer, Purpose::Request, &request.wanted, &request.signature)
     {
         return None;
     }
@@ -102,9 +88,7 @@ fn find_file(pools: &Path, id: &str) -> Option<PathBuf> {
         .filter_map(|pool| fs::read_dir(pool.path().join(TOKENS_DIR)).ok())
         .flatten()
         .flatten();
-    files
-        .map(|entry| entry.path())
-        .find(|path| path.file_stem().is_some_and(|stem| stem == id))
+    files.map(|entry| entry.path()).find(|path| path.file_stem().is_some_and(|stem| stem == id))
 }
 
 fn is_expired(path: &Path) -> bool {

@@ -58,9 +58,7 @@ pub(super) struct StoredCredentials {
 impl StoredCredentials {
     /// Returns whether the credentials need renewal, replacement or nothing.
     pub fn need(&self) -> Need {
-        self.credentials
-            .as_ref()
-            .map_or(Need::Replacement, Credentials::renewal_need)
+        self.credentials.as_ref().map_or(Need::Replacement, Credentials::renewal_need)
     }
 }
 
@@ -81,10 +79,7 @@ impl JoinedHost {
             return Ok(None);
         }
         let credentials = Credentials::load(dir)?;
-        Ok(credentials.map(|credentials| JoinedHost {
-            credentials,
-            dir: dir.to_owned(),
-        }))
+        Ok(credentials.map(|credentials| JoinedHost { credentials, dir: dir.to_owned() }))
     }
 
     /// Returns all roles of this account.
@@ -114,9 +109,7 @@ impl JoinedHost {
         let mut texts = self.unresolved_addresses();
         let replicas = read_lines(&root_of(&self.dir).join(CATALOG_FILE)).unwrap_or_default();
         texts.extend(Vec::from_iter(
-            replicas
-                .into_iter()
-                .filter(|address| !texts.contains(address)),
+            replicas.into_iter().filter(|address| !texts.contains(address)),
         ));
         if let Some(route) = self.route() {
             route.prepend(Destination::Authority, &mut texts);
@@ -136,12 +129,8 @@ impl JoinedHost {
     pub fn add_addresses(&self, all: &[String], replicas: &[String]) -> Result<(), IdentityError> {
         for (file, new) in [(ADDRESSES_FILE, all), (CATALOG_FILE, replicas)] {
             let (path, mut lines) = (root_of(&self.dir).join(file), new.to_vec());
-            lines.extend(
-                read_lines(&path)
-                    .into_iter()
-                    .flatten()
-                    .filter(|line| !new.contains(line)),
-            );
+            lines
+                .extend(read_lines(&path).into_iter().flatten().filter(|line| !new.contains(line)));
             write_lines(&path, &lines)?;
         }
         Ok(())
@@ -166,15 +155,10 @@ impl JoinedHost {
     pub fn parents(&self) -> Vec<String> {
         if let Some(route) = self.route() {
             let projects = route.settings.projects.iter().cloned();
-            return projects
-                .map(|name| route.name_for(Destination::Project(name)))
-                .collect();
+            return projects.map(|name| route.name_for(Destination::Project(name))).collect();
         }
         let replicas = self.replicas();
-        self.unresolved_addresses()
-            .into_iter()
-            .filter(|text| !replicas.contains(text))
-            .collect()
+        self.unresolved_addresses().into_iter().filter(|text| !replicas.contains(text)).collect()
     }
 
     /// Probes each address, and returns it with the peer that answers there, if any. This call
@@ -188,10 +172,7 @@ impl JoinedHost {
                 for address in resolve(std::slice::from_ref(text)) {
                     let (credentials, sender) = (self.credentials.clone(), sender.clone());
                     tasks.spawn("probe", async move {
-                        sender
-                            .send((index, peer_at(&credentials, address).await.ok()))
-                            .await
-                            .ok();
+                        sender.send((index, peer_at(&credentials, address).await.ok())).await.ok();
                     });
                 }
             }
@@ -224,9 +205,7 @@ impl JoinedHost {
         parents: &[SocketAddr],
     ) -> Result<Credentials, IdentityError> {
         let parents = [parents, &self.addresses()].concat();
-        let shared = self
-            .stored_for_workers(&identity.site)
-            .and_then(|stored| stored.credentials);
+        let shared = self.stored_for_workers(&identity.site).and_then(|stored| stored.credentials);
         let Some(shared) = shared
             .filter(|shared| identity.role == Role::Worker && shared.renewal_need().is_usable())
         else {
@@ -277,9 +256,7 @@ impl JoinedHost {
                     CertificateRefusal::Expired | CertificateRefusal::OtherFederation,
                 )),
                 Some(process),
-            ) => renew_with_signer(&self.credentials, process, parents)
-                .await
-                .or(renewed),
+            ) => renew_with_signer(&self.credentials, process, parents).await.or(renewed),
             _ => renewed,
         }
     }
@@ -309,22 +286,13 @@ impl JoinedHost {
             Role::Foreman | Role::Catalog => Role::Observer,
             Role::User | Role::Submitter | Role::Observer | Role::Worker => return None,
         };
-        Some(self.load_stored(
-            Peer {
-                role,
-                ..host.clone()
-            },
-            self.dir.join("commands"),
-        ))
+        Some(self.load_stored(Peer { role, ..host.clone() }, self.dir.join("commands")))
     }
 
     /// Returns the shared credentials of the workers at a site, if this host may run such workers.
     pub(super) fn stored_for_workers(&self, site: &str) -> Option<StoredCredentials> {
-        let identity = Peer {
-            role: Role::Worker,
-            site: site.to_owned(),
-            name: SHARED_WORKER.to_owned(),
-        };
+        let identity =
+            Peer { role: Role::Worker, site: site.to_owned(), name: SHARED_WORKER.to_owned() };
         // There is no lifetime if this host may not request such a certificate.
         derived_lifetime_ms(self.credentials.peer(), &identity)?;
         Some(self.load_stored(identity, self.dir.join("workers").join(site)))
@@ -333,23 +301,14 @@ impl JoinedHost {
     /// Loads credentials. They are treated as missing if they are damaged or predate the host's
     /// latest join.
     fn load_stored(&self, identity: Peer, dir: PathBuf) -> StoredCredentials {
-        let known = dir
-            .exists()
-            .then(|| Credentials::load(&dir).ok().flatten())
-            .flatten();
+        let known = dir.exists().then(|| Credentials::load(&dir).ok().flatten()).flatten();
         let credentials = known.filter(|loaded| {
             // The last of `loaded.keys()` is the key of the host that requested the certificate. If
             // that is not the host's present key, the host has joined again since.
             *loaded.peer() == identity && loaded.keys().last() == self.credentials.keys().first()
         });
-        credentials
-            .iter()
-            .for_each(|loaded| self.configure_renewal(loaded));
-        StoredCredentials {
-            identity,
-            dir,
-            credentials,
-        }
+        credentials.iter().for_each(|loaded| self.configure_renewal(loaded));
+        StoredCredentials { identity, dir, credentials }
     }
 
     /// Returns the credentials for a command, after any renewal that is due. If the old credentials
@@ -358,14 +317,10 @@ impl JoinedHost {
         let host = &self.credentials;
         let mut stored = self.stored_for_commands();
         if stored.is_none() && !host.peer().role.is_person() {
-            return Err(IdentityError::Joined {
-                as_whom: host.peer().clone(),
-            });
+            return Err(IdentityError::Joined { as_whom: host.peer().clone() });
         }
         let command_need = |stored: &Option<StoredCredentials>| {
-            stored
-                .as_ref()
-                .map_or(host.renewal_need(), StoredCredentials::need)
+            stored.as_ref().map_or(host.renewal_need(), StoredCredentials::need)
         };
         let need =
             |stored: &Option<StoredCredentials>| command_need(stored).max(host.renewal_need());
@@ -381,18 +336,12 @@ impl JoinedHost {
                     self.renew_stored(stored, &parents).await?;
                 }
                 self.renew_own(
-                    stored
-                        .as_ref()
-                        .and_then(|stored| stored.credentials.as_ref()),
+                    stored.as_ref().and_then(|stored| stored.credentials.as_ref()),
                     &parents,
                 )
                 .await
             };
-            let limit = if is_usable {
-                COMMAND_TIMEOUT
-            } else {
-                Duration::MAX
-            };
+            let limit = if is_usable { COMMAND_TIMEOUT } else { Duration::MAX };
             let renewed = block_on(async { timeout(limit, renewal).await })?;
             attempts.note(wall_ms(), need(&stored), host.trusted().number());
             // Ignore errors: without the saved back-off, the next command just tries again.
@@ -401,13 +350,9 @@ impl JoinedHost {
                 return Err(error);
             }
         }
-        let credentials = stored
-            .and_then(|stored| stored.credentials)
-            .unwrap_or_else(|| host.clone());
-        parents
-            .iter()
-            .rev()
-            .for_each(|address| credentials.add_parent(*address));
+        let credentials =
+            stored.and_then(|stored| stored.credentials).unwrap_or_else(|| host.clone());
+        parents.iter().rev().for_each(|address| credentials.add_parent(*address));
         Ok(credentials)
     }
 }
@@ -424,10 +369,7 @@ impl KnownReplicas {
     pub fn of(credentials: &Credentials, configured: &[String]) -> Option<KnownReplicas> {
         let dir = account_dir(credentials)?;
         let known = read_lines(&dir.join(CATALOG_FILE))?;
-        configured
-            .iter()
-            .any(|address| known.contains(address))
-            .then_some(KnownReplicas { dir })
+        configured.iter().any(|address| known.contains(address)).then_some(KnownReplicas { dir })
     }
 
     /// Adds the replicas that a parent has announced to this host's saved list. Does nothing unless
@@ -481,10 +423,7 @@ impl KnownReplicas {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
         let (known, token_addresses) = (read(CATALOG_FILE), read(ADDRESSES_FILE));
         let mut replicas = Vec::from_iter(
-            known
-                .iter()
-                .filter(|address| token_addresses.contains(address))
-                .cloned(),
+            known.iter().filter(|address| token_addresses.contains(address)).cloned(),
         );
         for address in members.filter(|address| !address.contains(char::is_whitespace)) {
             replicas.extend((!replicas.contains(&address)).then_some(address));
@@ -502,11 +441,7 @@ impl KnownReplicas {
 pub(super) fn preload_addresses(credentials: &Credentials) {
     crate::endpoint::Proxy::of_ssh_tunnel();
     if let Some(dir) = account_dir(credentials) {
-        for path in [
-            dir.join(CATALOG_FILE),
-            dir.join(ADDRESSES_FILE),
-            route::settings_file(&dir),
-        ] {
+        for path in [dir.join(CATALOG_FILE), dir.join(ADDRESSES_FILE), route::settings_file(&dir)] {
             key_files::read(&path);
         }
     }
@@ -535,10 +470,7 @@ pub fn join_host<E: From<IdentityError>>(
     prepare()?;
     let role_dir = roles::prepare_role_dir(dir, &credentials)?;
     credentials.save(&role_dir)?;
-    let host = JoinedHost {
-        credentials,
-        dir: role_dir,
-    };
+    let host = JoinedHost { credentials, dir: role_dir };
     // This is the account's only role, so discard the addresses from any earlier join.
     if host.roles().len() == 1 {
         write_lines(&dir.join(ADDRESSES_FILE), &[])?;
@@ -564,11 +496,7 @@ fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError>
 fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
     match SshRoute::of(dir) {
         Some(route)
-            if route
-                .settings
-                .login
-                .as_ref()
-                .is_some_and(|login| !login.invitation.is_empty()) =>
+            if route.settings.login.as_ref().is_some_and(|login| !login.invitation.is_empty()) =>
         {
             (0..token.addresses.len())
                 .map(|index| route.address(Destination::Invited(index)))
@@ -595,9 +523,7 @@ pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<Jo
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     let is_match = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
     let host = roles.find(|host| is_match(host.credentials.peer()))?;
-    block_on(renew(&host.credentials, &addresses_to_redeem(dir, token)))
-        .ok()?
-        .ok()?;
+    block_on(renew(&host.credentials, &addresses_to_redeem(dir, token))).ok()?.ok()?;
     remember_token(&host, token).ok()?;
     Some(host)
 }
@@ -624,10 +550,7 @@ fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
     let written = fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, path));
     // Refresh the cache, so that this process's event loops see the new lines.
     key_files::read(path);
-    written.map_err(|source| IdentityError::Disk {
-        path: path.to_owned(),
-        source,
-    })
+    written.map_err(|source| IdentityError::Disk { path: path.to_owned(), source })
 }
 
 fn resolve(addresses: &[String]) -> Vec<SocketAddr> {

@@ -32,13 +32,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     // Read the files now, during start-up, so that the returned future does no file IO.
     let mut host = HostCredentials::load(&credentials);
     preload_addresses(&credentials);
-    let dirs = Vec::from_iter(
-        credentials
-            .trusted()
-            .dirs()
-            .into_iter()
-            .map(|dir| (Disk::of(&dir), dir)),
-    );
+    let dirs =
+        Vec::from_iter(credentials.trusted().dirs().into_iter().map(|dir| (Disk::of(&dir), dir)));
     Box::pin(async move {
         let (mut polls, mut changes) = (Tasks::new(), credentials.trusted().changes());
         for (disk, dir) in dirs {
@@ -86,13 +81,9 @@ fn renew_now(credentials: &Credentials) -> Option<HostCredentials> {
     // Reload, because another process may have renewed the host's credentials, or the host may have
     // joined again.
     let mut host = HostCredentials::load(credentials);
-    let renewed = Runtime::new()
-        .ok()?
-        .block_on(renew_all(credentials, host.as_mut()));
-    credentials.record_attempt(
-        most_urgent_need(credentials, host.as_ref()),
-        renewed.err().as_ref(),
-    );
+    let renewed = Runtime::new().ok()?.block_on(renew_all(credentials, host.as_mut()));
+    credentials
+        .record_attempt(most_urgent_need(credentials, host.as_ref()), renewed.err().as_ref());
     host
 }
 
@@ -107,23 +98,9 @@ pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     if credentials.renewal_need() < Need::NewKey || credentials.has_authority() {
         return Ok(());
     }
-    let host = credentials
-        .host_dir()
-        .map(|dir| JoinedHost::open_role(&dir))
-        .transpose()?
-        .flatten();
-    let recovered = block_on(renew_or_replace(
-        credentials,
-        host.as_ref(),
-        &credentials.parents(),
-    ))?;
-    recovered.or_else(|error| {
-        credentials
-            .renewal_need()
-            .is_usable()
-            .then_some(())
-            .ok_or(error)
-    })
+    let host = credentials.host_dir().map(|dir| JoinedHost::open_role(&dir)).transpose()?.flatten();
+    let recovered = block_on(renew_or_replace(credentials, host.as_ref(), &credentials.parents()))?;
+    recovered.or_else(|error| credentials.renewal_need().is_usable().then_some(()).ok_or(error))
 }
 
 /// Renews `credentials` if necessary, or has `host` request a replacement.
@@ -175,15 +152,8 @@ impl HostCredentials {
         let renews_host = role != Role::Worker || host.credentials.peer().role == Role::Worker;
         let is_daemon = renews_host && !role.is_person();
         let commands = host.stored_for_commands().filter(|_| is_daemon);
-        let shared = host
-            .stored_for_workers(site)
-            .filter(|_| is_daemon && role != Role::Catalog);
-        Some(HostCredentials {
-            host,
-            renews_host,
-            commands,
-            shared_workers: shared,
-        })
+        let shared = host.stored_for_workers(site).filter(|_| is_daemon && role != Role::Catalog);
+        Some(HostCredentials { host, renews_host, commands, shared_workers: shared })
     }
 
     fn all(&self) -> impl Iterator<Item = &Credentials> {
@@ -200,9 +170,7 @@ impl HostCredentials {
         process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
         if process.peer().role != Role::Worker {
             process.set_shared(
-                self.shared_workers
-                    .as_ref()
-                    .and_then(|stored| stored.credentials.clone()),
+                self.shared_workers.as_ref().and_then(|stored| stored.credentials.clone()),
             );
         }
     }
@@ -215,22 +183,13 @@ fn most_urgent_need(process: &Credentials, host: Option<&HostCredentials>) -> Ne
         return process.renewal_need();
     };
     let trust = process.trusted().signed();
-    for credentials in host
-        .all()
-        .filter(|credentials| credentials.trusted().number() < process.trusted().number())
+    for credentials in
+        host.all().filter(|credentials| credentials.trusted().number() < process.trusted().number())
     {
-        trust
-            .as_ref()
-            .map(|trust| credentials.trusted().learn(trust));
+        trust.as_ref().map(|trust| credentials.trusted().learn(trust));
     }
-    let stored = host
-        .commands
-        .iter()
-        .chain(&host.shared_workers)
-        .map(StoredCredentials::need);
-    stored
-        .chain(host.all().map(Credentials::renewal_need))
-        .fold(process.renewal_need(), Need::max)
+    let stored = host.commands.iter().chain(&host.shared_workers).map(StoredCredentials::need);
+    stored.chain(host.all().map(Credentials::renewal_need)).fold(process.renewal_need(), Need::max)
 }
 
 async fn renew_all(
@@ -240,9 +199,7 @@ async fn renew_all(
     let parents = process.parents();
     let own_result = renew_or_replace(
         process,
-        host_credentials
-            .as_ref()
-            .map(|host_credentials| &host_credentials.host),
+        host_credentials.as_ref().map(|host_credentials| &host_credentials.host),
         &parents,
     )
     .await;
@@ -250,12 +207,7 @@ async fn renew_all(
         own_result,
         Err(IdentityError::Unreachable(_) | IdentityError::Refused(CertificateRefusal::NoAuthority))
     );
-    let Some(HostCredentials {
-        host,
-        commands,
-        shared_workers: shared,
-        ..
-    }) =
+    let Some(HostCredentials { host, commands, shared_workers: shared, .. }) =
         host_credentials.filter(|host_credentials| host_credentials.renews_host && !is_unreachable)
     else {
         return own_result;

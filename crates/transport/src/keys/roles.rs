@@ -20,11 +20,7 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
         return Ok(Vec::new());
     };
     let mut roles = vec![first];
-    for entry in fs::read_dir(root.join(ROLES_DIR))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for entry in fs::read_dir(root.join(ROLES_DIR)).into_iter().flatten().flatten() {
         roles.extend(JoinedHost::open_role(&entry.path())?);
     }
     roles.sort_by_key(|host| match host.credentials.peer().role {
@@ -62,16 +58,11 @@ pub(super) fn root_of(dir: &Path) -> &Path {
     let roles = dir.parent().filter(|parent| parent.ends_with(ROLES_DIR));
     let root = roles.and_then(Path::parent);
     // Use a cached read, because event loops call this whenever they dial.
-    root.filter(|root| key_files::read(&root.join("identity.pem")).is_some())
-        .unwrap_or(dir)
+    root.filter(|root| key_files::read(&root.join("identity.pem")).is_some()).unwrap_or(dir)
 }
 
 fn role_dir_name(role: Role) -> &'static str {
-    if role.is_person() {
-        "person"
-    } else {
-        role.as_str()
-    }
+    if role.is_person() { "person" } else { role.as_str() }
 }
 
 const ROLES_DIR: &str = "roles";

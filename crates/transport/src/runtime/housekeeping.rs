@@ -70,9 +70,7 @@ impl Poller {
             }
             let schedule = Arc::<Schedule>::default();
             let poller = Arc::new(Poller(Arc::clone(&schedule)));
-            thread::Builder::new()
-                .name("housekeeping".to_owned())
-                .spawn(move || schedule.run())?;
+            thread::Builder::new().name("housekeeping".to_owned()).spawn(move || schedule.run())?;
             pollers.insert(disk.device, Arc::downgrade(&poller));
             Ok(poller)
         })
@@ -90,11 +88,8 @@ impl Schedule {
     fn run(&self) {
         let (clock, mut polls) = (Clock::start(), Vec::<ScheduledPoll>::new());
         loop {
-            let next_due = polls
-                .iter()
-                .map(|poll| poll.due)
-                .min()
-                .unwrap_or(clock.now() + INTERVAL);
+            let next_due =
+                polls.iter().map(|poll| poll.due).min().unwrap_or(clock.now() + INTERVAL);
             let wait_result = self.changed.wait_timeout_while(
                 lock(&self.state),
                 clock.until(next_due),

@@ -59,13 +59,9 @@ pub fn read(path: &Path) -> Option<String> {
 /// Returns a file's current contents, or its cached contents if the read takes longer than
 /// `DISK_TIMEOUT`.
 pub async fn read_fresh(path: PathBuf) -> Option<String> {
-    let cached_text = lock(&CACHE)
-        .get(&path)
-        .and_then(|cached| cached.text.clone());
+    let cached_text = lock(&CACHE).get(&path).and_then(|cached| cached.text.clone());
     match cached_text {
-        Some(cached_text) => run_briefly(move || load(&path))
-            .await
-            .unwrap_or(Some(cached_text)),
+        Some(cached_text) => run_briefly(move || load(&path)).await.unwrap_or(Some(cached_text)),
         None => pool().run(move || load(&path)).await.ok()?,
     }
 }
@@ -79,13 +75,7 @@ pub async fn run_briefly<T: Send + 'static>(
 
 fn load(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).ok();
-    lock(&CACHE).insert(
-        path.to_owned(),
-        CachedFile {
-            text: text.clone(),
-            is_being_read: false,
-        },
-    );
+    lock(&CACHE).insert(path.to_owned(), CachedFile { text: text.clone(), is_being_read: false });
     text
 }
 

@@ -24,14 +24,8 @@ pub fn describe(error: &io::Error) -> String {
             .map_or("unlimited".to_owned(), |limit| (limit / unit).to_string())
     };
     if lacks_descriptors(error) {
-        format!(
-            "{error}; `ulimit -n` (open files) is {}",
-            value(Resource::Nofile, 1)
-        )
-    } else if matches!(
-        Errno::from_io_error(error),
-        Some(Errno::AGAIN | Errno::NOMEM)
-    ) {
+        format!("{error}; `ulimit -n` (open files) is {}", value(Resource::Nofile, 1))
+    } else if matches!(Errno::from_io_error(error), Some(Errno::AGAIN | Errno::NOMEM)) {
         format!(
             "{error}; `ulimit -u` (processes and threads) is {}, and `ulimit -v` is {}",
             value(Resource::Nproc, 1),
@@ -44,10 +38,7 @@ pub fn describe(error: &io::Error) -> String {
 
 /// Returns whether a file could not be opened because too many files are open.
 pub fn lacks_descriptors(error: &io::Error) -> bool {
-    matches!(
-        Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE)
-    )
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Warns, at most once a minute, that the process has hit a limit on threads or file descriptors.
@@ -55,10 +46,7 @@ pub fn warn_limit_reached(error: &io::Error) {
     static WARNED_MS: AtomicU64 = AtomicU64::new(0);
     if wall_ms().abs_diff(WARNED_MS.load(Ordering::Relaxed)) >= 60_000 {
         WARNED_MS.store(wall_ms(), Ordering::Relaxed);
-        tracing::warn!(
-            "slowing down at a limit of this account: {}",
-            describe(error)
-        );
+        tracing::warn!("slowing down at a limit of this account: {}", describe(error));
     }
 }
 
@@ -91,8 +79,5 @@ pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 /// incoming and 64 outgoing transfers. They use up to 288 descriptors, which leaves almost half for
 /// connections.
 pub fn transfers_max() -> usize {
-    getrlimit(Resource::Nofile)
-        .current
-        .map_or(u64::MAX, |limit| limit / 16)
-        .clamp(2, 64) as usize
+    getrlimit(Resource::Nofile).current.map_or(u64::MAX, |limit| limit / 16).clamp(2, 64) as usize
 }

@@ -15,11 +15,9 @@ pub struct LogWriter;
 
 /// Starts the log thread. Until this is called, lines are written synchronously.
 pub fn start() {
-    QUEUE
-        .get_or_init(|| ThreadPool::new("log", 1))
-        .try_spawn(|| {
-            LazyLock::force(&LOG_DISK);
-        });
+    QUEUE.get_or_init(|| ThreadPool::new("log", 1)).try_spawn(|| {
+        LazyLock::force(&LOG_DISK);
+    });
 }
 
 /// Waits briefly until the queued lines are written.
@@ -54,10 +52,7 @@ fn write_line(line: &[u8]) {
         None => write(),
     }
     if let lines @ 1.. = DROPPED.swap(0, Ordering::Relaxed) {
-        tracing::warn!(
-            lines,
-            "dropped log lines while the log could not be written"
-        );
+        tracing::warn!(lines, "dropped log lines while the log could not be written");
     }
 }
 

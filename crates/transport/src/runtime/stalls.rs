@@ -29,13 +29,8 @@ impl Disk {
     /// Identifies the file system of a path, which need not exist yet. This call may block.
     pub fn of(path: &Path) -> Disk {
         let dir = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let metadata = dir
-            .ancestors()
-            .find_map(|ancestor| ancestor.metadata().ok());
-        Disk {
-            device: metadata.map_or(0, |metadata| metadata.dev()),
-            dir: dir.into(),
-        }
+        let metadata = dir.ancestors().find_map(|ancestor| ancestor.metadata().ok());
+        Disk { device: metadata.map_or(0, |metadata| metadata.dev()), dir: dir.into() }
     }
 
     /// Runs `calls` and tracks them for stall detection. The calls should normally return within a
@@ -75,9 +70,8 @@ impl Drop for CallGuard {
 /// Returns one entry per stalled file system, with the age of its oldest stuck call.
 pub fn stalled_disks() -> Vec<StalledDisk> {
     let mut by_device = BTreeMap::new();
-    for (disk, started) in lock(&CALLS)
-        .values()
-        .filter(|(_, started)| age(started) >= DISK_SILENCE_MAX)
+    for (disk, started) in
+        lock(&CALLS).values().filter(|(_, started)| age(started) >= DISK_SILENCE_MAX)
     {
         by_device
             .entry(disk.device)

@@ -95,9 +95,7 @@ impl ThreadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JobPanicked> {
-        let permit = Arc::clone(&self.shared().queue_permits)
-            .acquire_owned()
-            .await;
+        let permit = Arc::clone(&self.shared().queue_permits).acquire_owned().await;
         self.spawn(move || {
             drop(permit);
             work()
@@ -119,10 +117,7 @@ impl ThreadPool {
 
     /// Wraps a value so that this pool drops it.
     pub fn drop_on_pool<T: Send + 'static>(&self, value: T) -> DropOn<T> {
-        DropOn {
-            value: Some(value),
-            pool: self.clone(),
-        }
+        DropOn { value: Some(value), pool: self.clone() }
     }
 
     /// Blocks until all jobs have ended, for at most `limit`.
@@ -145,10 +140,8 @@ impl ThreadPool {
             let _entered = runtime.as_ref().map(Handle::enter);
             sender.send(work()).ok();
         }));
-        let retry = (!has_thread).then(|| StartRetry {
-            pool: Arc::clone(self.shared()),
-            pause: None,
-        });
+        let retry =
+            (!has_thread).then(|| StartRetry { pool: Arc::clone(self.shared()), pause: None });
         BlockingTask { result, retry }
     }
 
@@ -201,16 +194,10 @@ impl Shared {
             if state.running_jobs == 0 {
                 self.became_idle.notify_all();
             }
-            let idle_timeout = if state.threads > 1 {
-                IDLE_TIMEOUT
-            } else {
-                Duration::MAX
-            };
-            let wait_result = self
-                .job_queued
-                .wait_timeout_while(state, idle_timeout, |state| {
-                    state.jobs.is_empty() && !state.is_closed
-                });
+            let idle_timeout = if state.threads > 1 { IDLE_TIMEOUT } else { Duration::MAX };
+            let wait_result = self.job_queued.wait_timeout_while(state, idle_timeout, |state| {
+                state.jobs.is_empty() && !state.is_closed
+            });
             state = wait_result.unwrap_or_else(PoisonError::into_inner).0;
             if state.jobs.is_empty() && (state.is_closed || state.threads > 1) {
                 state.threads -= 1;
@@ -238,18 +225,14 @@ impl<T> Future for BlockingTask<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         self.retry.take_if(|retry| retry.poll_started(context));
-        Pin::new(&mut self.result)
-            .poll(context)
-            .map_err(|_| JobPanicked)
+        Pin::new(&mut self.result).poll(context).map_err(|_| JobPanicked)
     }
 }
 
 impl StartRetry {
     fn poll_started(&mut self, context: &mut Context<'_>) -> bool {
         loop {
-            let pause = self
-                .pause
-                .get_or_insert_with(|| Box::pin(sleep(limits::RETRY_PAUSE)));
+            let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(limits::RETRY_PAUSE)));
             if pause.as_mut().poll(context).is_pending() {
                 return false;
             }

@@ -25,20 +25,10 @@ use tokio::time::timeout;
 
 use crate::LOOPBACK;
 
-const ROLES: [Role; 5] = [
-    Role::Foreman,
-    Role::Worker,
-    Role::User,
-    Role::Submitter,
-    Role::Observer,
-];
+const ROLES: [Role; 5] = [Role::Foreman, Role::Worker, Role::User, Role::Submitter, Role::Observer];
 
 fn peer(role: Role, site: &str, name: &str) -> Peer {
-    Peer {
-        role,
-        site: site.to_owned(),
-        name: name.to_owned(),
-    }
+    Peer { role, site: site.to_owned(), name: name.to_owned() }
 }
 
 /// A federation with one master that can read the authority's key.
@@ -54,11 +44,7 @@ impl TestFederation {
         let authority = open_authority(dir.path());
         let credentials = authority.issue(&peer(Role::Master, "home", "m")).unwrap();
         let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
-        TestFederation {
-            dir,
-            authority,
-            master,
-        }
+        TestFederation { dir, authority, master }
     }
 
     fn address(&self) -> SocketAddr {
@@ -87,13 +73,7 @@ impl TestFederation {
     /// Connects to the master with `credentials`. Returns the reason if the connection fails or is
     /// closed promptly, and `None` if it is accepted.
     async fn connect_error(&mut self, credentials: &Credentials) -> Option<String> {
-        let dialled = dial(
-            self.address(),
-            credentials,
-            LinkKind::Control,
-            &[Role::Master],
-        )
-        .await;
+        let dialled = dial(self.address(), credentials, LinkKind::Control, &[Role::Master]).await;
         match dialled {
             Ok(link) => match timeout(Duration::from_millis(300), link.closed()).await {
                 Ok(reason) => Some(reason.to_string()),
@@ -146,14 +126,9 @@ async fn invitations_that_are_not_valid_are_refused() {
     );
     let other = TestFederation::new();
     let foreign_token = other.invite(Role::Foreman, "nd", 60_000);
-    let reason = federation
-        .join(&foreign_token, None)
-        .await
-        .expect_err("the master refuses the request");
-    assert!(
-        reason.to_string().contains("another federation"),
-        "{reason}"
-    );
+    let reason =
+        federation.join(&foreign_token, None).await.expect_err("the master refuses the request");
+    assert!(reason.to_string().contains("another federation"), "{reason}");
 }
 
 #[tokio::test]
@@ -161,9 +136,7 @@ async fn foreman_gets_certificates_only_for_its_own_workers() {
     let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let address = [federation.address()];
-    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
-        .await
-        .unwrap();
+    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address).await.unwrap();
     assert_eq!(federation.connect_error(&worker).await, None);
     // A certificate names its own key first, and then the key of the host that requested it.
     assert_eq!(worker.keys()[1], foreman.keys()[0]);
@@ -174,10 +147,7 @@ async fn foreman_gets_certificates_only_for_its_own_workers() {
         peer(Role::Submitter, "nd", "u"),
     ] {
         let refusal = expect_refusal(derive(&foreman, &wanted, &address).await);
-        assert!(
-            matches!(refusal, CertificateRefusal::NotAllowed { .. }),
-            "{wanted}"
-        );
+        assert!(matches!(refusal, CertificateRefusal::NotAllowed { .. }), "{wanted}");
     }
     let other = derive(&worker, &peer(Role::Worker, "nd", "w2"), &address).await;
     assert!(
@@ -193,9 +163,7 @@ async fn certificate_requests_are_forwarded_to_parents() {
     foreman.add_parent(federation.address());
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let token = federation.invite(Role::Worker, "nd", 60_000);
-    let joined = join(&token, &[listener.local_address()], None, "w1")
-        .await
-        .unwrap();
+    let joined = join(&token, &[listener.local_address()], None, "w1").await.unwrap();
     assert_eq!(joined.peer(), &peer(Role::Worker, "nd", "w1"));
     renew(&joined, &[listener.local_address()]).await.unwrap();
     // This foreman has no parent to forward requests to.
@@ -211,33 +179,22 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let address = [federation.address()];
-    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address)
-        .await
-        .unwrap();
+    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w1"), &address).await.unwrap();
     let dialled = dial(address[0], &worker, LinkKind::Control, &[Role::Master]);
     let worker_link = dialled.await.unwrap();
     let master_link = federation.master.accept().await.unwrap();
     let members: Vec<JoinedMember> = federation.authority.members().unwrap();
-    federation
-        .authority
-        .revoke(&members, "laptop stolen")
-        .unwrap();
+    federation.authority.revoke(&members, "laptop stolen").unwrap();
     // Reload the revocations by hand. A real master does this every few seconds.
     master_link.trusted().reread();
     master_link.close_when_revoked().await;
-    assert_eq!(
-        worker_link.closed().await,
-        CloseReason::Revoked("laptop stolen".to_owned())
-    );
+    assert_eq!(worker_link.closed().await, CloseReason::Revoked("laptop stolen".to_owned()));
     for credentials in [&foreman, &worker] {
-        let reason = federation
-            .connect_error(credentials)
-            .await
-            .expect("the master refuses the request");
+        let reason =
+            federation.connect_error(credentials).await.expect("the master refuses the request");
         assert!(reason.contains("is revoked: laptop stolen"), "{reason}");
-        let renewal = renew(credentials, &address)
-            .await
-            .expect_err("the master refuses the request");
+        let renewal =
+            renew(credentials, &address).await.expect_err("the master refuses the request");
         assert!(renewal.to_string().contains("laptop stolen"), "{renewal}");
     }
     assert_eq!(
@@ -247,16 +204,8 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     );
     // A dialer also refuses a listener whose key is revoked.
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
-    let dialer = federation
-        .authority
-        .issue(&peer(Role::Worker, "nd", "w2"))
-        .unwrap();
-    let dialled = dial(
-        listener.local_address(),
-        &dialer,
-        LinkKind::Control,
-        &[Role::Foreman],
-    );
+    let dialer = federation.authority.issue(&peer(Role::Worker, "nd", "w2")).unwrap();
+    let dialled = dial(listener.local_address(), &dialer, LinkKind::Control, &[Role::Foreman]);
     let rejection = match dialled.await {
         Err(DialError::Denied { rejection, .. }) => rejection,
         dialled => panic!("expected a refusal: {dialled:?}"),
@@ -270,28 +219,18 @@ async fn old_certificates_work_until_the_rotation_finishes() {
     let foreman = federation.foreman().await;
     let late_foreman = federation.foreman().await;
     federation.authority.rotate().unwrap();
-    assert_eq!(
-        federation.connect_error(&foreman).await,
-        None,
-        "the old certificate is still good"
-    );
+    assert_eq!(federation.connect_error(&foreman).await, None, "the old certificate is still good");
     assert_eq!(foreman.renewal_need(), Need::Nothing);
     renew(&foreman, &[federation.address()]).await.unwrap();
     let authority = open_authority(federation.dir.path());
     let count_old_certificates = |authority: &Authority| {
         let members = authority.members().unwrap();
-        members
-            .iter()
-            .filter(|member| member.predates_rotation)
-            .count()
+        members.iter().filter(|member| member.predates_rotation).count()
     };
     assert_eq!(count_old_certificates(&authority), 1);
     authority.finish_rotation().unwrap();
     federation.authority = authority;
-    let credentials = federation
-        .authority
-        .issue(&peer(Role::Master, "home", "m"))
-        .unwrap();
+    let credentials = federation.authority.issue(&peer(Role::Master, "home", "m")).unwrap();
     federation.master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
     assert_eq!(federation.connect_error(&foreman).await, None);
     assert!(federation.connect_error(&late_foreman).await.is_some());
@@ -299,12 +238,7 @@ async fn old_certificates_work_until_the_rotation_finishes() {
     let renewal = renew(&late_foreman, &[federation.address()])
         .await
         .expect_err("the foreman needs a new invitation");
-    assert!(
-        renewal
-            .to_string()
-            .contains("belongs to another federation"),
-        "{renewal}"
-    );
+    assert!(renewal.to_string().contains("belongs to another federation"), "{renewal}");
 }
 
 #[tokio::test]
@@ -321,12 +255,7 @@ async fn member_that_lost_its_renewal_reply_survives_a_rotation() {
 
     // The authority still accepts requests with the outdated certificate, because it has issued a
     // newer certificate for the same key.
-    let worker = derive(
-        &foreman,
-        &peer(Role::Worker, "nd", "w"),
-        &[federation.address()],
-    )
-    .await;
+    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[federation.address()]).await;
     assert_eq!(worker.unwrap().renewal_need(), Need::Nothing);
     assert_eq!(foreman.renewal_need(), Need::Replacement);
     renew(&foreman, &[federation.address()]).await.unwrap();
@@ -338,20 +267,13 @@ async fn isolated_foreman_gives_workers_shared_credentials() {
     let mut federation = TestFederation::new();
     let foreman = federation.foreman().await;
     let shared = peer(Role::Worker, "nd", SHARED_WORKER);
-    foreman.set_shared(Some(
-        derive(&foreman, &shared, &[federation.address()])
-            .await
-            .unwrap(),
-    ));
+    foreman.set_shared(Some(derive(&foreman, &shared, &[federation.address()]).await.unwrap()));
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let address = [listener.local_address()];
 
     // The foreman has no parent, so it can only hand out the shared credentials. They are only for
     // workers at its own site.
-    for wanted in [
-        peer(Role::Observer, "nd", "o"),
-        peer(Role::Worker, "other", "w"),
-    ] {
+    for wanted in [peer(Role::Observer, "nd", "o"), peer(Role::Worker, "other", "w")] {
         let refusal = expect_refusal(derive(&foreman, &wanted, &address).await);
         assert_eq!(refusal, CertificateRefusal::NoAuthority, "{wanted}");
     }
@@ -359,22 +281,13 @@ async fn isolated_foreman_gives_workers_shared_credentials() {
     for number in 0..20 {
         let wanted = peer(Role::Worker, "nd", &format!("w{number}"));
         let worker = derive(&foreman, &wanted, &address).await.unwrap();
-        let _link = dial(
-            federation.address(),
-            &worker,
-            LinkKind::Control,
-            &[Role::Master],
-        )
-        .await
-        .unwrap();
+        let _link =
+            dial(federation.address(), &worker, LinkKind::Control, &[Role::Master]).await.unwrap();
         assert_eq!(federation.master.accept().await.unwrap().peer(), &wanted);
         workers.push(worker);
     }
 
-    federation
-        .authority
-        .revoke(&federation.authority.members().unwrap(), "campus left")
-        .unwrap();
+    federation.authority.revoke(&federation.authority.members().unwrap(), "campus left").unwrap();
     let reason = federation
         .connect_error(&workers[0])
         .await
@@ -392,10 +305,7 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
     let token = federation.invite(Role::Submitter, "people", 60_000);
     // Names are compared ignoring case, and "owner" is reserved.
     for name in ["alex", "ALEX", "owner"] {
-        assert!(
-            expect_refusal(join(&token, &address, None, name).await).is_name_taken(),
-            "{name}"
-        );
+        assert!(expect_refusal(join(&token, &address, None, name).await).is_name_taken(), "{name}");
     }
     let joined = join(&token, &address, None, "alex-2").await.unwrap();
     assert_eq!(joined.peer().name, "alex-2");
@@ -408,14 +318,7 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
         expires_ms: wall_ms() + 60_000,
     };
     let token = federation.authority.invite(&named, 1, &[], &[]).unwrap();
-    assert_eq!(
-        join(&token, &address, None, "any")
-            .await
-            .unwrap()
-            .peer()
-            .name,
-        "alex"
-    );
+    assert_eq!(join(&token, &address, None, "any").await.unwrap().peer().name, "alex");
 }
 
 #[tokio::test]
@@ -440,10 +343,7 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
         listener.local_address(),
     )
     .await;
-    assert_eq!(
-        recipient.map(|(peer, _)| peer).as_ref(),
-        Some(foreman.peer())
-    );
+    assert_eq!(recipient.map(|(peer, _)| peer).as_ref(), Some(foreman.peer()));
     assert_eq!(foreman.renewal_need(), Need::UrgentRenewal);
 }
 
@@ -451,10 +351,7 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
 async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let federation = TestFederation::new();
     let revoked = federation.foreman().await;
-    federation
-        .authority
-        .revoke(&federation.authority.members().unwrap(), "lost")
-        .unwrap();
+    federation.authority.revoke(&federation.authority.members().unwrap(), "lost").unwrap();
     let member = federation.foreman().await;
     let file = federation.dir.path().join("backup");
     federation.authority.write_backup(&file, "sites").unwrap();
@@ -472,16 +369,11 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let summary = restore(&text, dir.path()).unwrap();
 
     assert_eq!((summary.members, summary.revocations), (2, 1));
-    let credentials = open_authority(dir.path())
-        .issue(&peer(Role::Master, "home", "m"))
-        .unwrap();
+    let credentials = open_authority(dir.path()).issue(&peer(Role::Master, "home", "m")).unwrap();
     let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
     renew(&member, &[master.local_address()]).await.unwrap();
     assert!(renew(&revoked, &[master.local_address()]).await.is_err());
     // The backup must not overwrite the key of a later rotation.
     federation.authority.rotate().unwrap();
-    assert!(matches!(
-        restore(&text, federation.dir.path()),
-        Err(IdentityError::Outdated)
-    ));
+    assert!(matches!(restore(&text, federation.dir.path()), Err(IdentityError::Outdated)));
 }

@@ -70,12 +70,7 @@ fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
             CloseReason::Closed(CloseCode::Alien),
             "URI",
         ),
-        Case::new(
-            "no certificate",
-            None,
-            refused(116),
-            "peer sent no certificates",
-        ),
+        Case::new("no certificate", None, refused(116), "peer sent no certificates"),
         Case::new(
             "an alien authority",
             Some(foreign_certificate),
@@ -88,18 +83,8 @@ fn bad_signatures(world: &World, other_world: &World) -> Vec<Case> {
             refused(51),
             "another federation",
         ),
-        Case::new(
-            "an expired leaf",
-            Some(expired),
-            out_of_date.clone(),
-            "certificate expired",
-        ),
-        Case::new(
-            "a leaf of the future",
-            Some(not_yet_valid),
-            out_of_date,
-            "not valid yet",
-        ),
+        Case::new("an expired leaf", Some(expired), out_of_date.clone(), "certificate expired"),
+        Case::new("a leaf of the future", Some(not_yet_valid), out_of_date, "not valid yet"),
     ]
 }
 
@@ -109,17 +94,12 @@ fn applicant() -> CertificateAndKey {
     params.subject_alt_names = subject_alt_names(&["muster-applicant:".to_owned()]);
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    (
-        certificate.der().clone(),
-        PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-    )
+    (certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der()).into())
 }
 
 fn bad_names(world: &World) -> Vec<Case> {
-    let (alien_reason, wrong_role_reason) = (
-        CloseReason::Closed(CloseCode::Alien),
-        CloseReason::Closed(CloseCode::WrongRole),
-    );
+    let (alien_reason, wrong_role_reason) =
+        (CloseReason::Closed(CloseCode::Alien), CloseReason::Closed(CloseCode::WrongRole));
     let uris_of = |rest: &[&str]| rest.iter().map(|rest| world.uri(rest)).collect::<Vec<_>>();
     let foreign_uri = vec!["muster://0123456789abcdef/cern/worker/w1".to_owned()];
     [
@@ -136,24 +116,9 @@ fn bad_names(world: &World) -> Vec<Case> {
             "2 URIs where one is allowed",
         ),
         ("no URI", vec![], &alien_reason, "carries no muster:// URI"),
-        (
-            "another federation",
-            foreign_uri,
-            &alien_reason,
-            "another federation",
-        ),
-        (
-            "an unknown role",
-            uris_of(&["cern/chief/w1"]),
-            &alien_reason,
-            "has an unknown role",
-        ),
-        (
-            "a name that climbs",
-            uris_of(&["../worker/w1"]),
-            &alien_reason,
-            "invalid site or name",
-        ),
+        ("another federation", foreign_uri, &alien_reason, "another federation"),
+        ("an unknown role", uris_of(&["cern/chief/w1"]), &alien_reason, "has an unknown role"),
+        ("a name that climbs", uris_of(&["../worker/w1"]), &alien_reason, "invalid site or name"),
     ]
     .map(|(description, uris, reason, expected_log)| {
         let certificate = world.forge(|params| params.subject_alt_names = subject_alt_names(&uris));
@@ -172,10 +137,7 @@ fn bad_protocols(world: &World) -> Vec<Case> {
     .map(|(description, protocols)| {
         // TLS alert 120 is `no_application_protocol`.
         let reason = CloseReason::Refused { alert: 120 };
-        Case {
-            protocols,
-            ..Case::new(description, valid(), reason, "any known protocol")
-        }
+        Case { protocols, ..Case::new(description, valid(), reason, "any known protocol") }
     })
     .into()
 }
@@ -190,19 +152,15 @@ pub(super) async fn dial_with_case(address: SocketAddr, world: &World, case: &Ca
         .unwrap()
         .with_root_certificates(roots);
     let mut crypto = match &case.certificate {
-        Some((leaf, key)) => builder
-            .with_client_auth_cert(vec![leaf.clone()], key.clone_key())
-            .unwrap(),
+        Some((leaf, key)) => {
+            builder.with_client_auth_cert(vec![leaf.clone()], key.clone_key()).unwrap()
+        }
         None => builder.with_no_client_auth(),
     };
     crypto.alpn_protocols.clone_from(&case.protocols);
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto).unwrap()));
     let endpoint = quinn::Endpoint::client(LOOPBACK).unwrap();
-    match endpoint
-        .connect_with(config, address, SERVER_NAME)
-        .unwrap()
-        .await
-    {
+    match endpoint.connect_with(config, address, SERVER_NAME).unwrap().await {
         Ok(connection) => connection.closed().await.into(),
         Err(error) => error.into(),
     }
@@ -225,10 +183,9 @@ pub(super) async fn capture_initial_packet(world: &World) -> Vec<u8> {
 fn impostor(world: &World) -> CertificateAndKey {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(
-        DnType::CommonName,
-        format!("muster {}", world.authority.federation()),
-    );
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("muster {}", world.authority.federation()));
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let issuer = Issuer::new(params, KeyPair::generate().unwrap());
     sign(&issuer, |params| {

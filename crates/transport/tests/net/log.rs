@@ -15,10 +15,7 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn start() -> (Log, DefaultGuard) {
         let (sender, lines) = mpsc::unbounded_channel();
-        (
-            Log { lines },
-            tracing::subscriber::set_default(Collector { sender }),
-        )
+        (Log { lines }, tracing::subscriber::set_default(Collector { sender }))
     }
 
     pub(super) async fn next(&mut self) -> String {

@@ -1,10 +1,7 @@
 //! Tests of certificate identities, of QUIC endpoints (also with hostile peers), and of scoped
 //! async tasks. Also holds the helpers that the other test modules share.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test whose preparations fail has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test whose preparations fail has failed")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -56,35 +53,20 @@ fn a_certificate_names_at_most_one_peer() {
             vec!["muster://0000000000000000/cern/worker/w1".into()],
             Err(CertificateError::OtherFederation),
         ),
-        (
-            vec![uri("cern/emperor/w1")],
-            Err(CertificateError::UnknownRole),
-        ),
+        (vec![uri("cern/emperor/w1")], Err(CertificateError::UnknownRole)),
         (vec![uri("cern/worker/.w1")], Err(CertificateError::BadName)),
     ] {
         let (certificate, _) =
             world.forge(|params| params.subject_alt_names = subject_alt_names(&uris));
-        assert_eq!(
-            peer_of(&certificate, world.authority.federation()),
-            expected,
-            "{uris:?}"
-        );
+        assert_eq!(peer_of(&certificate, world.authority.federation()), expected, "{uris:?}");
         let with_trailing_bytes = CertificateDer::from([certificate.as_ref(), b"more"].concat());
         assert_eq!(
             peer_of(&with_trailing_bytes, world.authority.federation()),
             Err(CertificateError::Unreadable)
         );
     }
-    for rubbish in [
-        &b""[..],
-        b"\x30",
-        b"\x30\x84\xff\xff\xff\xff",
-        &[0x30; 4096],
-    ] {
-        assert_eq!(
-            peer_of(&CertificateDer::from(rubbish), "f"),
-            Err(CertificateError::Unreadable)
-        );
+    for rubbish in [&b""[..], b"\x30", b"\x30\x84\xff\xff\xff\xff", &[0x30; 4096]] {
+        assert_eq!(peer_of(&CertificateDer::from(rubbish), "f"), Err(CertificateError::Unreadable));
     }
 }
 
@@ -92,10 +74,7 @@ fn a_certificate_names_at_most_one_peer() {
 
 #[test]
 fn only_tls_1_3_is_compiled_in() {
-    let versions: Vec<_> = rustls::ALL_VERSIONS
-        .iter()
-        .map(|version| version.version)
-        .collect();
+    let versions: Vec<_> = rustls::ALL_VERSIONS.iter().map(|version| version.version).collect();
     assert_eq!(versions, [rustls::ProtocolVersion::TLSv1_3]);
 }
 
@@ -110,11 +89,7 @@ async fn hostile_peers_are_refused_and_logged_once() {
         let reason = dial_with_case(listener.local_address(), &world, &case).await;
         assert_eq!(reason, case.reason, "{}", case.description);
         let line = log.next().await;
-        assert!(
-            line.contains(case.expected_log),
-            "{}: {line}",
-            case.description
-        );
+        assert!(line.contains(case.expected_log), "{}: {line}", case.description);
         assert!(
             line.contains("WARN") && line.contains("peer=127.0.0.1 ") && line.contains("reason="),
             "{line}"
@@ -148,17 +123,11 @@ async fn random_bytes_and_stalled_handshakes_delay_no_other_peer() {
         &[0xc0; 1200],
         &[0; 1452],
     ] {
-        socket
-            .send_to(rubbish, listener.local_address())
-            .await
-            .unwrap();
+        socket.send_to(rubbish, listener.local_address()).await.unwrap();
     }
     for _ in 0..8 {
         let hello = capture_initial_packet(&world).await;
-        socket
-            .send_to(&hello, listener.local_address())
-            .await
-            .unwrap();
+        socket.send_to(&hello, listener.local_address()).await.unwrap();
     }
 
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
@@ -172,27 +141,16 @@ async fn the_dialer_refuses_a_server_of_the_wrong_role() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (address, credentials) = (listener.local_address(), world.credentials(&worker()));
-    let dialing = dial(
-        address,
-        &credentials,
-        LinkKind::Control,
-        &[Role::Master, Role::Catalog],
-    );
+    let dialing = dial(address, &credentials, LinkKind::Control, &[Role::Master, Role::Catalog]);
     let (dialed, accepted) = tokio::join!(dialing, listener.accept());
     let error = dialed.unwrap_err();
     assert!(
         matches!(&error, DialError::Denied { rejection: PeerRejection::WrongRole(peer), .. } if *peer == foreman()),
         "{error}"
     );
-    assert_eq!(
-        accepted.unwrap().closed().await,
-        CloseReason::Closed(CloseCode::WrongRole)
-    );
+    assert_eq!(accepted.unwrap().closed().await, CloseReason::Closed(CloseCode::WrongRole));
     let line = log.next().await;
-    assert!(
-        line.contains("cern/foreman/f1 may not connect here"),
-        "{line}"
-    );
+    assert!(line.contains("cern/foreman/f1 may not connect here"), "{line}");
     assert_eq!(log.drain(), [""; 0]);
 }
 
@@ -202,22 +160,11 @@ async fn the_dialer_refuses_a_server_of_another_authority() {
     let (world, other_world) = (World::new(), World::new());
     let listener = other_world.listen(&foreman(), &[Role::Worker]);
     let address = listener.local_address();
-    let error = dial(
-        address,
-        &world.credentials(&worker()),
-        LinkKind::Control,
-        &[Role::Foreman],
-    )
-    .await
-    .unwrap_err();
+    let error = dial(address, &world.credentials(&worker()), LinkKind::Control, &[Role::Foreman])
+        .await
+        .unwrap_err();
     assert!(
-        matches!(
-            &error,
-            DialError::Handshake {
-                reason: CloseReason::Rejected(_),
-                ..
-            }
-        ),
+        matches!(&error, DialError::Handshake { reason: CloseReason::Rejected(_), .. }),
         "{error}"
     );
     let lines = [log.next().await, log.next().await];
@@ -233,18 +180,9 @@ async fn a_refused_dialer_learns_why() {
     let world = World::new();
     let listener = world.listen(&foreman(), &[Role::Worker]);
     let user = world.credentials(&peer(Role::User, "cern", "ada"));
-    let link = dial(
-        listener.local_address(),
-        &user,
-        LinkKind::Control,
-        &[Role::Foreman],
-    )
-    .await
-    .unwrap();
-    assert_eq!(
-        link.closed().await,
-        CloseReason::Closed(CloseCode::WrongRole)
-    );
+    let link =
+        dial(listener.local_address(), &user, LinkKind::Control, &[Role::Foreman]).await.unwrap();
+    assert_eq!(link.closed().await, CloseReason::Closed(CloseCode::WrongRole));
 }
 
 #[tokio::test]
@@ -252,20 +190,11 @@ async fn control_link_carries_one_stream_opened_by_the_dialer() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
-    assert_eq!(
-        (client.kind(), server.kind()),
-        (LinkKind::Control, LinkKind::Control)
-    );
+    assert_eq!((client.kind(), server.kind()), (LinkKind::Control, LinkKind::Control));
 
     let stream = client.open().await.unwrap();
-    assert!(
-        poll_once(client.open()).await.is_none(),
-        "the dialer cannot open a second stream"
-    );
-    assert!(
-        poll_once(server.open()).await.is_none(),
-        "the listener cannot open a stream"
-    );
+    assert!(poll_once(client.open()).await.is_none(), "the dialer cannot open a second stream");
+    assert!(poll_once(server.open()).await.is_none(), "the listener cannot open a stream");
     drop(stream);
 
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Control).await;
@@ -277,24 +206,17 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (client, server) = world.connect_worker(&mut listener, LinkKind::Bulk).await;
-    assert_eq!(
-        (client.kind(), server.kind()),
-        (LinkKind::Bulk, LinkKind::Bulk)
-    );
+    assert_eq!((client.kind(), server.kind()), (LinkKind::Bulk, LinkKind::Bulk));
 
     // 8 MiB of pseudo-random bytes.
-    let contents: Vec<u8> = (0..8_u32 << 20)
-        .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
-        .collect();
+    let contents: Vec<u8> =
+        (0..8_u32 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     echo(&client, &server, &contents).await;
     echo(&server, &client, &contents).await;
     let (server_stats, client_stats) = (server.statistics(), client.statistics());
     for (statistics, side) in [(server_stats, "listener"), (client_stats, "dialer")] {
         let (sent, received) = (statistics.sent_bytes, statistics.received_bytes);
-        assert!(
-            sent.min(received) > 2 * contents.len() as u64,
-            "{side}: {statistics:?}"
-        );
+        assert!(sent.min(received) > 2 * contents.len() as u64, "{side}: {statistics:?}");
         assert!(!statistics.rtt.is_zero(), "{side}: {statistics:?}");
     }
 
@@ -303,10 +225,7 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
     for _ in 0..32 {
         streams.push(client.open().await.unwrap());
     }
-    assert!(
-        poll_once(client.open()).await.is_none(),
-        "a bulk link allows at most 32 open streams"
-    );
+    assert!(poll_once(client.open()).await.is_none(), "a bulk link allows at most 32 open streams");
 }
 
 #[tokio::test]
@@ -351,15 +270,11 @@ async fn many_simultaneous_dialers_are_all_served() {
     let (done, mut dialed) = mpsc::channel(64);
     let mut dialers = Tasks::new();
     for n in 0..64 {
-        let (done, credentials) = (
-            done.clone(),
-            world.credentials(&peer(Role::Worker, "cern", &format!("w{n}"))),
-        );
+        let (done, credentials) =
+            (done.clone(), world.credentials(&peer(Role::Worker, "cern", &format!("w{n}"))));
         dialers.spawn("dialer", async move {
             done.send(
-                dial(address, &credentials, LinkKind::Control, &[Role::Foreman])
-                    .await
-                    .unwrap(),
+                dial(address, &credentials, LinkKind::Control, &[Role::Foreman]).await.unwrap(),
             )
             .await
             .unwrap();
@@ -385,10 +300,7 @@ async fn task_panic_is_logged_as_an_error() {
     tasks.spawn("sound", async {});
     tasks.join().await;
     let line = log.next().await;
-    assert!(
-        line.contains("ERROR") && line.contains("task=\"doomed\""),
-        "{line}"
-    );
+    assert!(line.contains("ERROR") && line.contains("task=\"doomed\""), "{line}");
     assert_eq!(log.drain(), [""; 0]);
 }
 
@@ -426,11 +338,7 @@ impl World {
         let home = TempDir::new().unwrap();
         let dir = home.path().join("muster");
         let authority = Authority::open_or_create(&dir).unwrap();
-        World {
-            _home: home,
-            dir,
-            authority,
-        }
+        World { _home: home, dir, authority }
     }
 
     fn dir(&self) -> &Path {
@@ -465,10 +373,7 @@ impl World {
     fn forge(&self, edit: impl FnOnce(&mut CertificateParams)) -> CertificateAndKey {
         let key = KeyPair::from_pem(&fs::read_to_string(self.dir().join("authority.key")).unwrap())
             .unwrap();
-        sign(
-            &Issuer::from_ca_cert_der(&self.authority_certificate(), key).unwrap(),
-            edit,
-        )
+        sign(&Issuer::from_ca_cert_der(&self.authority_certificate(), key).unwrap(), edit)
     }
 }
 
@@ -480,10 +385,7 @@ fn sign(
     edit(&mut params);
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, issuer).unwrap();
-    (
-        certificate.der().clone(),
-        PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-    )
+    (certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der()).into())
 }
 
 fn certificate_and_key(credentials: &Credentials) -> CertificateAndKey {
@@ -496,19 +398,12 @@ fn certificate_and_key(credentials: &Credentials) -> CertificateAndKey {
 
 fn subject_alt_names(uris: &[String]) -> Vec<SanType> {
     let mut names = vec![SanType::DnsName(SERVER_NAME.try_into().unwrap())];
-    names.extend(
-        uris.iter()
-            .map(|uri| SanType::URI(uri.as_str().try_into().unwrap())),
-    );
+    names.extend(uris.iter().map(|uri| SanType::URI(uri.as_str().try_into().unwrap())));
     names
 }
 
 fn peer(role: Role, site: &str, name: &str) -> Peer {
-    Peer {
-        role,
-        site: site.into(),
-        name: name.into(),
-    }
+    Peer { role, site: site.into(), name: name.into() }
 }
 
 fn worker() -> Peer {
@@ -526,10 +421,8 @@ async fn connect_pair(
     kind: LinkKind,
 ) -> (Link, Link) {
     let address = listener.local_address();
-    let (client, server) = tokio::join!(
-        dial(address, credentials, kind, &[Role::Foreman]),
-        listener.accept()
-    );
+    let (client, server) =
+        tokio::join!(dial(address, credentials, kind, &[Role::Foreman]), listener.accept());
     (client.unwrap(), server.unwrap())
 }
 

@@ -47,18 +47,11 @@ async fn a_link_goes_through_tcp_where_udp_is_blocked() {
     let (address, firewall) = firewall(listener.local_address()).await;
     let credentials = world.credentials(&worker());
     let (client, server) = connect(&mut listener, address, &credentials).await;
-    assert_eq!(
-        (client.carrier(), server.carrier()),
-        (Carrier::Tcp, Carrier::Tcp)
-    );
+    assert_eq!((client.carrier(), server.carrier()), (Carrier::Tcp, Carrier::Tcp));
     // 8 MiB of pseudo-random bytes.
-    let contents: Vec<u8> = (0..8_u32 << 20)
-        .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
-        .collect();
-    tokio::join!(
-        echo(&client, &server, &contents),
-        echo(&server, &client, &contents)
-    );
+    let contents: Vec<u8> =
+        (0..8_u32 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    tokio::join!(echo(&client, &server, &contents), echo(&server, &client, &contents));
 
     // Both ends must notice at once when the TCP connection is cut. Each sees its own socket fail,
     // which is reported as `Local`.
@@ -74,10 +67,7 @@ async fn invalid_tcp_clients_do_not_block_other_peers() {
     let address = listener.local_address();
     let _silent_client = TcpStream::connect(address).await.unwrap();
     let mut http_client = TcpStream::connect(address).await.unwrap();
-    http_client
-        .write_all(b"GET / HTTP/1.1\r\n\r\n")
-        .await
-        .unwrap();
+    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
     // The HTTP client gets at most a TLS alert.
     http_client.read_to_end(&mut answer).await.ok();
@@ -93,9 +83,7 @@ async fn tunnel_reports_its_close_reason() {
     let (address, _firewall) = firewall(listener.local_address()).await;
     let foreign = World::new().credentials(&worker());
     let refused = dial(address, &foreign, LinkKind::Bulk, &[Role::Foreman]);
-    let refused = refused
-        .await
-        .expect_err("a peer from another federation is refused");
+    let refused = refused.await.expect_err("a peer from another federation is refused");
     assert!(matches!(refused, DialError::Handshake { .. }), "{refused}");
 
     let credentials = world.credentials(&worker());

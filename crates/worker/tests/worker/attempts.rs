@@ -31,10 +31,7 @@ fn inputs_are_staged_once_and_before_a_run_starts() {
     harness.finish_fetch(link, 1, FetchResult::Stored);
     assert_eq!(harness.take_started(), []);
     harness.finish_fetch(link, 2, FetchResult::Stored);
-    assert_eq!(
-        harness.take_started(),
-        [(RunId(1), first(1)), (RunId(2), first(2))]
-    );
+    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), first(2))]);
 }
 
 #[test]
@@ -43,13 +40,7 @@ fn as_many_run_as_fit_and_the_rest_wait_in_order() {
     let tasks: Vec<_> = (1..=6).map(first).collect();
     harness.assign(link, &template(1, &[]), &tasks);
     let started = harness.take_started();
-    assert_eq!(
-        started
-            .iter()
-            .map(|(_, attempt)| *attempt)
-            .collect::<Vec<_>>(),
-        tasks[..4]
-    );
+    assert_eq!(started.iter().map(|(_, attempt)| *attempt).collect::<Vec<_>>(), tasks[..4]);
     harness.succeed(started[2].0);
     assert_eq!(harness.take_started(), [(RunId(5), tasks[4])]);
 }
@@ -76,10 +67,7 @@ fn an_attempt_that_does_not_fit_lets_smaller_ones_pass() {
             }],
         },
     );
-    assert_eq!(
-        harness.take_started(),
-        [(RunId(1), first(1)), (RunId(2), first(3))]
-    );
+    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), first(3))]);
 }
 
 #[test]
@@ -129,13 +117,7 @@ fn a_noop_is_done_when_it_starts_and_runs_nothing() {
     harness.assign(link, &noop, &tasks);
     assert_eq!(harness.take_started(), []);
     let (ran, lost) = summarize_reports(&harness.take_frames(link));
-    assert_eq!(
-        ran,
-        tasks
-            .iter()
-            .map(|attempt| (*attempt, Ok(())))
-            .collect::<Vec<_>>()
-    );
+    assert_eq!(ran, tasks.iter().map(|attempt| (*attempt, Ok(()))).collect::<Vec<_>>());
     assert_eq!(lost, []);
 }
 
@@ -146,11 +128,7 @@ fn a_cancelled_run_is_killed_and_frees_its_resources_when_it_has_ended() {
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
     harness.cancel(link, &[first(1), first(2)]);
     assert_eq!(harness.killed, [RunId(1)]);
-    assert_eq!(
-        harness.take_started(),
-        [],
-        "a killed run holds its cores until it has exited"
-    );
+    assert_eq!(harness.take_started(), [], "a killed run holds its cores until it has exited");
     harness.end_run(RunId(1), KILLED);
     assert_eq!(harness.take_started(), [(RunId(2), first(3))]);
     assert_eq!(
@@ -168,15 +146,9 @@ fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
     let (master, attempts) = (MASTER, vec![first(1), first(2), first(9)]);
     harness.receive(link, Stop { master, attempts });
     harness.tick();
-    assert_eq!(
-        (&*harness.stopped, &*harness.killed),
-        (&[RunId(1)][..], &[][..])
-    );
+    assert_eq!((&*harness.stopped, &*harness.killed), (&[RunId(1)][..], &[][..]));
     let (ran_before, lost) = summarize_reports(&harness.take_frames(link));
-    assert_eq!(
-        (ran_before.len(), lost),
-        (0, vec![(first(2), Loss::Evicted)])
-    );
+    assert_eq!((ran_before.len(), lost), (0, vec![(first(2), Loss::Evicted)]));
     harness.end_run(RunId(1), success(Vec::new()));
     harness.tick();
     let (reported, _) = summarize_reports(&harness.take_frames(link));
@@ -198,10 +170,7 @@ fn a_newer_attempt_replaces_the_one_that_runs_and_an_older_one_is_ignored() {
     let newer = (TaskId(1), attempt_no(1, 2));
     harness.assign(link, &template(1, &[]), &[newer]);
     assert_eq!(harness.killed, [RunId(1)]);
-    assert_eq!(
-        harness.take_started(),
-        [(RunId(1), first(1)), (RunId(2), newer)]
-    );
+    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), newer)]);
     harness.assign(link, &template(1, &[]), &[first(1)]);
     assert_eq!(harness.take_started(), []);
 }
@@ -223,10 +192,7 @@ fn an_input_is_fetched_three_times_before_the_attempt_is_lost() {
         assert_eq!(harness.fetches.len(), tries);
         harness.finish_fetch(link, 2, FetchResult::Failed);
     }
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).1,
-        [(first(2), Loss::NotStaged)]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, [(first(2), Loss::NotStaged)]);
     assert!(harness.worker.is_idle());
 }
 
@@ -237,10 +203,7 @@ fn worker_fault_is_reported_as_a_lost_attempt() {
     // The run is killed although the worker did not ask for that.
     harness.end_run(RunId(1), KILLED);
     let lost = [(first(1), Loss::WorkerFault)];
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)),
-        (Vec::new(), lost.to_vec())
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), lost.to_vec()));
 }
 
 #[test]
@@ -249,11 +212,7 @@ fn full_disk_loses_an_attempt_only_after_retries_alone() {
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     harness.take_started();
     harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
-    assert_eq!(
-        harness.take_started(),
-        [],
-        "only one task may run after the disk was full"
-    );
+    assert_eq!(harness.take_started(), [], "only one task may run after the disk was full");
     harness.succeed(RunId(2));
     assert_eq!(harness.take_started(), [(RunId(3), first(1))]);
     harness.take_frames(link);
@@ -262,16 +221,10 @@ fn full_disk_loses_an_attempt_only_after_retries_alone() {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
         assert_eq!(harness.take_started(), [(RunId(run + 1), first(1))]);
     }
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)),
-        (Vec::new(), Vec::new())
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), Vec::new()));
     harness.end_run(RunId(5), AttemptEnd::Lost(Loss::NoSpace));
     let lost = [(first(1), Loss::NoSpace)];
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)),
-        (Vec::new(), lost.to_vec())
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), lost.to_vec()));
 }
 
 #[test]
@@ -335,11 +288,8 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     );
     harness.finish_fetch(link, 2, FetchResult::Stored);
     harness.finish_fetch(link, 3, FetchResult::Stored);
-    let started: Vec<TaskAttempt> = harness
-        .take_started()
-        .into_iter()
-        .map(|(_, attempt)| attempt)
-        .collect();
+    let started: Vec<TaskAttempt> =
+        harness.take_started().into_iter().map(|(_, attempt)| attempt).collect();
     assert_eq!(started, [first(2), first(3)]);
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
 }
@@ -380,10 +330,7 @@ fn s1_attempt_waiting_for_disk_space_is_returned_after_a_timeout() {
     harness.tick();
 
     let lost = summarize_reports(&harness.take_frames(link)).1;
-    assert_eq!(
-        Vec::from_iter(lost.iter().map(|report| report.0)),
-        [first(2)]
-    );
+    assert_eq!(Vec::from_iter(lost.iter().map(|report| report.0)), [first(2)]);
 }
 
 #[test]
@@ -407,10 +354,7 @@ fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
     for _ in 0..3 {
         harness.finish_fetch(link, 2, FetchResult::DiskFull);
     }
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).1,
-        [(first(2), Loss::NoSpace)]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, [(first(2), Loss::NoSpace)]);
 }
 
 #[test]
@@ -433,10 +377,7 @@ fn a_task_of_an_unknown_template_is_handed_back() {
             tasks: vec![task],
         },
     );
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).1,
-        [(first(1), Loss::Forgotten)]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, [(first(1), Loss::Forgotten)]);
 }
 
 #[test]
@@ -446,10 +387,7 @@ fn an_attempt_fails_if_the_names_of_its_outputs_do_not_fit_a_frame() {
     let output = |n: u32| {
         ReturnedFile::new(
             RelPath::new(&format!("{}/{n}", "long".repeat(60))).expect("a good path"),
-            FileRef {
-                digest: Digest(std::array::from_fn(|i| n.to_le_bytes()[i % 4])),
-                bytes: 1,
-            },
+            FileRef { digest: Digest(std::array::from_fn(|i| n.to_le_bytes()[i % 4])), bytes: 1 },
             OutputLocation::Master,
         )
     };
@@ -460,12 +398,7 @@ fn an_attempt_fails_if_the_names_of_its_outputs_do_not_fit_a_frame() {
     );
     harness.acknowledge(link, &[first(1)]);
     assert!(harness.worker.is_idle());
-    assert!(
-        !harness
-            .take_frames(link)
-            .iter()
-            .any(|frame| matches!(frame, Frame::Reports(_)))
-    );
+    assert!(!harness.take_frames(link).iter().any(|frame| matches!(frame, Frame::Reports(_))));
 }
 
 #[test]
@@ -475,33 +408,17 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
     let started = harness.take_started();
     let ended = |n: usize| {
         let end = Some(success(Vec::new()));
-        Input::Local(RunnerEvent::Ended {
-            run: started[n].0,
-            end,
-            missing_inputs: Vec::new(),
-        })
+        Input::Local(RunnerEvent::Ended { run: started[n].0, end, missing_inputs: Vec::new() })
     };
     harness.input(ended(0));
     harness.input(Input::Tick);
-    assert_eq!(
-        harness.take_frames(link),
-        [],
-        "the report is delayed while task 2 runs"
-    );
+    assert_eq!(harness.take_frames(link), [], "the report is delayed while task 2 runs");
     harness.now = harness.now + LINGER;
     harness.input(Input::Tick);
-    assert_eq!(
-        harness.take_frames(link).len(),
-        1,
-        "the report is sent after the delay"
-    );
+    assert_eq!(harness.take_frames(link).len(), 1, "the report is sent after the delay");
     harness.input(ended(1));
     harness.input(Input::Tick);
-    assert_eq!(
-        harness.take_frames(link).len(),
-        1,
-        "an idle worker reports at once"
-    );
+    assert_eq!(harness.take_frames(link).len(), 1, "an idle worker reports at once");
 }
 
 #[test]
@@ -514,11 +431,7 @@ fn task_is_refused_if_the_worker_lacks_a_feature() {
     };
     // The worker's only feature is `matlab`.
     harness.assign(link, &template_with_features("matlab"), &[first(1)]);
-    harness.assign(
-        link,
-        &template_with_features("matlab gaussian"),
-        &[first(2)],
-    );
+    harness.assign(link, &template_with_features("matlab gaussian"), &[first(2)]);
     assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
     harness.tick();
     let (_, lost) = summarize_reports(&harness.take_frames(link));
@@ -535,10 +448,7 @@ fn assignment_during_a_disk_stall_is_returned_only_once() {
     harness.take_frames(link);
 
     harness.assign(link, &template(1, &[]), &[first(1)]);
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).1,
-        [(first(1), Loss::Returned)]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, [(first(1), Loss::Returned)]);
 
     harness.assign(link, &template(1, &[]), &[first(1)]);
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);

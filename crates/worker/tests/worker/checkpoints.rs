@@ -21,10 +21,7 @@ fn w1_draining_worker_stops_checkpointing_runs_and_kills_the_others() {
     harness.input(Input::Drain);
     harness.tick();
 
-    assert_eq!(
-        (harness.stopped, harness.killed),
-        (vec![runs[0].0], vec![runs[1].0])
-    );
+    assert_eq!((harness.stopped, harness.killed), (vec![runs[0].0], vec![runs[1].0]));
     assert_eq!(harness.worker.longest_grace_time(), Span::secs(120));
 }
 
@@ -34,13 +31,7 @@ fn m13_vacated_run_is_lost_unless_it_saved_a_checkpoint() {
         let (mut harness, link) = Harness::linked();
         harness.assign(link, &checkpointing_template(), &[first(1)]);
         let (run, _) = harness.take_started()[0];
-        harness.receive(
-            link,
-            Vacate {
-                master: MASTER,
-                attempts: vec![first(1)],
-            },
-        );
+        harness.receive(link, Vacate { master: MASTER, attempts: vec![first(1)] });
         let has_saved = checkpoint.is_some();
         let mut run_result =
             RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
@@ -60,9 +51,5 @@ fn m13_vacated_run_is_lost_unless_it_saved_a_checkpoint() {
 }
 
 fn checkpointing_template() -> Template {
-    Template {
-        checkpoint: true,
-        grace: Some(Span::secs(120)),
-        ..template(1, &[])
-    }
+    Template { checkpoint: true, grace: Some(Span::secs(120)), ..template(1, &[]) }
 }

@@ -44,10 +44,7 @@ pub struct Harness {
 impl Harness {
     /// Creates a worker with 4 cores and 8 GiB of memory.
     pub fn new() -> Harness {
-        let shape = Resources {
-            memory_bytes: 8 << 30,
-            ..Resources::cores(4)
-        };
+        let shape = Resources { memory_bytes: 8 << 30, ..Resources::cores(4) };
         let config = WorkerConfig {
             name: "w1".to_owned(),
             host: "node07".to_owned(),
@@ -132,16 +129,8 @@ impl Harness {
     pub fn connect_parent(&mut self, name: &str) -> LinkId {
         self.link_count += 1;
         let link = LinkId(self.link_count);
-        let peer = Peer {
-            role: Role::Foreman,
-            site: "campus".to_owned(),
-            name: name.to_owned(),
-        };
-        self.input(Input::LinkUp {
-            link,
-            peer,
-            relation: Relation::Parent,
-        });
+        let peer = Peer { role: Role::Foreman, site: "campus".to_owned(), name: name.to_owned() };
+        self.input(Input::LinkUp { link, peer, relation: Relation::Parent });
         link
     }
 
@@ -151,17 +140,13 @@ impl Harness {
     }
 
     pub fn receive(&mut self, link: LinkId, frame: impl Into<Frame>) {
-        self.input(Input::Frame {
-            link,
-            frame: frame.into(),
-        });
+        self.input(Input::Frame { link, frame: frame.into() });
         self.tick();
     }
 
     pub fn take_frames(&mut self, link: LinkId) -> Vec<Frame> {
-        let (on_link, rest) = std::mem::take(&mut self.sent)
-            .into_iter()
-            .partition(|(to, _)| *to == link);
+        let (on_link, rest) =
+            std::mem::take(&mut self.sent).into_iter().partition(|(to, _)| *to == link);
         self.sent = rest;
         let on_link: Vec<(LinkId, Frame)> = on_link;
         on_link.into_iter().map(|(_, frame)| frame).collect()
@@ -175,9 +160,7 @@ impl Harness {
             template: TemplateId(1),
             body: TaskBody::default(),
         };
-        let epoch = attempts
-            .first()
-            .map_or(Epoch(1), |(_, attempt_no)| attempt_no.epoch);
+        let epoch = attempts.first().map_or(Epoch(1), |(_, attempt_no)| attempt_no.epoch);
         self.receive(
             link,
             Assign {
@@ -192,31 +175,15 @@ impl Harness {
     }
 
     pub fn cancel(&mut self, link: LinkId, attempts: &[TaskAttempt]) {
-        self.receive(
-            link,
-            Cancel {
-                master: MASTER,
-                attempts: attempts.to_vec(),
-            },
-        );
+        self.receive(link, Cancel { master: MASTER, attempts: attempts.to_vec() });
     }
 
     pub fn acknowledge(&mut self, link: LinkId, attempts: &[TaskAttempt]) {
-        self.receive(
-            link,
-            Ack {
-                master: MASTER,
-                attempts: attempts.to_vec(),
-            },
-        );
+        self.receive(link, Ack { master: MASTER, attempts: attempts.to_vec() });
     }
 
     pub fn finish_fetch(&mut self, link: LinkId, file: u8, end: FetchResult) {
-        self.input(Input::Fetched {
-            link,
-            digest: digest(file),
-            end,
-        });
+        self.input(Input::Fetched { link, digest: digest(file), end });
         self.tick();
     }
 
@@ -225,12 +192,7 @@ impl Harness {
         let starts = std::mem::take(&mut self.starts);
         starts
             .into_iter()
-            .map(|start| {
-                (
-                    start.run,
-                    (start.attempt.key.task, start.attempt.attempt_no),
-                )
-            })
+            .map(|start| (start.run, (start.attempt.key.task, start.attempt.attempt_no)))
             .collect()
     }
 
@@ -291,12 +253,7 @@ pub fn summarize_reports(frames: &[Frame]) -> (Vec<FinishedAttempt>, Vec<(TaskAt
     let (mut ran, mut lost) = (Vec::new(), Vec::new());
     for frame in frames {
         if let Frame::Reports(frame) = frame {
-            for AttemptReport {
-                task,
-                attempt_no,
-                end,
-            } in &frame.reports
-            {
+            for AttemptReport { task, attempt_no, end } in &frame.reports {
                 match end {
                     AttemptEnd::Ran(run) => ran.push(((*task, *attempt_no), run.result.clone())),
                     AttemptEnd::TooLarge(_) => lost.push(((*task, *attempt_no), Loss::NoSpace)),

@@ -42,26 +42,16 @@ fn request_read(harness: &mut Harness, link: LinkId, (task, _): TaskAttempt) -> 
 /// Completes a read as the task runner would, and returns the frames that the worker then sends.
 fn answer_read(harness: &mut Harness, link: LinkId, read: OutputRead) -> Vec<Frame> {
     let result = Ok(chunk(&read));
-    harness.input(Input::Local(RunnerEvent::OutputRead(
-        Box::new(read),
-        result,
-    )));
+    harness.input(Input::Local(RunnerEvent::OutputRead(Box::new(read), result)));
     harness.take_frames(link)
 }
 
 fn chunk(read: &OutputRead) -> OutputChunk {
-    OutputChunk {
-        attempt_no: read.attempt.attempt_no,
-        at: read.from,
-        bytes: b"ten".to_vec(),
-    }
+    OutputChunk { attempt_no: read.attempt.attempt_no, at: read.from, bytes: b"ten".to_vec() }
 }
 
 fn reply(result: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
-    [Frame::from(ReadOutputReply {
-        ask: REQUEST_ID,
-        seen: result,
-    })]
+    [Frame::from(ReadOutputReply { ask: REQUEST_ID, seen: result })]
 }
 
 #[test]
@@ -83,10 +73,7 @@ fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
     // The run ends during the read, so the data could come from the next run in the slot.
     harness.succeed(run);
     harness.take_frames(link);
-    assert_eq!(
-        answer_read(&mut harness, link, read),
-        reply(Err(OutputUnavailable::Waiting))
-    );
+    assert_eq!(answer_read(&mut harness, link, read), reply(Err(OutputUnavailable::Waiting)));
 }
 
 #[test]
@@ -96,10 +83,7 @@ fn a_task_that_does_not_run_has_no_output() {
     // Task 2 waits for free cores, and task 77 is unknown.
     for task in [first(2), (TaskId(77), first(2).1)] {
         assert!(request_read(&mut harness, link, task).is_none());
-        assert_eq!(
-            harness.take_frames(link),
-            reply(Err(OutputUnavailable::Waiting))
-        );
+        assert_eq!(harness.take_frames(link), reply(Err(OutputUnavailable::Waiting)));
     }
 }
 
@@ -111,10 +95,7 @@ fn the_output_of_a_run_is_not_read_while_others_may_be_queued_behind_it() {
     // No time has passed. During a run's first 20 ms, the worker may queue other runs behind it in
     // the same slot, and a read could return their output instead.
     assert!(request_read(&mut harness, link, first(1)).is_none());
-    assert_eq!(
-        harness.take_frames(link),
-        reply(Err(OutputUnavailable::Waiting))
-    );
+    assert_eq!(harness.take_frames(link), reply(Err(OutputUnavailable::Waiting)));
 }
 
 #[test]

@@ -31,10 +31,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
     let link = harness.connect_parent("f1");
     harness.tick();
     let frames = harness.take_frames(link);
-    let shape = Resources {
-        memory_bytes: 8 << 30,
-        ..Resources::cores(4)
-    };
+    let shape = Resources { memory_bytes: 8 << 30, ..Resources::cores(4) };
     assert_eq!(
         frames[0],
         Frame::from(Offer {
@@ -67,38 +64,22 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     let output = ReturnedFile::new(
         RelPath::new("out").expect("a good path"),
-        FileRef {
-            digest: digest(5),
-            bytes: 10,
-        },
+        FileRef { digest: digest(5), bytes: 10 },
         OutputLocation::Master,
     );
     harness.end_run(RunId(1), success(vec![output]));
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).0,
-        [(first(1), Ok(()))]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).0, [(first(1), Ok(()))]);
     harness.disconnect(link);
     let link = harness.connect_parent("f1");
     let frames = harness.take_frames(link);
-    let reports = frames
-        .iter()
-        .position(|frame| matches!(frame, Frame::Reports(_)));
-    let inventory = frames
-        .iter()
-        .position(|frame| matches!(frame, Frame::Inventory(_)));
+    let reports = frames.iter().position(|frame| matches!(frame, Frame::Reports(_)));
+    let inventory = frames.iter().position(|frame| matches!(frame, Frame::Inventory(_)));
     // Task 1's result is resent before the inventory, which lists only the running task 2.
     assert!(reports.is_some() && reports < inventory, "{frames:?}");
     let (task, attempt_no) = first(2);
     assert_eq!(
         inventory_attempts(&frames),
-        [AttemptId {
-            key: TaskKey {
-                master: MASTER,
-                task
-            },
-            attempt_no
-        }]
+        [AttemptId { key: TaskKey { master: MASTER, task }, attempt_no }]
     );
     harness.acknowledge(link, &[first(1)]);
     harness.disconnect(link);
@@ -123,10 +104,7 @@ fn runs_continue_while_disconnected() {
         "a waiting task starts without a parent"
     );
     let link = harness.connect_parent("f1");
-    assert_eq!(
-        summarize_reports(&harness.take_frames(link)).0,
-        [(first(1), Ok(()))]
-    );
+    assert_eq!(summarize_reports(&harness.take_frames(link)).0, [(first(1), Ok(()))]);
 }
 
 #[test]
@@ -164,18 +142,13 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
     assert_eq!(summarize_reports(&frames), (Vec::new(), evicted));
     // The worker withdraws its resources with an empty offer.
     assert!(
-        frames
-            .iter()
-            .any(|frame| matches!(frame, Frame::Offer(offer) if offer.shapes.is_empty()))
+        frames.iter().any(|frame| matches!(frame, Frame::Offer(offer) if offer.shapes.is_empty()))
     );
     assert!(!harness.worker.is_drained());
     for run in harness.killed.clone() {
         harness.end_run(run, KILLED);
     }
-    assert!(
-        !harness.worker.is_drained(),
-        "the result of task 1 is not acknowledged yet"
-    );
+    assert!(!harness.worker.is_drained(), "the result of task 1 is not acknowledged yet");
     harness.assign(link, &template(1, &[]), &[first(9)]);
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).1,

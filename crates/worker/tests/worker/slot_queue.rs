@@ -42,20 +42,12 @@ fn no_run_is_queued_before_runs_are_known_to_be_short() {
 #[test]
 fn short_runs_are_queued_evenly_in_all_slots() {
     let (_, _, runs) = worker_with_short_runs(10);
-    let after: Vec<_> = runs
-        .iter()
-        .map(|(run, after, _)| (run.0, after.map(|ahead| ahead.0)))
-        .collect();
+    let after: Vec<_> =
+        runs.iter().map(|(run, after, _)| (run.0, after.map(|ahead| ahead.0))).collect();
     // Each pair is (run, the run that it is queued behind).
     let running = [(2, None), (3, None), (4, None), (5, None)];
-    let queued = [
-        (6, Some(2)),
-        (7, Some(3)),
-        (8, Some(4)),
-        (9, Some(5)),
-        (10, Some(6)),
-        (11, Some(7)),
-    ];
+    let queued =
+        [(6, Some(2)), (7, Some(3)), (8, Some(4)), (9, Some(5)), (10, Some(6)), (11, Some(7))];
     assert_eq!(after, [&running[..], &queued[..]].concat());
 }
 
@@ -63,11 +55,7 @@ fn short_runs_are_queued_evenly_in_all_slots() {
 fn the_first_queued_run_takes_the_slot_of_a_run_that_ends() {
     let (mut harness, link, _) = worker_with_short_runs(6);
     harness.end_run(RunId(2), success_after(Span::millis(1), Vec::new()));
-    assert_eq!(
-        harness.take_started_or_queued(),
-        [],
-        "a queued run needs no second start command"
-    );
+    assert_eq!(harness.take_started_or_queued(), [], "a queued run needs no second start command");
     harness.end_run(RunId(6), success_after(Span::millis(1), Vec::new()));
     for run in [3, 4, 5, 7] {
         harness.end_run(RunId(run), success_after(Span::millis(1), Vec::new()));
@@ -117,11 +105,7 @@ fn a_free_slot_takes_the_last_queued_run() {
     harness.end_run(RunId(4), success_after(Span::millis(1), Vec::new()));
     assert_eq!(harness.recalled, [RunId(7)]);
     harness.end_run(RunId(5), success_after(Span::millis(1), Vec::new()));
-    assert_eq!(
-        harness.recalled,
-        [RunId(7), RunId(6)],
-        "each is recalled once"
-    );
+    assert_eq!(harness.recalled, [RunId(7), RunId(6)], "each is recalled once");
     // The recall comes too late: run 7 has started, and ends normally.
     harness.end_run(RunId(3), success_after(Span::millis(1), Vec::new()));
     harness.end_run(RunId(7), success_after(Span::millis(1), Vec::new()));
@@ -138,17 +122,10 @@ fn nothing_is_queued_behind_a_recalled_run() {
     harness.assign(link, &template(1, &[]), &tasks);
     let started = harness.take_started_or_queued();
     assert_eq!(started.len(), 8);
-    let has_follower = |run: u64| {
-        started
-            .iter()
-            .any(|(_, after, _)| *after == Some(RunId(run)))
-    };
+    let has_follower = |run: u64| started.iter().any(|(_, after, _)| *after == Some(RunId(run)));
     // Until the recall is confirmed, it is unknown whether run 6 is still queued behind run 2. No
     // run can therefore be queued behind either of them.
-    assert!(
-        !has_follower(6) && !has_follower(2) && has_follower(3),
-        "{started:?}"
-    );
+    assert!(!has_follower(6) && !has_follower(2) && has_follower(3), "{started:?}");
 }
 
 #[test]
@@ -170,11 +147,7 @@ fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
     let (mut harness, link, _) = worker_with_short_runs(4);
     harness.assign(link, &template(1, &[9]), &[first(6)]);
     harness.finish_fetch(link, 9, FetchResult::Stored);
-    assert_eq!(
-        harness.take_started_or_queued().len(),
-        1,
-        "task 6 is queued"
-    );
+    assert_eq!(harness.take_started_or_queued().len(), 1, "task 6 is queued");
     harness.assign(link, &template(1, &[8]), &[first(7)]);
     harness.cancel(link, &[first(6)]);
     // A full disk evicts every unneeded file.
@@ -195,8 +168,5 @@ fn all_runs_of_a_failed_slot_can_be_lost_in_any_order() {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::WorkerFault));
     }
     let lost = summarize_reports(&harness.take_frames(link)).1;
-    assert_eq!(
-        lost,
-        [(first(2), Loss::WorkerFault), (first(6), Loss::WorkerFault)]
-    );
+    assert_eq!(lost, [(first(2), Loss::WorkerFault), (first(6), Loss::WorkerFault)]);
 }

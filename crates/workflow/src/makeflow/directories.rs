@@ -19,9 +19,7 @@ pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
 /// Recognises `mkdir DIR` without `-p`, and `cp`, `mv` or `ln` with the target `DIR`.
 pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
     let creates = |directory: &str, simple_command: &str| {
-        let words = simple_command
-            .split_whitespace()
-            .map(|word| word.trim_matches(['"', '\'']));
+        let words = simple_command.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
         let mut words = words.skip_while(|word| ["then", "else", "do", "{"].contains(word));
         let program = words.next().and_then(|path| path.rsplit('/').next());
         let (options, operands): (Vec<&str>, Vec<&str>) =
@@ -29,9 +27,7 @@ pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> 
         match (program, &operands[..]) {
             (Some("mkdir"), _) => {
                 options.iter().all(|option| !option.contains('p'))
-                    && operands
-                        .iter()
-                        .any(|operand| plain_name(operand) == directory)
+                    && operands.iter().any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
                 // `cp -r a out` creates `out` if it is missing, and otherwise creates `out/a`. So

@@ -37,19 +37,13 @@ impl Problem {
 
 impl From<String> for Problem {
     fn from(message: String) -> Problem {
-        Problem {
-            message,
-            is_over_limit: false,
-        }
+        Problem { message, is_over_limit: false }
     }
 }
 
 impl From<SyntaxError> for Problem {
     fn from(error: SyntaxError) -> Problem {
-        Problem {
-            message: error.message,
-            is_over_limit: error.is_over_limit,
-        }
+        Problem { message: error.message, is_over_limit: error.is_over_limit }
     }
 }
 
@@ -62,10 +56,7 @@ impl From<&str> for Problem {
 impl SyntaxError {
     /// Creates an error at byte `offset` of `text`.
     pub fn at(text: &str, offset: usize, problem: impl Into<Problem>) -> SyntaxError {
-        let Problem {
-            message,
-            is_over_limit,
-        } = problem.into();
+        let Problem { message, is_over_limit } = problem.into();
         let offset = floor_boundary(text, offset);
         let start = text[..offset].rfind('\n').map_or(0, |end| end + 1);
         let line = text[start..].lines().next().unwrap_or_default();
@@ -97,13 +88,7 @@ impl std::error::Error for SyntaxError {}
 /// Displays `line 3, column 7: MESSAGE`, followed by the source line with a caret under the error.
 impl fmt::Display for SyntaxError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SyntaxError {
-            line,
-            column,
-            text,
-            message,
-            ..
-        } = self;
+        let SyntaxError { line, column, text, message, .. } = self;
         write!(f, "line {line}, column {column}: {message}")?;
         if text.trim().is_empty() {
             return Ok(());

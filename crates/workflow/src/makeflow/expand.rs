@@ -178,9 +178,9 @@ impl<'a> Part<'a> {
             return None;
         }
         match close {
-            Some(close) => inner[length..]
-                .starts_with(close)
-                .then_some((name, position + length + 2)),
+            Some(close) => {
+                inner[length..].starts_with(close).then_some((name, position + length + 2))
+            }
             None => Some((name, position + length)),
         }
     }
@@ -313,11 +313,7 @@ impl Words {
             value.chars().for_each(|c| self.push(c));
             return Ok(());
         }
-        let whole = Part {
-            text: value,
-            start: 0,
-            end: value.len(),
-        };
+        let whole = Part { text: value, start: 0, end: value.len() };
         self.add(whole, None).map_err(Problem::from)
     }
 }

@@ -17,11 +17,7 @@ pub struct Forecast<'a> {
 impl<'a> Forecast<'a> {
     /// Creates a forecast. `run_times` holds each rule's run time in microseconds.
     pub fn new(makeflow: &'a Makeflow, graph: &'a Graph, run_times: &'a [u64]) -> Forecast<'a> {
-        Forecast {
-            makeflow,
-            graph,
-            run_times,
-        }
+        Forecast { makeflow, graph, run_times }
     }
 
     /// Returns the workflow's duration in microseconds if up to `jobs` rules run concurrently.

@@ -27,11 +27,7 @@ pub struct Graph {
 pub enum GraphError {
     /// Two rules produce the same file.
     #[error("{file} is made by two rules: {first} and {second}")]
-    DuplicateProducer {
-        file: String,
-        first: String,
-        second: String,
-    },
+    DuplicateProducer { file: String, first: String, second: String },
     /// The rules form a dependency cycle.
     #[error("these rules form a dependency cycle: {0}")]
     Cycle(String),
@@ -138,9 +134,7 @@ impl Graph {
             }
             path.push(rule);
             let rule_predecessors = &self.predecessors[rule as usize];
-            rule = *rule_predecessors
-                .iter()
-                .find(|rule| unmet[**rule as usize] > 0)?;
+            rule = *rule_predecessors.iter().find(|rule| unmet[**rule as usize] > 0)?;
         }
     }
 
@@ -178,10 +172,7 @@ impl Graph {
 /// Names a rule for use in messages.
 fn describe(makeflow: &Makeflow, rule: u32) -> String {
     let rule = &makeflow.rules[rule as usize];
-    let first_output = rule
-        .outputs
-        .first()
-        .map_or("", |output| makeflow.name(output));
+    let first_output = rule.outputs.first().map_or("", |output| makeflow.name(output));
     match rule.line {
         // The rules of a JSON workflow have no line numbers.
         0 => first_output.to_owned(),

@@ -19,10 +19,7 @@ pub struct InvalidWorkflow {
 }
 
 fn invalid(path: &str, message: impl Into<String>) -> InvalidWorkflow {
-    InvalidWorkflow {
-        place: path.to_owned(),
-        message: message.into(),
-    }
+    InvalidWorkflow { place: path.to_owned(), message: message.into() }
 }
 
 /// Converts a JSON value into a workflow.
@@ -30,14 +27,7 @@ fn invalid(path: &str, message: impl Into<String>) -> InvalidWorkflow {
 /// # Errors
 /// Fails if the value is not a valid workflow.
 pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
-    let known = [
-        "rules",
-        "define",
-        "environment",
-        "categories",
-        "default_category",
-        "options",
-    ];
+    let known = ["rules", "define", "environment", "categories", "default_category", "options"];
     let mut makeflow = Makeflow::default();
     let workflow = expect_object("the workflow", value, &known, &mut makeflow)?;
     let global_variables = parse_environment("environment", workflow.get("environment"))?;
@@ -70,25 +60,15 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     for (number, value) in rules.iter().enumerate() {
         let path = format!("rules[{number}]");
         let (category, variables) = parse_rule(&path, value, &default_category, &mut makeflow)?;
-        if last_seen
-            .get(&category)
-            .is_none_or(|(known, _)| *known != variables)
-        {
+        if last_seen.get(&category).is_none_or(|(known, _)| *known != variables) {
             let mut entries = global_variables.clone();
-            entries.extend(
-                categories
-                    .get(category.as_ref())
-                    .cloned()
-                    .unwrap_or_default(),
-            );
+            entries.extend(categories.get(category.as_ref()).cloned().unwrap_or_default());
             entries.insert("CATEGORY".to_owned(), category.to_string());
             entries.extend(variables.clone());
             let bytes = entries
                 .iter()
                 .map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len());
-            budget
-                .charge(bytes.sum())
-                .map_err(|problem| invalid(&path, problem.message))?;
+            budget.charge(bytes.sum()).map_err(|problem| invalid(&path, problem.message))?;
             last_seen.insert(Arc::clone(&category), (variables, Arc::from_iter(entries)));
         }
         if let Some(rule) = makeflow.rules.last_mut() {
@@ -141,9 +121,8 @@ fn parse_rule(
     };
     let category = text("category")
         .inspect_err(|_| makeflow.warn("ignoring a category that is not a string".to_owned()));
-    let category: Arc<str> = category
-        .unwrap_or_default()
-        .map_or_else(|| Arc::clone(default_category), Into::into);
+    let category: Arc<str> =
+        category.unwrap_or_default().map_or_else(|| Arc::clone(default_category), Into::into);
     let inputs = parse_files(&format!("{path}.inputs"), fields.get("inputs"), makeflow)?;
     let outputs = parse_files(&format!("{path}.outputs"), fields.get("outputs"), makeflow)?;
     let resources = parse_resources(path, fields.get("resources"))?;
@@ -157,10 +136,7 @@ fn parse_rule(
         resources,
         environment: Arc::new([]),
     });
-    Ok((
-        category,
-        parse_environment(path, fields.get("environment"))?,
-    ))
+    Ok((category, parse_environment(path, fields.get("environment"))?))
 }
 
 fn expect_object<'a>(
@@ -172,10 +148,8 @@ fn expect_object<'a>(
     let fields = value.as_object();
     let fields = fields.ok_or_else(|| invalid(path, "must be an object in braces"))?;
     for name in fields.keys().filter(|name| !known.contains(&name.as_str())) {
-        makeflow.warn(format!(
-            "ignoring the unknown key {name:?}; known keys: {}",
-            known.join(", ")
-        ));
+        makeflow
+            .warn(format!("ignoring the unknown key {name:?}; known keys: {}", known.join(", ")));
     }
     Ok(fields)
 }
@@ -203,14 +177,10 @@ fn parse_files(
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => (None, None),
         };
-        let name = name
-            .filter(|name| !name.is_empty())
-            .ok_or_else(type_error)?;
+        let name = name.filter(|name| !name.is_empty()).ok_or_else(type_error)?;
         files.push(RuleFile {
             file: makeflow.files.add(name),
-            sandbox_name: sandbox_name
-                .filter(|sandbox_name| *sandbox_name != name)
-                .map(Into::into),
+            sandbox_name: sandbox_name.filter(|sandbox_name| *sandbox_name != name).map(Into::into),
         });
     }
     Ok(files)
@@ -226,9 +196,7 @@ fn parse_environment(
     let fields = value.as_object();
     let fields = fields.ok_or_else(|| invalid(path, "variables must be an object"))?;
     let variables = fields.iter().map(|(name, value)| {
-        let value = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
+        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         (name.clone(), value)
     });
     Ok(variables.collect())
@@ -246,15 +214,10 @@ fn parse_resources(path: &str, value: Option<&Value>) -> Result<RuleResources, I
         let resource = resources.get_mut(&upper);
         let resource = resource.ok_or_else(|| {
             let known = "cores, memory, disk, gpus, wall-time, mpi-processes";
-            invalid(
-                &path,
-                format!("unknown resource {name:?}; known resources: {known}"),
-            )
+            invalid(&path, format!("unknown resource {name:?}; known resources: {known}"))
         })?;
-        let number = value
-            .as_f64()
-            .filter(|number| *number >= 0.0)
-            .map(|number| number.ceil() as u64);
+        let number =
+            value.as_f64().filter(|number| *number >= 0.0).map(|number| number.ceil() as u64);
         let message = || invalid(&path, format!("{name} must be a number"));
         *resource = Some(number.ok_or_else(message)?);
     }

@@ -56,9 +56,8 @@ pub fn evaluate(
     external: &dyn External,
     decimals: Decimals,
 ) -> Result<Json, SyntaxError> {
-    let variables = overrides
-        .iter()
-        .map(|(name, value)| (name.as_str().into(), Value::from_json(value)));
+    let variables =
+        overrides.iter().map(|(name, value)| (name.as_str().into(), Value::from_json(value)));
     let value = Evaluator {
         text,
         at: 0,
@@ -176,12 +175,7 @@ impl Evaluator<'_> {
     ) -> Result<Value, SyntaxError> {
         let held_before = self.usage.held_bytes;
         let mut left = self.eval(first)?;
-        for Operation {
-            at: offset,
-            operator,
-            right,
-        } in operations
-        {
+        for Operation { at: offset, operator, right } in operations {
             // Short-circuit, because the right operand may be invalid unless it is needed.
             if let ("and", Value::Bool(false)) | ("or", Value::Bool(true)) = (*operator, &left) {
                 break;
@@ -267,9 +261,7 @@ impl Evaluator<'_> {
     /// Evaluates a loop's condition. A missing condition counts as true.
     fn is_condition_met(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
         let held_before = self.usage.held_bytes;
-        let value = condition
-            .map(|condition| self.eval(condition))
-            .transpose()?;
+        let value = condition.map(|condition| self.eval(condition)).transpose()?;
         self.usage.held_bytes = held_before;
         Ok(matches!(value, None | Some(Value::Bool(true))))
     }
@@ -307,9 +299,7 @@ impl Evaluator<'_> {
     }
 
     fn check(&self, limit: Limit, amount: u64) -> Result<(), SyntaxError> {
-        limit
-            .check(amount)
-            .map_err(|message| self.error(self.at, message))
+        limit.check(amount).map_err(|message| self.error(self.at, message))
     }
 
     fn error(&self, offset: usize, message: impl Into<Problem>) -> SyntaxError {

@@ -24,10 +24,7 @@ impl Limit {
         if amount.try_into().is_ok_and(|amount| amount <= self.max) {
             return Ok(());
         }
-        Err(Problem {
-            message: self.message(),
-            is_over_limit: true,
-        })
+        Err(Problem { message: self.message(), is_over_limit: true })
     }
 
     /// Returns the message for an amount above the limit.

@@ -148,35 +148,21 @@ impl RuleStamp {
 
     /// Returns the `# DONE` and `# STAMP` lines for a successful rule.
     pub fn lines(&self, rule: u32, fingerprint: u64) -> String {
-        let hashes = format_hex(
-            [self.inputs, self.outputs, self.directories]
-                .into_iter()
-                .flatten(),
-        );
-        format!(
-            "# DONE {rule} {fingerprint:x}\n# STAMP {fingerprint:x}{hashes} {}\n",
-            self.read_us
-        )
+        let hashes =
+            format_hex([self.inputs, self.outputs, self.directories].into_iter().flatten());
+        format!("# DONE {rule} {fingerprint:x}\n# STAMP {fingerprint:x}{hashes} {}\n", self.read_us)
     }
 }
 
 impl Owned {
     /// Returns the entry for a rule that created only these paths.
     pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
-        Owned {
-            parent_dir_count: levels,
-            owns_only_names: true,
-            is_file: false,
-            names,
-        }
+        Owned { parent_dir_count: levels, owns_only_names: true, is_file: false, names }
     }
 
     /// Returns the entry for a rule that created a file or symbolic link.
     pub fn file() -> Owned {
-        Owned {
-            is_file: true,
-            ..Owned::only(0, BTreeSet::new())
-        }
+        Owned { is_file: true, ..Owned::only(0, BTreeSet::new()) }
     }
 
     /// Returns whether the rule created `path`.
@@ -204,10 +190,7 @@ impl Owned {
 
 /// Returns the `# BEGIN` line for a rule that is starting.
 pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
-    let names = rule
-        .outputs
-        .iter()
-        .map(|output| name_hash(makeflow.name(output)));
+    let names = rule.outputs.iter().map(|output| name_hash(makeflow.name(output)));
     format!("# BEGIN{}\n", format_hex(names))
 }
 
@@ -230,10 +213,9 @@ pub fn decimals(text: &str) -> Decimals {
         has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
     };
     let recorded_format = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
-    if recorded_format.map_or_else(
-        || text.lines().any(is_from_early_release),
-        |field| field == "json",
-    ) {
+    if recorded_format
+        .map_or_else(|| text.lines().any(is_from_early_release), |field| field == "json")
+    {
         Decimals::AsJson
     } else {
         Decimals::AsMakeflow
@@ -245,10 +227,7 @@ fn format_hex(numbers: impl Iterator<Item = u64>) -> String {
 }
 
 fn parse_hex(fields: &[&str]) -> Option<Vec<u64>> {
-    fields
-        .iter()
-        .map(|field| u64::from_str_radix(field, 16).ok())
-        .collect()
+    fields.iter().map(|field| u64::from_str_radix(field, 16).ok()).collect()
 }
 
 /// Identifies the task that runs a rule, if the workflow uses a separately running master.
@@ -269,10 +248,7 @@ impl RuleTask {
     /// Returns the log line for the rule with this fingerprint.
     pub fn line(&self, fingerprint: u64) -> String {
         let key = self.key.as_deref().unwrap_or_default();
-        format!(
-            "# TASK {fingerprint:x} {} {} {key}\n",
-            self.task, self.incarnation
-        )
+        format!("# TASK {fingerprint:x} {} {} {key}\n", self.task, self.incarnation)
     }
 }
 
@@ -339,16 +315,10 @@ struct Reader {
 
 impl Reader {
     fn read_line(&mut self, line: &str) -> Option<()> {
-        let (fields, logged) = (
-            Vec::from_iter(line.split_ascii_whitespace()),
-            &mut self.logged,
-        );
+        let (fields, logged) = (Vec::from_iter(line.split_ascii_whitespace()), &mut self.logged);
         match fields[..] {
             ["#", "MUSTER", _] => {
-                logged.inherited = Inherited {
-                    has_muster_line: true,
-                    ..Inherited::default()
-                }
+                logged.inherited = Inherited { has_muster_line: true, ..Inherited::default() }
             }
             ["#", "STARTED", time] => {
                 logged.inherited.since_us.get_or_insert(time.parse().ok()?);
@@ -361,10 +331,8 @@ impl Reader {
                 }
             }
             ["#", "OWN", name, levels, kind, ref names @ ..] => {
-                let (name_and_levels, names) = (
-                    parse_hex(&[name, levels])?,
-                    parse_hex(names)?.into_iter().collect(),
-                );
+                let (name_and_levels, names) =
+                    (parse_hex(&[name, levels])?, parse_hex(names)?.into_iter().collect());
                 let owned = Owned {
                     parent_dir_count: name_and_levels[1].try_into().ok()?,
                     owns_only_names: kind != "except",
@@ -375,9 +343,7 @@ impl Reader {
             }
             ["#", "DONE", rule, fingerprint] => {
                 let (rule, fingerprint) = (rule.parse().ok()?, parse_hex(&[fingerprint])?[0]);
-                logged
-                    .done
-                    .insert(fingerprint, logged.inherited.complete.remove(&rule)?);
+                logged.done.insert(fingerprint, logged.inherited.complete.remove(&rule)?);
                 logged.finished_tasks.insert(fingerprint);
                 logged.site_tasks.remove(&fingerprint);
             }
@@ -421,9 +387,7 @@ impl Reader {
     fn read_task(&mut self, kind: &str, fingerprint: u64, task: RuleTask) {
         if kind == "SITE" {
             let is_checked = false;
-            self.logged
-                .site_tasks
-                .insert(fingerprint, RuleAtSite { task, is_checked });
+            self.logged.site_tasks.insert(fingerprint, RuleAtSite { task, is_checked });
             self.unchecked.push(fingerprint);
         } else {
             self.logged.finished_tasks.remove(&fingerprint);
@@ -441,14 +405,7 @@ impl Reader {
             logged.running.insert(rule, job.parse().ok()?);
         } else if state == "2" {
             // The success counts as inherited until a `# DONE` line moves it to `done`.
-            logged.inherited.complete.insert(
-                rule,
-                Success {
-                    at_us,
-                    line: self.line,
-                    stamp: None,
-                },
-            );
+            logged.inherited.complete.insert(rule, Success { at_us, line: self.line, stamp: None });
         }
         logged.inherited.rules.insert(rule);
         Some(())
@@ -456,14 +413,7 @@ impl Reader {
 
     /// Reads one of Makeflow's file states: 1 expected, 2 present, 3 no longer needed, 4 removed.
     fn read_file_state(&mut self, name: u64, at_us: u64, state: &str) {
-        let (logged, success) = (
-            &mut self.logged,
-            Success {
-                at_us,
-                line: self.line,
-                stamp: None,
-            },
-        );
+        let (logged, success) = (&mut self.logged, Success { at_us, line: self.line, stamp: None });
         match state {
             "1" => {
                 logged.start_lines.insert(name, self.line);
@@ -490,9 +440,7 @@ pub fn run_time_line(rule: u32, us: u64) -> String {
 pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
     let (mut started, mut times) = (BTreeMap::new(), BTreeMap::new());
     for line in text.lines() {
-        if let Some((rule, us)) = line
-            .strip_prefix("# RAN ")
-            .and_then(|rest| rest.split_once(' '))
+        if let Some((rule, us)) = line.strip_prefix("# RAN ").and_then(|rest| rest.split_once(' '))
             && let (Ok(rule), Ok(us)) = (rule.parse::<u32>(), us.parse::<u64>())
         {
             started.remove(&rule);

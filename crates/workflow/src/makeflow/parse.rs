@@ -43,11 +43,7 @@ pub fn parse(
         declared_outputs.filter(|declared_outputs| !declared_outputs.is_empty())
     {
         // The value has already been expanded, so only split it into file names.
-        let whole = Part {
-            text: &declared_outputs,
-            start: 0,
-            end: declared_outputs.len(),
-        };
+        let whole = Part { text: &declared_outputs, start: 0, end: declared_outputs.len() };
         let no_variables = BTreeMap::new();
         let scope = Scope {
             rule: None,
@@ -115,11 +111,7 @@ impl<'a> Parser<'a> {
             Some(b'\r') => end - 1,
             _ => end,
         };
-        Some(Part {
-            text: self.text,
-            start,
-            end: floor_boundary(self.text, end),
-        })
+        Some(Part { text: self.text, start, end: floor_boundary(self.text, end) })
     }
 
     fn error(&self, offset: usize, message: impl Into<Problem>) -> SyntaxError {
@@ -127,22 +119,14 @@ impl<'a> Parser<'a> {
     }
 
     fn scope<'s>(&'s self, rule: Option<&'s BTreeMap<String, String>>) -> Scope<'s> {
-        Scope {
-            rule,
-            workflow: &self.variables,
-            process: self.lookup_env,
-            budget: &self.budget,
-        }
+        Scope { rule, workflow: &self.variables, process: self.lookup_env, budget: &self.budget }
     }
 
     fn read_line(&mut self, line: Part<'a>) -> Result<(), SyntaxError> {
         let line = trimmed(line);
         let content = &line.text[line.start..line.end];
         let word = content.split_whitespace().next().unwrap_or_default();
-        let rest = Part {
-            start: line.start + word.len(),
-            ..line
-        };
+        let rest = Part { start: line.start + word.len(), ..line };
         match word {
             "" => Ok(()),
             word if word.starts_with('#') => Ok(()),
@@ -183,25 +167,15 @@ impl<'a> Parser<'a> {
         if !name.chars().all(is_name) {
             return Err(self.error(line.start, format!("{name:?} is not a valid variable name")));
         }
-        let value = trimmed(Part {
-            start: equals + 1,
-            ..line
-        });
-        Ok(Some(Assignment {
-            name,
-            appends,
-            value,
-        }))
+        let value = trimmed(Part { start: equals + 1, ..line });
+        Ok(Some(Assignment { name, appends, value }))
     }
 
     fn assign(&mut self, assignment: &Assignment<'a>) -> Result<(), SyntaxError> {
         let name = assignment.name;
         let added = assignment.value.expand(self.scope(None))?;
         // Move the old value instead of copying it, so that a million `+=` take linear time.
-        let old_value = self
-            .variables
-            .remove(name)
-            .or_else(|| (self.lookup_env)(name));
+        let old_value = self.variables.remove(name).or_else(|| (self.lookup_env)(name));
         let value = self.combine(assignment, old_value.unwrap_or_default(), &added)?;
         if name == "CATEGORY" {
             self.category = unquoted(&value).into();
@@ -235,19 +209,11 @@ impl<'a> Parser<'a> {
             ("MEMORY" | "DISK", "G" | "GB") => Some(1_024.0),
             _ => None,
         };
-        let number = number
-            .trim()
-            .parse::<f64>()
-            .ok()
-            .filter(|number| *number >= 0.0);
-        let amount = number
-            .zip(factor)
-            .map(|(number, factor)| (number * factor).ceil() as u64);
+        let number = number.trim().parse::<f64>().ok().filter(|number| *number >= 0.0);
+        let amount = number.zip(factor).map(|(number, factor)| (number * factor).ceil() as u64);
         if amount.is_none() {
             let excerpt: String = value.chars().take(40).collect();
-            self.makeflow.warn(format!(
-                "ignoring {name}={excerpt}: the value is not a number"
-            ));
+            self.makeflow.warn(format!("ignoring {name}={excerpt}: the value is not a number"));
         }
         amount
     }
@@ -260,10 +226,8 @@ impl<'a> Parser<'a> {
     ) -> Result<String, SyntaxError> {
         let scope = self.scope(Some(rule));
         let added = assignment.value.expand(scope)?;
-        let old_value = scope
-            .get(assignment.name)
-            .filter(|_| assignment.appends)
-            .unwrap_or_default();
+        let old_value =
+            scope.get(assignment.name).filter(|_| assignment.appends).unwrap_or_default();
         self.budget
             .charge(old_value.len())
             .map_err(|message| self.error(assignment.value.start, message))?;
@@ -339,9 +303,7 @@ impl<'a> Parser<'a> {
     }
 
     fn set_size(&mut self, part: Part<'a>, file: &str, size: &str) -> Result<(), SyntaxError> {
-        let size = size
-            .parse()
-            .map_err(|_| self.error(part.start, NOT_AN_INTEGER))?;
+        let size = size.parse().map_err(|_| self.error(part.start, NOT_AN_INTEGER))?;
         let file = self.makeflow.files.add(file);
         self.makeflow.sizes.insert(file, size);
         Ok(())
@@ -353,8 +315,7 @@ impl<'a> Parser<'a> {
             return self.assign(&assignment);
         }
         let names = part.expand(self.scope(None))?;
-        self.exported
-            .extend(names.split_whitespace().map(str::to_owned));
+        self.exported.extend(names.split_whitespace().map(str::to_owned));
         Ok(())
     }
 
@@ -393,16 +354,12 @@ impl<'a> Parser<'a> {
                 *resource = self.parse_amount(name, unquoted(value));
             }
         }
-        let category = rule_variables
-            .get("CATEGORY")
-            .map(|name| unquoted(name).into());
+        let category = rule_variables.get("CATEGORY").map(|name| unquoted(name).into());
         let category: Arc<str> = category.unwrap_or_else(|| Arc::clone(&self.category));
         rule_variables.insert("CATEGORY".to_owned(), category.as_ref().to_owned());
         let text = command.expand(self.scope(Some(&rule_variables)))?;
         let (is_local, action) = parse_action(text.trim());
-        let is_always_local = rule_variables
-            .get("BATCH_LOCAL")
-            .map(|value| unquoted(value));
+        let is_always_local = rule_variables.get("BATCH_LOCAL").map(|value| unquoted(value));
         let is_always_local = is_always_local.is_some_and(|value| ["1", "TRUE"].contains(&value));
         let environment = self
             .environment(&rule_variables, resources)
@@ -426,10 +383,8 @@ impl<'a> Parser<'a> {
         let mut words = words.into_iter();
         while let Some(word) = words.next() {
             match word {
-                Word::Name(name) => files.push(RuleFile {
-                    file: self.makeflow.files.add(&name),
-                    sandbox_name: None,
-                }),
+                Word::Name(name) => files
+                    .push(RuleFile { file: self.makeflow.files.add(&name), sandbox_name: None }),
                 Word::Arrow => match (files.last_mut(), words.next()) {
                     (Some(file), Some(Word::Name(name))) if file.sandbox_name.is_none() => {
                         file.sandbox_name = Some(name.into());
@@ -466,15 +421,11 @@ impl<'a> Parser<'a> {
             .iter()
             .chain(Some(&options).filter(|variable| is_set && !self.exported.contains(*variable)))
         {
-            let value = rule_variables
-                .get(name)
-                .or_else(|| self.variables.get(name));
+            let value = rule_variables.get(name).or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.lookup_env)(name));
             let length = value.as_ref().map_or(0, String::len);
-            self.budget
-                .charge(length)
-                .map_err(|problem| problem.message)?;
+            self.budget.charge(length).map_err(|problem| problem.message)?;
             bytes += length;
             environment.extend(value.map(|value| (name.clone(), value)));
         }
@@ -492,8 +443,7 @@ impl<'a> Parser<'a> {
 fn parse_action(text: &str) -> (bool, Action) {
     let strip_keyword = |text: &str, word: &str| {
         let rest = text.strip_prefix(word)?;
-        rest.starts_with(char::is_whitespace)
-            .then(|| rest.trim_start().to_owned())
+        rest.starts_with(char::is_whitespace).then(|| rest.trim_start().to_owned())
     };
     let local = strip_keyword(text, "LOCAL");
     let is_local = local.is_some();
@@ -501,9 +451,7 @@ fn parse_action(text: &str) -> (bool, Action) {
     let Some(nested) = strip_keyword(&command, "MAKEFLOW") else {
         return (is_local, Action::Command(command));
     };
-    let mut words = nested
-        .split_whitespace()
-        .map(|word| unquoted(word).to_owned());
+    let mut words = nested.split_whitespace().map(|word| unquoted(word).to_owned());
     let action = Action::Workflow {
         file: words.next().unwrap_or_default(),
         directory: words.next(),

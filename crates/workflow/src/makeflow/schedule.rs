@@ -166,11 +166,8 @@ impl Schedule {
         if self.positions[rule as usize] as usize == self.first_unfinished {
             return true;
         }
-        let early_bytes: u64 = self
-            .started_early
-            .iter()
-            .map(|rule| self.output_bytes[*rule as usize])
-            .sum();
+        let early_bytes: u64 =
+            self.started_early.iter().map(|rule| self.output_bytes[*rule as usize]).sum();
         // Count at least one byte, because a rule whose output size is unknown may still write
         // files.
         spare > 0 && early_bytes + self.output_bytes[rule as usize].max(1) <= spare
@@ -242,8 +239,7 @@ impl Schedule {
         let has_ended =
             |rule: &u32| matches!(self.states[*rule as usize], State::Complete | State::Failed);
         while self.order.get(self.first_unfinished).is_some_and(has_ended) {
-            self.started_early
-                .remove(&self.order[self.first_unfinished]);
+            self.started_early.remove(&self.order[self.first_unfinished]);
             self.first_unfinished += 1;
         }
         if let Some(first) = self.order.get(self.first_unfinished) {

@@ -12,10 +12,7 @@ fn parse_workflow(text: &str) -> Result<Makeflow, SyntaxError> {
 }
 
 fn first_rule(text: &str) -> Rule {
-    parse_workflow(text)
-        .expect("the workflow is valid")
-        .rules
-        .remove(0)
+    parse_workflow(text).expect("the workflow is valid").rules.remove(0)
 }
 
 struct NoFiles;
@@ -41,10 +38,7 @@ fn parses_rule_files_variables_and_resources() {
     assert_eq!(rule.command(), "cat in > o; echo 3 $HOME /home");
     assert_eq!(makeflow.name(&rule.outputs[0]), "out");
     assert_eq!(rule.outputs[0].sandbox_name.as_deref(), Some("o"));
-    assert_eq!(
-        (&*rule.category, makeflow.resources(rule).cores),
-        ("map", Some(2))
-    );
+    assert_eq!((&*rule.category, makeflow.resources(rule).cores), ("map", Some(2)));
     assert!(first_rule("a:\n\tLOCAL touch a\n").is_local);
 }
 
@@ -81,16 +75,9 @@ fn jx_refuses_logical_operators_on_numbers() {
 
 #[test]
 fn jx_schema_names_the_types_of_fields() {
-    for text in [
-        r#"schema({"a": 1, "b": []})"#,
-        r#"schema([{"a": 1, "b": []}])"#,
-    ] {
+    for text in [r#"schema({"a": 1, "b": []})"#, r#"schema([{"a": 1, "b": []}])"#] {
         let schema = jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default());
-        assert_eq!(
-            schema.ok(),
-            Some(json!({"a": "integer", "b": "array"})),
-            "{text}"
-        );
+        assert_eq!(schema.ok(), Some(json!({"a": "integer", "b": "array"})), "{text}");
     }
 }
 
@@ -228,10 +215,7 @@ fn forecast_predicts_duration_critical_path_and_concurrency() {
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
     // The workflow's duration with one, two and three concurrent jobs.
-    assert_eq!(
-        [1, 2, 3].map(|jobs| forecast.duration_us(jobs)),
-        [18, 13, 8]
-    );
+    assert_eq!([1, 2, 3].map(|jobs| forecast.duration_us(jobs)), [18, 13, 8]);
     let (path, duration) = forecast.critical_path();
     assert_eq!((path.len(), duration, forecast.best_jobs()), (3, 8, 3));
 }

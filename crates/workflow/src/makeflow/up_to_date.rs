@@ -97,19 +97,14 @@ pub fn up_to_date(
             .iter()
             .filter_map(|output| logged.start_lines.get(&name_hash(makeflow.name(output))));
         let start_line = start_line.copied().max();
-        started_at_line[number as usize] = start_line.unwrap_or(if success.stamp.is_some() {
-            0
-        } else {
-            success.line
-        });
+        started_at_line[number as usize] =
+            start_line.unwrap_or(if success.stamp.is_some() { 0 } else { success.line });
         let is_producer_current = |producer: &u32| {
             statuses[*producer as usize] == RuleStatus::UpToDate
                 && started_at_line[*producer as usize] < success.line
         };
-        let mut final_outputs = rule
-            .outputs
-            .iter()
-            .filter(|output| uses[output.file as usize].is_none());
+        let mut final_outputs =
+            rule.outputs.iter().filter(|output| uses[output.file as usize].is_none());
         // Check conditions 2 to 6. `has_same_outputs` tolerates any garbage-collected output, so
         // check here that no final output is missing for that reason.
         if start_line < Some(success.line)
@@ -117,9 +112,7 @@ pub fn up_to_date(
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
                     || files.state(makeflow.name(output)).is_some()
             })
-            && graph.predecessors[number as usize]
-                .iter()
-                .all(is_producer_current)
+            && graph.predecessors[number as usize].iter().all(is_producer_current)
             && has_same_inputs(makeflow, graph, number, &success, files)
             && has_same_outputs(makeflow, logged, rule, &success, files)
         {
@@ -159,10 +152,7 @@ pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option
             .and_then(|successes| successes.into_iter().max_by_key(|success| success.line))
     };
     let from_muster = logged.done.get(&fingerprint(makeflow, rule)).copied();
-    from_muster
-        .into_iter()
-        .chain(from_makeflow)
-        .max_by_key(|success| success.line)
+    from_muster.into_iter().chain(from_makeflow).max_by_key(|success| success.line)
 }
 
 fn has_same_inputs(
@@ -175,26 +165,15 @@ fn has_same_inputs(
     let rule = &makeflow.rules[number as usize];
     let directories = directory_states(makeflow, graph, rule, files);
     let Some(stamp) = success.stamp else {
-        let mut states = rule
-            .inputs
-            .iter()
-            .filter_map(|input| files.state(makeflow.name(input)));
+        let mut states = rule.inputs.iter().filter_map(|input| files.state(makeflow.name(input)));
         return states.all(|state| state.is_directory || state.is_older_than(success.at_us))
-            && directories
-                .iter()
-                .all(|state| state.modified_us <= success.at_us + SLACK_US);
+            && directories.iter().all(|state| state.modified_us <= success.at_us + SLACK_US);
     };
     let is_untouched = |state: &DirectoryState| {
-        state
-            .changed_us
-            .is_some_and(|changed_us| changed_us <= stamp.read_us)
+        state.changed_us.is_some_and(|changed_us| changed_us <= stamp.read_us)
     };
-    stamp
-        .inputs
-        .contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
-        && (stamp
-            .directories
-            .contains(&stamp_of_directories(makeflow, graph, rule, files)[0])
+    stamp.inputs.contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
+        && (stamp.directories.contains(&stamp_of_directories(makeflow, graph, rule, files)[0])
             || directories.iter().all(is_untouched))
 }
 
@@ -217,9 +196,7 @@ fn has_same_outputs(
     // case, check that the remaining outputs are older than the success.
     let stamp = success.stamp.filter(|_| !has_removed);
     stamp.map_or(are_older, |stamp| {
-        stamp
-            .outputs
-            .contains(&stamp_of_outputs(makeflow, rule, &logged.owned, files)[0])
+        stamp.outputs.contains(&stamp_of_outputs(makeflow, rule, &logged.owned, files)[0])
     })
 }
 
@@ -232,12 +209,7 @@ pub fn stamp_of_inputs(
 ) -> [u64; 2] {
     let rule = &makeflow.rules[number as usize];
     let mut hashes = hashes_of_context(makeflow, graph, number, files);
-    if let Action::Workflow {
-        file,
-        directory,
-        arguments,
-    } = &rule.action
-    {
+    if let Action::Workflow { file, directory, arguments } = &rule.action {
         for hash in &mut hashes {
             hash.add(arguments.as_deref().unwrap_or_default());
         }
@@ -308,11 +280,8 @@ pub fn stamp_of_directories(
     files: &mut dyn Files,
 ) -> [u64; 2] {
     let states = directory_states(makeflow, graph, rule, files);
-    [0, 1].map(|index| {
-        states
-            .iter()
-            .fold(0, |sum: u64, state| sum.wrapping_add(state.hashes[index]))
-    })
+    [0, 1]
+        .map(|index| states.iter().fold(0, |sum: u64, state| sum.wrapping_add(state.hashes[index])))
 }
 
 fn directory_states(
@@ -344,11 +313,7 @@ pub fn stamp_of_outputs(
             .get(&name_hash(name))
             .filter(|owned| owned.owns_only_names && state.is_some_and(|file| file.is_directory));
         if let Some(owned) = owned {
-            for (_, state) in files
-                .entries(name)
-                .into_iter()
-                .filter(|(path, _)| owned.owns(path))
-            {
+            for (_, state) in files.entries(name).into_iter().filter(|(path, _)| owned.owns(path)) {
                 add_state(&mut hashes, Some(state));
             }
         }
@@ -361,10 +326,7 @@ fn add_state([exact, coarse]: &mut [TextHash; 2], state: Option<FileState>) {
         .filter(|state| !state.is_directory)
         .map_or((0, 0), |state| (state.bytes, state.modified_ns));
     exact.add(&format!("{bytes} {time}"));
-    coarse.add(&format!(
-        "{bytes} {}",
-        time - time.rem_euclid(1_000_000_000)
-    ));
+    coarse.add(&format!("{bytes} {}", time - time.rem_euclid(1_000_000_000)));
 }
 
 /// Returns the rule's inputs that no rule produces.
@@ -373,10 +335,8 @@ fn sources<'a>(
     graph: &'a Graph,
     rule: &'a Rule,
 ) -> impl Iterator<Item = &'a str> {
-    let inputs = rule
-        .inputs
-        .iter()
-        .filter(|input| graph.producer_of(makeflow, input.file).is_none());
+    let inputs =
+        rule.inputs.iter().filter(|input| graph.producer_of(makeflow, input.file).is_none());
     inputs.map(|input| makeflow.name(input))
 }
 

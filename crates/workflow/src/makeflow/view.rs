@@ -54,10 +54,7 @@ fn escape(text: &str) -> String {
 pub fn to_json(makeflow: &Makeflow) -> Value {
     let rules = makeflow.rules.iter().map(|rule| rule_json(makeflow, rule));
     let categories = makeflow.categories.iter().map(|(name, resources)| {
-        (
-            name.to_string(),
-            json!({ "resources": resources_json(*resources) }),
-        )
+        (name.to_string(), json!({ "resources": resources_json(*resources) }))
     });
     json!({
         "categories": categories.collect::<Map<String, Value>>(),
@@ -85,13 +82,9 @@ fn rule_json(makeflow: &Makeflow, rule: &Rule) -> Value {
     });
     match &rule.action {
         Action::Command(command) => fields["command"] = command.as_str().into(),
-        Action::Workflow {
-            file, arguments, ..
-        } => {
+        Action::Workflow { file, arguments, .. } => {
             fields["workflow"] = file.as_str().into();
-            let arguments = arguments
-                .as_deref()
-                .and_then(|text| serde_json::from_str(text).ok());
+            let arguments = arguments.as_deref().and_then(|text| serde_json::from_str(text).ok());
             fields["args"] = arguments.unwrap_or(Value::Null);
         }
     }
@@ -99,10 +92,7 @@ fn rule_json(makeflow: &Makeflow, rule: &Rule) -> Value {
         fields["local_job"] = true.into();
     }
     let resources = resources_json(rule.resources);
-    if resources
-        .as_object()
-        .is_some_and(|resources| !resources.is_empty())
-    {
+    if resources.as_object().is_some_and(|resources| !resources.is_empty()) {
         fields["resources"] = resources;
     }
     fields
@@ -117,9 +107,8 @@ fn resources_json(resources: super::RuleResources) -> Value {
         ("wall-time", resources.wall_time),
         ("mpi-processes", resources.mpi_processes),
     ];
-    let amounts = amounts
-        .into_iter()
-        .filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
+    let amounts =
+        amounts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
     Value::Object(amounts.collect())
 }
 

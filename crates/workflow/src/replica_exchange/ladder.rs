@@ -24,9 +24,8 @@ impl Ladder {
         }
         let ratio = hottest / coldest;
         let last = (rungs - 1) as f64;
-        let temperatures: Vec<f64> = (0..rungs)
-            .map(|rung| coldest * ratio.powf(rung as f64 / last))
-            .collect();
+        let temperatures: Vec<f64> =
+            (0..rungs).map(|rung| coldest * ratio.powf(rung as f64 / last)).collect();
         // Reject a range so narrow that rounding makes neighbouring temperatures equal.
         if !temperatures.is_sorted_by(|cold, hot| cold < hot) {
             return Err(InvalidLadder::Ends { coldest, hottest });
@@ -53,10 +52,7 @@ impl fmt::Display for InvalidLadder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InvalidLadder::Rungs { rungs } => {
-                write!(
-                    f,
-                    "a ladder needs 2 to {RUNGS_MAX} temperatures, not {rungs}"
-                )
+                write!(f, "a ladder needs 2 to {RUNGS_MAX} temperatures, not {rungs}")
             }
             InvalidLadder::Ends { coldest, hottest } => {
                 write!(

@@ -11,30 +11,16 @@ use super::{Statistics, SwapStats};
 pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[SwapStats]) -> Vec<String> {
     let mut faults = Vec::new();
     if energies.iter().any(|energy| energy.count() < ROUNDS_MIN) {
-        faults.push(format!(
-            "fewer than {ROUNDS_MIN} rounds were counted: too few for a check"
-        ));
+        faults.push(format!("fewer than {ROUNDS_MIN} rounds were counted: too few for a check"));
         return faults;
     }
     for (cold, hot) in (0..pairs.len()).map(|rung| (rung, rung + 1)) {
         // Noise can hide the small rise between neighbours, so the minimum rise is negative.
-        faults.extend(check_energy_rise(
-            temperatures,
-            energies,
-            cold,
-            hot,
-            -FALL_SIGMAS_MAX,
-        ));
+        faults.extend(check_energy_rise(temperatures, energies, cold, hot, -FALL_SIGMAS_MAX));
         faults.extend(check_swap_rate(temperatures, &pairs[cold], cold));
     }
     // From the coldest to the hottest rung, the rise must be clear.
-    faults.extend(check_energy_rise(
-        temperatures,
-        energies,
-        0,
-        pairs.len(),
-        RISE_SIGMAS_MIN,
-    ));
+    faults.extend(check_energy_rise(temperatures, energies, 0, pairs.len(), RISE_SIGMAS_MIN));
     faults
 }
 
@@ -51,9 +37,7 @@ fn check_energy_rise(
     min_sigmas: f64,
 ) -> Option<String> {
     let rise = energies[hot].mean() - energies[cold].mean();
-    let error = energies[cold]
-        .standard_error()
-        .hypot(energies[hot].standard_error());
+    let error = energies[cold].standard_error().hypot(energies[hot].standard_error());
     (rise <= min_sigmas * error).then(|| {
         format!(
             "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} \

@@ -30,20 +30,12 @@ impl Statistics {
 
     /// Returns the sample standard deviation, or 0 for fewer than two numbers.
     pub fn standard_deviation(&self) -> f64 {
-        if self.count < 2 {
-            0.0
-        } else {
-            (self.square_sum / f64::from(self.count - 1)).sqrt()
-        }
+        if self.count < 2 { 0.0 } else { (self.square_sum / f64::from(self.count - 1)).sqrt() }
     }
 
     /// Returns the standard error of the mean, as if the numbers were independent, or 0 for fewer
     /// than two numbers.
     pub fn standard_error(&self) -> f64 {
-        if self.count < 2 {
-            0.0
-        } else {
-            self.standard_deviation() / f64::from(self.count).sqrt()
-        }
+        if self.count < 2 { 0.0 } else { self.standard_deviation() / f64::from(self.count).sqrt() }
     }
 }

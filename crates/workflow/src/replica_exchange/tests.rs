@@ -18,10 +18,8 @@ fn acceptance_rate_matches_theory() {
         // Each pair is tried in every second one of the 19,900 counted rounds.
         assert_eq!(pair.tried, 9_950);
         // The temperature ratio is 1.5, so theory predicts 2 / 2.5 = 0.8.
-        let (observed, expected) = (
-            pair.acceptance().unwrap(),
-            pair.acceptance_expected().unwrap(),
-        );
+        let (observed, expected) =
+            (pair.acceptance().unwrap(), pair.acceptance_expected().unwrap());
         assert!((observed - 0.8).abs() < 0.02, "{observed}");
         assert!((expected - 0.8).abs() < 0.01, "{expected}");
     }
@@ -32,22 +30,13 @@ fn swaps_preserve_each_rungs_energy_distribution() {
     // With `Memory::Long`, a replica usually keeps its energy, so each rung's distribution depends
     // mostly on the swaps.
     let exchange = run_ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);
-    for (temperature, energy) in exchange
-        .plan()
-        .ladder
-        .temperatures()
-        .iter()
-        .zip(exchange.energies())
+    for (temperature, energy) in
+        exchange.plan().ladder.temperatures().iter().zip(exchange.energies())
     {
-        let (mean, spread) = (
-            energy.mean() / temperature,
-            energy.standard_deviation() / temperature,
-        );
+        let (mean, spread) =
+            (energy.mean() / temperature, energy.standard_deviation() / temperature);
         assert!((mean - 1.0).abs() < 0.05, "mean {mean} at {temperature}");
-        assert!(
-            (spread - 1.0).abs() < 0.05,
-            "spread {spread} at {temperature}"
-        );
+        assert!((spread - 1.0).abs() < 0.05, "spread {spread} at {temperature}");
     }
     assert_eq!(exchange.check_physics(), Ok(()));
 }
@@ -81,10 +70,7 @@ fn even_rounds_try_even_pairs_and_odd_rounds_odd_ones() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 5, 1, 0));
     let mut rungs_tried = || {
         let swaps = exchange.finish_round(&[0.0; 5]).unwrap();
-        (
-            swaps.round,
-            swaps.tried.iter().map(|swap| swap.rung).collect::<Vec<_>>(),
-        )
+        (swaps.round, swaps.tried.iter().map(|swap| swap.rung).collect::<Vec<_>>())
     };
     // Each value is (round, the colder rung of each pair that was tried).
     assert_eq!(rungs_tried(), (0, vec![0, 2]));
@@ -97,10 +83,7 @@ fn each_rung_gets_one_task_with_its_replicas_state() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 3, 1, 0));
     let round_0 = exchange.round_tasks();
     assert_eq!(round_0, exchange.round_tasks());
-    assert_eq!(
-        round_0.iter().map(|task| task.rung).collect::<Vec<_>>(),
-        [0, 1, 2]
-    );
+    assert_eq!(round_0.iter().map(|task| task.rung).collect::<Vec<_>>(), [0, 1, 2]);
     assert!(round_0.iter().all(|task| task.state_in.is_none()));
     assert_eq!(round_0[2].state_out, "replica-2.round-0.state");
 
@@ -117,19 +100,12 @@ fn each_rung_gets_one_task_with_its_replicas_state() {
     let round_1 = exchange.round_tasks();
     assert_eq!(exchange.replicas(), [1, 0, 2]);
     assert_eq!((round_1[0].replica, round_1[0].temperature), (1, 1.0));
-    assert_eq!(
-        round_1[0].state_in.as_deref(),
-        Some("replica-1.round-0.state")
-    );
+    assert_eq!(round_1[0].state_in.as_deref(), Some("replica-1.round-0.state"));
     assert_eq!(round_1[0].state_out, "replica-1.round-1.state");
     // Each replica's rung before and after the swap.
     assert_eq!(exchange.paths(), [vec![0, 1], vec![1, 0], vec![2, 2]]);
 
-    let mut seeds: Vec<u64> = round_0
-        .iter()
-        .chain(&round_1)
-        .map(|task| task.seed)
-        .collect();
+    let mut seeds: Vec<u64> = round_0.iter().chain(&round_1).map(|task| task.seed).collect();
     seeds.sort_unstable();
     seeds.dedup();
     assert_eq!(seeds.len(), 6, "each task has its own seed");
@@ -139,10 +115,7 @@ fn each_rung_gets_one_task_with_its_replicas_state() {
 fn swap_with_huge_energy_cost_is_refused() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let swaps = exchange.finish_round(&[0.0, 1e6]).unwrap();
-    assert_eq!(
-        (swaps.tried[0].probability, swaps.tried[0].result),
-        (0.0, SwapResult::Refused)
-    );
+    assert_eq!((swaps.tried[0].probability, swaps.tried[0].result), (0.0, SwapResult::Refused));
     assert_eq!(exchange.replicas(), [0, 1]);
 }
 
@@ -152,22 +125,11 @@ fn equilibration_rounds_swap_but_record_no_statistics() {
     for _ in 0..2 {
         exchange.finish_round(&[1e9, 0.0]).unwrap();
     }
-    assert_eq!(
-        exchange.replicas(),
-        [1, 0],
-        "the replicas swap once during equilibration"
-    );
+    assert_eq!(exchange.replicas(), [1, 0], "the replicas swap once during equilibration");
     assert_eq!(exchange.pairs(), [SwapStats::default()]);
     assert!(exchange.energies().iter().all(|energy| energy.count() == 0));
     exchange.finish_round(&[3.0, 4.0]).unwrap();
-    assert_eq!(
-        exchange
-            .energies()
-            .iter()
-            .map(Statistics::mean)
-            .collect::<Vec<_>>(),
-        [3.0, 4.0]
-    );
+    assert_eq!(exchange.energies().iter().map(Statistics::mean).collect::<Vec<_>>(), [3.0, 4.0]);
 }
 
 #[test]
@@ -175,10 +137,7 @@ fn invalid_energies_leave_the_state_unchanged() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let before = exchange.clone();
     let short = exchange.finish_round(&[1.0]).unwrap_err();
-    assert_eq!(
-        short.to_string(),
-        "a round of 2 tasks needs as many energies, not 1"
-    );
+    assert_eq!(short.to_string(), "a round of 2 tasks needs as many energies, not 1");
     let not_finite = exchange.finish_round(&[1.0, f64::NAN]).unwrap_err();
     assert_eq!(
         not_finite.to_string(),
@@ -194,31 +153,14 @@ fn geometric_ladder_has_equal_ratios_and_rejects_invalid_ranges() {
         assert!((actual - expected).abs() < 1e-12, "{actual}");
     }
     let error_for = |coldest, hottest, rungs| {
-        Ladder::geometric(coldest, hottest, rungs)
-            .unwrap_err()
-            .to_string()
+        Ladder::geometric(coldest, hottest, rungs).unwrap_err().to_string()
     };
-    assert_eq!(
-        error_for(1.0, 2.0, 1),
-        "a ladder needs 2 to 10000 temperatures, not 1"
-    );
+    assert_eq!(error_for(1.0, 2.0, 1), "a ladder needs 2 to 10000 temperatures, not 1");
     let message = "the temperatures of a ladder must be positive and increasing";
-    assert_eq!(
-        error_for(2.0, 1.0, 3),
-        format!("{message}, not from 2 to 1")
-    );
-    assert_eq!(
-        error_for(0.0, 1.0, 3),
-        format!("{message}, not from 0 to 1")
-    );
-    assert_eq!(
-        error_for(1.0, f64::INFINITY, 3),
-        format!("{message}, not from 1 to inf")
-    );
-    assert_eq!(
-        error_for(f64::NAN, 1.0, 3),
-        format!("{message}, not from NaN to 1")
-    );
+    assert_eq!(error_for(2.0, 1.0, 3), format!("{message}, not from 2 to 1"));
+    assert_eq!(error_for(0.0, 1.0, 3), format!("{message}, not from 0 to 1"));
+    assert_eq!(error_for(1.0, f64::INFINITY, 3), format!("{message}, not from 1 to inf"));
+    assert_eq!(error_for(f64::NAN, 1.0, 3), format!("{message}, not from NaN to 1"));
     assert_eq!(
         error_for(1.0, 1.0 + f64::EPSILON, 3),
         format!("{message}, not from 1 to 1.0000000000000002")
@@ -229,16 +171,10 @@ fn geometric_ladder_has_equal_ratios_and_rejects_invalid_ranges() {
 fn statistics_stay_accurate_with_a_large_offset() {
     let mut statistics = Statistics::default();
     assert_eq!(
-        (
-            statistics.mean(),
-            statistics.standard_deviation(),
-            statistics.standard_error()
-        ),
+        (statistics.mean(), statistics.standard_deviation(), statistics.standard_error()),
         (0.0, 0.0, 0.0)
     );
-    [4.0, 7.0, 13.0, 16.0]
-        .into_iter()
-        .for_each(|number| statistics.add(1e9 + number));
+    [4.0, 7.0, 13.0, 16.0].into_iter().for_each(|number| statistics.add(1e9 + number));
     assert_eq!((statistics.count(), statistics.mean()), (4, 1e9 + 10.0));
     assert!((statistics.standard_deviation() - 30f64.sqrt()).abs() < 1e-6);
     assert!((statistics.standard_error() - 30f64.sqrt() / 2.0).abs() < 1e-6);
@@ -254,9 +190,7 @@ fn physics_check_detects_ignored_temperature() {
     }
     let faults = exchange.check_physics().unwrap_err();
     assert!(
-        faults
-            .iter()
-            .any(|fault| fault.contains("from temperature 1.0000 to 2.0000")),
+        faults.iter().any(|fault| fault.contains("from temperature 1.0000 to 2.0000")),
         "{faults:?}"
     );
 }

@@ -124,9 +124,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     let [tasks, shared_mib, own_kib, sites, workers] = parse_numeric_options(options, defaults)?;
     // This is `Some` only in the unprivileged rerun.
     let inherited_binary = ordinary::inherited_binary_path();
-    let muster = inherited_binary
-        .clone()
-        .map_or_else(cargo::release_binary, Ok)?;
+    let muster = inherited_binary.clone().map_or_else(cargo::release_binary, Ok)?;
     let folder = scratch(&muster)?.join("files");
     if inherited_binary.is_none() {
         // Build and install before dropping privileges. Systems that cannot be installed are
@@ -151,10 +149,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
         scratch: folder.join("turns"),
         muster,
     };
-    ensure!(
-        load.own_bytes <= load.shared_bytes,
-        "--own-kib must not exceed the shared file"
-    );
+    ensure!(load.own_bytes <= load.shared_bytes, "--own-kib must not exceed the shared file");
     recreate_dir(&load.scratch)?;
     ordinary::spread_subdirectories(&load.scratch);
     load.create_inputs()?;
@@ -166,11 +161,7 @@ fn compare(load: &FileWorkload) -> Result<ExitCode> {
     let mut entries = Vec::new();
     for contender in Contender::ALL {
         match contender.prepare() {
-            Ok(()) => entries.push(Entry {
-                contender,
-                rounds: Vec::new(),
-                failed: false,
-            }),
+            Ok(()) => entries.push(Entry { contender, rounds: Vec::new(), failed: false }),
             Err(error) => eprintln!("skipped {}: {error:#}", contender.name()),
         }
     }

@@ -31,15 +31,7 @@ pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let run_tasks = |count: u64| {
         let array = format!("--array=1-{count}");
         let program = program.to_string_lossy();
-        hq(&[
-            "submit",
-            "--wait",
-            "--stdout=none",
-            "--stderr=none",
-            &array,
-            &program,
-        ])?
-        .finish()
+        hq(&["submit", "--wait", "--stdout=none", "--stderr=none", &array, &program])?.finish()
     };
     // Run a few untimed tasks first, to wait until the worker has connected.
     run_tasks(workload.workers)?;

@@ -15,13 +15,7 @@ use crate::clock::Stopwatch;
 
 /// Builds the release binary.
 pub fn prepare() -> Result<()> {
-    run_quietly(&mut cargo::command(&[
-        "build",
-        "--release",
-        "--quiet",
-        "--package",
-        "muster",
-    ]))
+    run_quietly(&mut cargo::command(&["build", "--release", "--quiet", "--package", "muster"]))
 }
 
 /// Times `muster submit --wait` with a running master and one worker, the layout that the
@@ -31,19 +25,13 @@ pub fn measure_submit(workload: &Workload, program: &Path) -> Result<f64> {
     recreate_dir(&home)?;
     let start = |arguments: &str| {
         Process::start(
-            command_in(&home, workload, arguments)
-                .stdout(Stdio::null())
-                .stderr(Stdio::null()),
+            command_in(&home, workload, arguments).stdout(Stdio::null()).stderr(Stdio::null()),
         )
     };
     let _master = start("master --project compare --listen 127.0.0.1:0 --port-file port")?;
     let read_port = || Ok(std::fs::read_to_string(home.join("port")).ok());
     let port = wait_until("the master starts", Duration::from_secs(30), read_port)?;
-    let _worker = start(&format!(
-        "worker 127.0.0.1:{} --cores {}",
-        port.trim(),
-        workload.workers
-    ))?;
+    let _worker = start(&format!("worker 127.0.0.1:{} --cores {}", port.trim(), workload.workers))?;
     let run_tasks = |count: u64| {
         let arguments = format!("submit --wait --array 1-{count} --");
         run_quietly(command_in(&home, workload, &arguments).arg(program))
@@ -59,10 +47,7 @@ pub fn measure_submit(workload: &Workload, program: &Path) -> Result<f64> {
 pub fn measure_run(workload: &Workload, program: &Path) -> Result<f64> {
     let home = workload.scratch.join("muster-run");
     recreate_dir(&home)?;
-    let arguments = format!(
-        "run -j {} --array 1-{} --",
-        workload.workers, workload.tasks
-    );
+    let arguments = format!("run -j {} --array 1-{} --", workload.workers, workload.tasks);
     let watch = Stopwatch::start();
     run_quietly(command_in(&home, workload, &arguments).arg(program))?;
     Ok(workload.tasks as f64 / watch.elapsed().as_secs_f64())
@@ -112,9 +97,7 @@ fn parse_rate(stdout: &str) -> Result<f64> {
         "this xtask does not know the schema {}",
         report["schema"]
     );
-    report["tasks_per_s"]
-        .as_f64()
-        .context("muster bench dispatch printed no tasks_per_s")
+    report["tasks_per_s"].as_f64().context("muster bench dispatch printed no tasks_per_s")
 }
 
 #[cfg(test)]

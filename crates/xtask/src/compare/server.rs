@@ -17,9 +17,7 @@ impl Process {
     pub fn start(command: &mut Command) -> Result<Self> {
         let name = command.get_program().to_string_lossy().into_owned();
         let child = command.stdin(Stdio::null()).spawn();
-        Ok(Self(
-            child.with_context(|| format!("{name} cannot be started"))?,
-        ))
+        Ok(Self(child.with_context(|| format!("{name} cannot be started"))?))
     }
 
     /// Fails if the process has exited.
@@ -107,10 +105,7 @@ impl ObservedProcess {
         command.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = Process::start(command)?;
         let stdout = process.0.stdout.take().context("a child has no output")?;
-        Ok(Self {
-            process,
-            lines: BufReader::new(stdout),
-        })
+        Ok(Self { process, lines: BufReader::new(stdout) })
     }
 
     /// Waits for an output line that contains `marker`, and returns the rest of that line.
@@ -149,10 +144,7 @@ pub fn wait_until<T>(
         if let Some(value) = poll()? {
             return Ok(value);
         }
-        ensure!(
-            stopwatch.elapsed() < limit,
-            "{description}: not within {limit:?}"
-        );
+        ensure!(stopwatch.elapsed() < limit, "{description}: not within {limit:?}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
@@ -192,10 +184,7 @@ mod tests {
         let proc_path = format!("/proc/{}", server.process.0.id());
         assert!(Path::new(&proc_path).exists(), "the process is running");
         drop(server);
-        assert!(
-            !Path::new(&proc_path).exists(),
-            "the process was stopped and reaped"
-        );
+        assert!(!Path::new(&proc_path).exists(), "the process was stopped and reaped");
     }
 
     #[test]

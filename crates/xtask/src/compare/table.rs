@@ -19,29 +19,20 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
         "system", "task", "tasks/s", "of bare"
     );
     for entry in entries {
-        let task = entry
-            .program
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy();
+        let task = entry.program.file_name().unwrap_or_default().to_string_lossy();
         let rate = median(&entry.rates);
         let bare = entries
             .iter()
             .find(|other| other.system == System::Bare && other.program == entry.program);
-        let ratio_to_bare = bare.map_or_else(
-            || "-".to_owned(),
-            |bare| format!("{:.3}", rate / median(&bare.rates)),
-        );
+        let ratio_to_bare = bare
+            .map_or_else(|| "-".to_owned(), |bare| format!("{:.3}", rate / median(&bare.rates)));
         let _ = writeln!(
             text,
             "{:<26} {task:<12} {rate:>10.0} {ratio_to_bare:>8}",
             entry.system.name()
         );
     }
-    if entries
-        .iter()
-        .any(|entry| entry.system == System::WorkQueue)
-    {
+    if entries.iter().any(|entry| entry.system == System::WorkQueue) {
         text.push_str(
             "\nWork Queue is driven by makeflow, whose rules each start a shell \
              and bring back one empty file;\nits clock starts when its worker has \
@@ -65,38 +56,22 @@ mod tests {
     use super::*;
 
     fn entry(system: System, program: &str, rates: &[f64]) -> Entry {
-        Entry {
-            system,
-            program: PathBuf::from(program),
-            rates: rates.to_vec(),
-        }
+        Entry { system, program: PathBuf::from(program), rates: rates.to_vec() }
     }
 
     #[test]
     fn rates_are_shown_relative_to_baseline_with_same_program() {
-        let workload = Workload {
-            tasks: 10,
-            workers: 2,
-            scratch: PathBuf::new(),
-            muster: PathBuf::new(),
-        };
+        let workload =
+            Workload { tasks: 10, workers: 2, scratch: PathBuf::new(), muster: PathBuf::new() };
         let entries = [
             entry(System::Bare, "/bin/true", &[1000.0, 900.0, 5000.0]),
             entry(System::MusterRun, "/bin/true", &[800.0, 700.0, 850.0]),
             entry(System::MusterRun, "/x/null", &[2000.0, 2000.0, 2000.0]),
         ];
         let text = format_table(&workload, &entries);
-        let lines: Vec<Vec<&str>> = text
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
-        assert!(
-            lines.contains(&vec!["muster", "run", "true", "800", "0.800"]),
-            "{text}"
-        );
-        assert!(
-            lines.contains(&vec!["muster", "run", "null", "2000", "-"]),
-            "{text}"
-        );
+        let lines: Vec<Vec<&str>> =
+            text.lines().map(|line| line.split_whitespace().collect()).collect();
+        assert!(lines.contains(&vec!["muster", "run", "true", "800", "0.800"]), "{text}");
+        assert!(lines.contains(&vec!["muster", "run", "null", "2000", "-"]), "{text}");
     }
 }

@@ -34,19 +34,14 @@ pub fn prepare() -> Result<()> {
     if is_installed("makeflow") && is_installed("work_queue_worker") {
         return Ok(());
     }
-    let user = Command::new("id")
-        .arg("-u")
-        .output()
-        .context("id cannot be started")?;
+    let user = Command::new("id").arg("-u").output().context("id cannot be started")?;
     ensure!(
         user.stdout.trim_ascii() == b"0",
         "install {} first: only root can",
         PACKAGES.join(" and ")
     );
     let mut install = Command::new("apt-get");
-    install
-        .args(["install", "--yes", "--no-install-recommends"])
-        .args(PACKAGES);
+    install.args(["install", "--yes", "--no-install-recommends"]).args(PACKAGES);
     run_quietly(install.env("DEBIAN_FRONTEND", "noninteractive"))
         .context("apt-get could not install it")
 }
@@ -56,10 +51,7 @@ pub fn prepare() -> Result<()> {
 pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("work-queue");
     recreate_dir(&folder)?;
-    fs::write(
-        folder.join("flow.mf"),
-        makeflow_rules(workload.tasks, program),
-    )?;
+    fs::write(folder.join("flow.mf"), makeflow_rules(workload.tasks, program))?;
     let makeflow = [
         "makeflow",
         "-T",
@@ -74,16 +66,8 @@ pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let mut manager = namespace.start(&folder, &makeflow)?;
     let port = manager.wait_for_output("listening for workers on port ")?;
     let cores = workload.workers.to_string();
-    let args = [
-        "work_queue_worker",
-        "--cores",
-        &cores,
-        "--single-shot",
-        "-s",
-        ".",
-        "127.0.0.1",
-        &port,
-    ];
+    let args =
+        ["work_queue_worker", "--cores", &cores, "--single-shot", "-s", ".", "127.0.0.1", &port];
     let mut worker = namespace.start(&folder, &args)?;
     worker.wait_for_output("connected to manager")?;
     let stopwatch = Stopwatch::start();

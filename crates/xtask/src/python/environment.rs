@@ -19,10 +19,7 @@ impl Environment {
         let directory = cargo::target()?.join("python").join(name);
         if !directory.join("bin/pip").exists() {
             let mut venv = Command::new("python3");
-            let status = venv
-                .args(["-m", "venv", "--clear"])
-                .arg(&directory)
-                .status();
+            let status = venv.args(["-m", "venv", "--clear"]).arg(&directory).status();
             ensure!(
                 status.context("python3 cannot be started")?.success(),
                 "python3 cannot create a virtual environment; on Debian, install python3-venv"
@@ -35,21 +32,14 @@ impl Environment {
     /// `tests/requirements.txt`.
     pub fn pip_install_pinned(&self, packages: &[&str]) -> Command {
         let mut pip = self.pip_install();
-        pip.args(["--constraint", "tests/requirements.txt"])
-            .args(packages);
+        pip.args(["--constraint", "tests/requirements.txt"]).args(packages);
         pip
     }
 
     /// Returns a `pip install` command, to which the caller adds the packages.
     pub fn pip_install(&self) -> Command {
         let mut command = self.python();
-        command.args([
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--disable-pip-version-check",
-        ]);
+        command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
         command
     }
 

@@ -8,34 +8,24 @@ const REQUIREMENTS: &str = include_str!("../../../../tests/requirements.in");
 /// Returns the requirements of the tests selected by the pytest `arguments`.
 pub fn needed_by(arguments: &[&str]) -> Vec<&'static str> {
     let is_needed = |group: &&str| test_paths(group).any(|path| is_selected(path, arguments));
-    let lines = REQUIREMENTS
-        .split("\n\n")
-        .filter(is_needed)
-        .flat_map(str::lines);
+    let lines = REQUIREMENTS.split("\n\n").filter(is_needed).flat_map(str::lines);
     lines.filter(|line| !line.starts_with('#')).collect()
 }
 
 fn test_paths(group: &str) -> impl Iterator<Item = &str> {
-    group
-        .lines()
-        .filter_map(|line| line.strip_prefix("# for: "))
+    group.lines().filter_map(|line| line.strip_prefix("# for: "))
 }
 
 /// Returns whether `arguments` select any test in `path`, which names a directory, a file or a
 /// single test.
 fn is_selected(path: &str, arguments: &[&str]) -> bool {
     let mut has_match = path == "all tests";
-    let mut arguments = arguments
-        .iter()
-        .map(|argument| argument.trim_start_matches("./"));
+    let mut arguments = arguments.iter().map(|argument| argument.trim_start_matches("./"));
     while let Some(argument) = arguments.next() {
         if !matches!(argument, "--deselect" | "--ignore") {
             // The argument may name a directory above `path`, or a test inside `path`.
             has_match |= path.starts_with(argument) || argument.starts_with(path);
-        } else if arguments
-            .next()
-            .is_some_and(|excluded| path.starts_with(excluded))
-        {
+        } else if arguments.next().is_some_and(|excluded| path.starts_with(excluded)) {
             return false;
         }
     }
@@ -56,23 +46,13 @@ mod tests {
 
         assert_eq!(
             package_names(&Vec::from_iter(arguments.flatten())),
-            [
-                "pytest",
-                "pytest-xdist",
-                "cloudpickle",
-                "maturin",
-                "setuptools"
-            ]
+            ["pytest", "pytest-xdist", "cloudpickle", "maturin", "setuptools"]
         );
     }
 
     #[test]
     fn a_test_gets_its_packages_however_it_is_selected() {
-        for selection in [
-            "tests",
-            "./tests/browser/",
-            "tests/browser/test_pages.py::test_x",
-        ] {
+        for selection in ["tests", "./tests/browser/", "tests/browser/test_pages.py::test_x"] {
             let names = package_names(&[selection, "-x"]);
             assert!(names.contains(&"selenium"), "{selection}");
             assert!(!names.contains(&"openmm"), "{selection}");

@@ -28,15 +28,9 @@ pub fn make_reachable(directories: &[PathBuf]) -> Result<()> {
             first.display()
         )
     })?;
-    mount_change(
-        "/",
-        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
-    )?;
+    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     // Open all paths first, because the mounts hide them.
-    let sources = paths
-        .iter()
-        .map(File::open)
-        .collect::<Result<Vec<_>, _>>()?;
+    let sources = paths.iter().map(File::open).collect::<Result<Vec<_>, _>>()?;
     for (path, source) in paths.iter().zip(&sources) {
         bind(source, path).with_context(|| format!("{} cannot be mounted", path.display()))?;
     }
@@ -45,12 +39,9 @@ pub fn make_reachable(directories: &[PathBuf]) -> Result<()> {
 
 /// Returns whether a directory exists and every user can enter it.
 pub fn is_reachable(directory: &Path) -> bool {
-    directory.canonicalize().is_ok_and(|resolved| {
-        !directory
-            .ancestors()
-            .chain(resolved.ancestors())
-            .any(is_private)
-    })
+    directory
+        .canonicalize()
+        .is_ok_and(|resolved| !directory.ancestors().chain(resolved.ancestors()).any(is_private))
 }
 
 /// Returns whether other users lack the permission to enter a directory.
@@ -72,15 +63,8 @@ fn unreachable_paths(directories: &[PathBuf]) -> Result<Vec<PathBuf>> {
             paths.insert(directory.clone());
         }
     }
-    let resolved = paths
-        .iter()
-        .map(fs::canonicalize)
-        .collect::<Result<BTreeSet<_>, _>>()?;
-    Ok(resolved
-        .iter()
-        .chain(paths.difference(&resolved))
-        .cloned()
-        .collect())
+    let resolved = paths.iter().map(fs::canonicalize).collect::<Result<BTreeSet<_>, _>>()?;
+    Ok(resolved.iter().chain(paths.difference(&resolved)).cloned().collect())
 }
 
 /// Mounts a tmpfs over each private ancestor of `path`. If that hides `path`, bind-mounts `source`

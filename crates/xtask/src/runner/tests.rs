@@ -20,13 +20,7 @@ fn test_user_sees_only_toolchains_in_private_directory() {
     let base = TempDir::new_in(shared_temp_dir()).unwrap();
     let setup_script = "umask 022; mkdir -p a/tool private linked; ln -s linked link
         touch a/tool/file a/secret private/file linked/file; chmod 700 private";
-    assert!(
-        shell(setup_script)
-            .current_dir(&base)
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(shell(setup_script).current_dir(&base).status().unwrap().success());
     fs::set_permissions(&base, Permissions::from_mode(0o700)).unwrap();
     let toolchains =
         toolchains_with(&["a/tool", "private", "link"].map(|name| base.path().join(name)));
@@ -37,9 +31,7 @@ fn test_user_sees_only_toolchains_in_private_directory() {
         "cd \"$0\"; cat a/tool/file private/file link/file; test ! -e a/secret; touch ~/file
         test \"$(id -u) $(id -G)\" = '65534 65534'; grep -qx 'CapEff:.0*' /proc/self/status",
     );
-    let status = Account::create()
-        .unwrap()
-        .run(check.arg(base.path()), &toolchains);
+    let status = Account::create().unwrap().run(check.arg(base.path()), &toolchains);
 
     assert!(status.unwrap().success());
     assert_eq!(fs::metadata(&base).unwrap().mode() & 0o777, 0o700);
@@ -64,12 +56,8 @@ fn reruns_as_root_only_on_request_and_reports_either_failure() {
         (&format!("{request_root}; exit 4"), "true", 4),
     ] {
         let script = format!("if [ $(id -u) = 0 ]; then {root_script}; else {user_script}; fi");
-        let status = run_as_both_users(
-            &toolchains_with(&["/".into()]),
-            || shell(&script),
-            &[],
-            log.path(),
-        );
+        let status =
+            run_as_both_users(&toolchains_with(&["/".into()]), || shell(&script), &[], log.path());
         assert_eq!(status.unwrap().code(), Some(expected_code), "{script}");
     }
     // Three of the four cases logged a request for root.
@@ -77,10 +65,7 @@ fn reruns_as_root_only_on_request_and_reports_either_failure() {
 }
 
 fn toolchains_with(directories: &[PathBuf]) -> Toolchains {
-    Toolchains {
-        directories: env::join_paths(directories).unwrap(),
-        search_path: "/bin".into(),
-    }
+    Toolchains { directories: env::join_paths(directories).unwrap(), search_path: "/bin".into() }
 }
 
 fn shell(script: &str) -> Command {

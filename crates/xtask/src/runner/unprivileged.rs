@@ -36,12 +36,8 @@ impl Toolchains {
     /// Queries `rustc` and `python3` for their installation directories.
     pub fn find() -> Result<Self> {
         let rust = query_path("rustc", ["--print", "sysroot"])?;
-        let python = |value| {
-            query_path(
-                "python3",
-                ["-c", &format!("import os, sys; print({value})")],
-            )
-        };
+        let python =
+            |value| query_path("python3", ["-c", &format!("import os, sys; print({value})")]);
         let bin_dirs = [rust.join("bin"), python("os.path.dirname(sys.executable)")?];
         let directories = [
             cargo::root(),
@@ -120,10 +116,7 @@ impl Account {
             command.env("PATH", search_path(toolchains)?);
             let status = command.status();
             status.with_context(|| {
-                format!(
-                    "the user nobody cannot start {}",
-                    command.get_program().display()
-                )
+                format!("the user nobody cannot start {}", command.get_program().display())
             })
         };
         // Use a separate thread, so that the caller's thread stays in the original mount namespace.
@@ -163,9 +156,7 @@ fn search_path(toolchains: &Toolchains) -> Result<OsString> {
         .into_iter()
         .chain(env::split_paths(&toolchains.search_path))
         .chain(env::split_paths(&inherited));
-    Ok(env::join_paths(
-        directories.filter(|directory| mounts::is_reachable(directory)),
-    )?)
+    Ok(env::join_paths(directories.filter(|directory| mounts::is_reachable(directory)))?)
 }
 
 /// Returns the temporary directory, or `/tmp` if other users cannot write there.
@@ -173,18 +164,11 @@ pub(super) fn shared_temp_dir() -> PathBuf {
     let default_dir = env::temp_dir();
     let is_writable =
         fs::metadata(&default_dir).is_ok_and(|metadata| metadata.mode() & 0o007 == 0o007);
-    if is_writable && mounts::is_reachable(&default_dir) {
-        default_dir
-    } else {
-        "/tmp".into()
-    }
+    if is_writable && mounts::is_reachable(&default_dir) { default_dir } else { "/tmp".into() }
 }
 
 fn query_path(program: &str, arguments: [&str; 2]) -> Result<PathBuf> {
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(cargo::root())
-        .output();
+    let output = Command::new(program).args(arguments).current_dir(cargo::root()).output();
     let output = output.with_context(|| format!("{program} cannot be started"))?;
     ensure!(
         output.status.success(),

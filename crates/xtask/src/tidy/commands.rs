@@ -13,9 +13,8 @@ pub fn check(file: &File) -> Vec<Finding> {
     }
     // How many `super::` segments lead from this file up to the module `commands`, for example 2
     // from `commands/run/tally.rs`. Each enclosing inline module adds one more.
-    let depth = path
-        .strip_prefix("commands/")
-        .map(|relative_path| relative_path.split('/').count());
+    let depth =
+        path.strip_prefix("commands/").map(|relative_path| relative_path.split('/').count());
     let mut findings = Vec::new();
     // The line that will close each enclosing inline module, such as `mod tests {`. With rustfmt,
     // that line is a `}` with the same indentation as the `mod`.
@@ -62,17 +61,9 @@ mod tests {
             ("commands/submit.rs", "use super::wait::receive;", 1),
             ("commands/submit.rs", "let port = super::foreman::PORT;", 1),
             ("commands/submit.rs", "use crate::commands::wait;", 1),
-            (
-                "commands/submit.rs",
-                "use crate::{args, commands::wait};",
-                1,
-            ),
+            ("commands/submit.rs", "use crate::{args, commands::wait};", 1),
             ("commands/run/tally.rs", "use super::super::wait;", 1),
-            (
-                "commands/run.rs",
-                "mod tests {\n    use super::super::wait;\n}",
-                1,
-            ),
+            ("commands/run.rs", "mod tests {\n    use super::super::wait;\n}", 1),
             ("commands/run.rs", "mod tests {\n}\nuse super::wait;", 1),
             ("output/print.rs", "pub use crate::commands::run::Tally;", 1),
             ("commands.rs", "pub use run::Tally;", 1),
@@ -81,10 +72,7 @@ mod tests {
             ("commands/run.rs", "let commands = subcommands::all();", 0),
             ("main.rs", "use commands::run;", 0),
         ] {
-            let file = File {
-                path: format!("{SOURCES}{path}"),
-                text: text.to_owned(),
-            };
+            let file = File { path: format!("{SOURCES}{path}"), text: text.to_owned() };
             assert_eq!(check(&file).len(), expected_findings, "{path}: {text}");
         }
     }

@@ -103,15 +103,11 @@ struct Node {
 impl PackageGraph {
     /// Parses the output of `cargo metadata`.
     pub fn read(metadata: &Value) -> Result<Self> {
-        let root = metadata["workspace_root"]
-            .as_str()
-            .context("cargo metadata names no root")?;
+        let root = metadata["workspace_root"].as_str().context("cargo metadata names no root")?;
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let member_ids: BTreeSet<String> = list(&metadata["workspace_members"])
-            .iter()
-            .map(text)
-            .collect();
+        let member_ids: BTreeSet<String> =
+            list(&metadata["workspace_members"]).iter().map(text).collect();
         let mut graph = Self::default();
         let mut names = BTreeMap::new();
         for package in list(&metadata["packages"]) {
@@ -121,50 +117,24 @@ impl PackageGraph {
                 continue;
             }
             let dependencies = list(&package["dependencies"]);
-            let external = dependencies
-                .iter()
-                .filter(|dependency| !dependency["source"].is_null());
-            graph
-                .external
-                .extend(external.map(|dependency| text(&dependency["name"])));
-            let direct = dependencies
-                .iter()
-                .map(|dependency| text(&dependency["name"]))
-                .collect();
+            let external = dependencies.iter().filter(|dependency| !dependency["source"].is_null());
+            graph.external.extend(external.map(|dependency| text(&dependency["name"])));
+            let direct = dependencies.iter().map(|dependency| text(&dependency["name"])).collect();
             let manifest = text(&package["manifest_path"]).replace('\\', "/");
-            let manifest = manifest
-                .trim_start_matches(root)
-                .trim_start_matches('/')
-                .to_owned();
-            graph.members.insert(
-                name,
-                Member {
-                    manifest,
-                    id,
-                    direct_dependencies: direct,
-                },
-            );
+            let manifest = manifest.trim_start_matches(root).trim_start_matches('/').to_owned();
+            graph.members.insert(name, Member { manifest, id, direct_dependencies: direct });
         }
         for node in list(&metadata["resolve"]["nodes"]) {
             let id = text(&node["id"]);
-            let is_normal = |edge: &Value| {
-                list(&edge["dep_kinds"])
-                    .iter()
-                    .any(|kind| kind["kind"].is_null())
-            };
+            let is_normal =
+                |edge: &Value| list(&edge["dep_kinds"]).iter().any(|kind| kind["kind"].is_null());
             let normal = list(&node["deps"])
                 .iter()
                 .filter(|edge| is_normal(edge))
                 .map(|edge| text(&edge["pkg"]))
                 .collect();
             let name = names.get(&id).cloned().unwrap_or_default();
-            graph.nodes.insert(
-                id,
-                Node {
-                    name,
-                    normal_dependencies: normal,
-                },
-            );
+            graph.nodes.insert(id, Node { name, normal_dependencies: normal });
         }
         Ok(graph)
     }
@@ -198,10 +168,8 @@ impl PackageGraph {
                         .collect(),
                 );
             }
-            for next in node
-                .normal_dependencies
-                .iter()
-                .filter(|next| self.nodes.contains_key(*next))
+            for next in
+                node.normal_dependencies.iter().filter(|next| self.nodes.contains_key(*next))
             {
                 if seen.insert(next) {
                     chains.push_back(chain.iter().copied().chain([next.as_str()]).collect());
@@ -253,10 +221,7 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
 
 fn check_pure_crate(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for impure in IMPURE
-        .iter()
-        .filter(|impure| member.direct_dependencies.contains(**impure))
-    {
+    for impure in IMPURE.iter().filter(|impure| member.direct_dependencies.contains(**impure)) {
         let advice = format!(
             "remove {impure}: {name} is pure, and dependencies point down only (ARCHITECTURE)."
         );
@@ -275,10 +240,7 @@ fn check_pure_crate(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Fi
 }
 
 fn check_role_crate(name: &str, member: &Member) -> Vec<Finding> {
-    let others = ROLES
-        .iter()
-        .map(|role| format!("muster-{role}"))
-        .filter(|other| other != name);
+    let others = ROLES.iter().map(|role| format!("muster-{role}")).filter(|other| other != name);
     let forbidden = others.filter(|other| member.direct_dependencies.contains(other));
     forbidden
         .map(|other| {
@@ -322,29 +284,22 @@ mod tests {
             let targets: Vec<(&str, Value)> =
                 targets.split_whitespace().map(parse_dependency).collect();
             let source = |to: &str| {
-                if is_member(to) {
-                    json!(null)
-                } else {
-                    json!("registry")
-                }
+                if is_member(to) { json!(null) } else { json!("registry") }
             };
             let dependencies = targets
                 .iter()
                 .map(|(to, kind)| json!({"name": to, "kind": kind, "source": source(to)}));
             let dependencies: Vec<Value> = dependencies.collect();
-            let manifest = format!(
-                "/tree/crates/{}/Cargo.toml",
-                name.trim_start_matches("muster-")
-            );
+            let manifest =
+                format!("/tree/crates/{}/Cargo.toml", name.trim_start_matches("muster-"));
             packages.push(json!({
                 "id": name,
                 "name": name,
                 "manifest_path": manifest,
                 "dependencies": dependencies,
             }));
-            let deps = targets
-                .iter()
-                .map(|(to, kind)| json!({"pkg": to, "dep_kinds": [{"kind": kind}]}));
+            let deps =
+                targets.iter().map(|(to, kind)| json!({"pkg": to, "dep_kinds": [{"kind": kind}]}));
             nodes.push(json!({"id": name, "deps": deps.collect::<Vec<_>>()}));
             if is_member(name) {
                 members.push(name);
@@ -359,16 +314,11 @@ mod tests {
 
     /// Splits a dependency into its name and kind. The prefix `dev:` marks a dev-dependency.
     fn parse_dependency(target: &str) -> (&str, Value) {
-        target
-            .strip_prefix("dev:")
-            .map_or((target, json!(null)), |name| (name, json!("dev")))
+        target.strip_prefix("dev:").map_or((target, json!(null)), |name| (name, json!("dev")))
     }
 
     fn findings_for(lines: &str) -> Vec<String> {
-        check(&parse_graph(lines))
-            .iter()
-            .map(Finding::to_string)
-            .collect()
+        check(&parse_graph(lines)).iter().map(Finding::to_string).collect()
     }
 
     #[test]
@@ -456,9 +406,6 @@ mod tests {
         let graph = parse_graph(
             "muster-proto -> serde dev:proptest\nserde -> derive\nproptest ->\nderive ->",
         );
-        assert_eq!(
-            graph.external.into_iter().collect::<Vec<_>>(),
-            ["proptest", "serde"]
-        );
+        assert_eq!(graph.external.into_iter().collect::<Vec<_>>(), ["proptest", "serde"]);
     }
 }

@@ -42,15 +42,11 @@ fn check_paths(files: &[File]) -> Vec<Finding> {
             // Visit the texts between backticks.
             for name in line.split('`').skip(1).step_by(2) {
                 let is_known = if FOLDERS.iter().any(|prefix| name.starts_with(prefix)) {
-                    if name
-                        .chars()
-                        .any(|c| !c.is_ascii_alphanumeric() && !"/._-".contains(c))
-                    {
+                    if name.chars().any(|c| !c.is_ascii_alphanumeric() && !"/._-".contains(c)) {
                         continue;
                     }
-                    source_root = name
-                        .find("/src/")
-                        .map_or(source_root, |index| &name[..index + 5]);
+                    source_root =
+                        name.find("/src/").map_or(source_root, |index| &name[..index + 5]);
                     folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                     exists(name)
                 } else if is_architecture && name.ends_with(".rs") {
@@ -75,37 +71,25 @@ fn check_dependency_table(files: &[File], external: &BTreeSet<String>) -> Vec<Fi
             "write it: it says why each dependency is here.",
         )];
     };
-    let workspace_dependencies = find_file(files, "Cargo.toml")
-        .map(workspace_dependencies)
-        .unwrap_or_default();
-    let rows: BTreeMap<&str, usize> = table
-        .lines()
-        .filter_map(|(number, line)| Some((parse_row_name(line)?, number)))
-        .collect();
-    let required: BTreeSet<&str> = external
-        .iter()
-        .map(String::as_str)
-        .chain(workspace_dependencies)
-        .collect();
-    let missing = required
-        .iter()
-        .filter(|name| !rows.contains_key(*name))
-        .map(|name| {
-            Finding::in_file(
-                DEPENDENCIES,
-                format!("add a row for `{name}` that says why it is here, or drop the dependency."),
-            )
-        });
-    let stale = rows
-        .iter()
-        .filter(|(name, _)| !required.contains(*name))
-        .map(|(name, number)| {
-            Finding::at_line(
-                table,
-                *number,
-                format!("delete the row of `{name}`: no manifest of the workspace names it."),
-            )
-        });
+    let workspace_dependencies =
+        find_file(files, "Cargo.toml").map(workspace_dependencies).unwrap_or_default();
+    let rows: BTreeMap<&str, usize> =
+        table.lines().filter_map(|(number, line)| Some((parse_row_name(line)?, number))).collect();
+    let required: BTreeSet<&str> =
+        external.iter().map(String::as_str).chain(workspace_dependencies).collect();
+    let missing = required.iter().filter(|name| !rows.contains_key(*name)).map(|name| {
+        Finding::in_file(
+            DEPENDENCIES,
+            format!("add a row for `{name}` that says why it is here, or drop the dependency."),
+        )
+    });
+    let stale = rows.iter().filter(|(name, _)| !required.contains(*name)).map(|(name, number)| {
+        Finding::at_line(
+            table,
+            *number,
+            format!("delete the row of `{name}`: no manifest of the workspace names it."),
+        )
+    });
     missing.chain(stale).collect()
 }
 
@@ -116,19 +100,10 @@ fn parse_row_name(line: &str) -> Option<&str> {
 
 /// Returns the external packages in the root manifest's `[workspace.dependencies]`.
 fn workspace_dependencies(manifest: &File) -> Vec<&str> {
-    let section = manifest
-        .text
-        .split("\n[workspace.dependencies]")
-        .nth(1)
-        .unwrap_or_default();
+    let section = manifest.text.split("\n[workspace.dependencies]").nth(1).unwrap_or_default();
     let section = section.split("\n[").next().unwrap_or_default();
-    let lines = section
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.contains("path = "));
-    lines
-        .filter_map(|line| line.split_once('='))
-        .map(|(name, _)| name.trim())
-        .collect()
+    let lines = section.lines().filter(|line| !line.starts_with('#') && !line.contains("path = "));
+    lines.filter_map(|line| line.split_once('=')).map(|(name, _)| name.trim()).collect()
 }
 
 fn check_error_pages(files: &[File]) -> Vec<Finding> {
@@ -136,47 +111,31 @@ fn check_error_pages(files: &[File]) -> Vec<Finding> {
     let mut first_uses: BTreeMap<String, (&File, usize)> = BTreeMap::new();
     let is_source_file = |file: &&File| file.is_rust() || file.path.ends_with(".py");
     for file in files.iter().filter(is_source_file) {
-        for (number, line) in file
-            .lines()
-            .filter(|(_, line)| !line.trim_start().starts_with("//"))
+        for (number, line) in file.lines().filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
             for code in find_error_codes(line) {
                 first_uses.entry(code).or_insert((file, number));
             }
         }
     }
-    let page = |file: &File| {
-        Some(
-            file.path
-                .strip_prefix(ERRORS)?
-                .strip_suffix(".md")?
-                .to_owned(),
-        )
-    };
-    let pages: BTreeSet<String> = files
-        .iter()
-        .filter_map(page)
-        .filter(|page| find_error_codes(page).len() == 1)
-        .collect();
-    let undocumented = first_uses
-        .iter()
-        .filter(|(code, _)| !pages.contains(*code))
-        .map(|(code, (file, number))| {
+    let page = |file: &File| Some(file.path.strip_prefix(ERRORS)?.strip_suffix(".md")?.to_owned());
+    let pages: BTreeSet<String> =
+        files.iter().filter_map(page).filter(|page| find_error_codes(page).len() == 1).collect();
+    let undocumented = first_uses.iter().filter(|(code, _)| !pages.contains(*code)).map(
+        |(code, (file, number))| {
             Finding::at_line(
                 file,
                 *number,
                 format!("write {ERRORS}{code}.md, or use the code of an error that has its page."),
             )
-        });
-    let unused = pages
-        .iter()
-        .filter(|code| !first_uses.contains_key(*code))
-        .map(|code| {
-            Finding::in_file(
-                &format!("{ERRORS}{code}.md"),
-                format!("delete it or raise {code} somewhere: no code names it."),
-            )
-        });
+        },
+    );
+    let unused = pages.iter().filter(|code| !first_uses.contains_key(*code)).map(|code| {
+        Finding::in_file(
+            &format!("{ERRORS}{code}.md"),
+            format!("delete it or raise {code} somewhere: no code names it."),
+        )
+    });
     undocumented.chain(unused).collect()
 }
 
@@ -192,10 +151,7 @@ fn find_error_codes(line: &str) -> Vec<String> {
 
 fn check_readme_length(files: &[File]) -> Vec<Finding> {
     let Some(readme) = find_file(files, README) else {
-        return vec![Finding::in_file(
-            README,
-            "write it: a reader meets this page first.",
-        )];
+        return vec![Finding::in_file(README, "write it: a reader meets this page first.")];
     };
     let lines = readme.text.lines().count();
     if lines <= README_LINES_MAX {
@@ -225,19 +181,14 @@ mod tests {
     fn findings_for(files: &[(&str, &str)], external: &[&str]) -> Vec<String> {
         let default_files = [(README, "# Muster\n"), (DEPENDENCIES, TABLE)];
         let is_overridden = |path: &str| files.iter().any(|(other, _)| *other == path);
-        let remaining_defaults = default_files
-            .iter()
-            .filter(|(path, _)| !is_overridden(path));
+        let remaining_defaults = default_files.iter().filter(|(path, _)| !is_overridden(path));
         let file = |(path, text): &(&str, &str)| File {
             path: (*path).to_owned(),
             text: (*text).to_owned(),
         };
         let files: Vec<File> = files.iter().chain(remaining_defaults).map(file).collect();
         let external = external.iter().map(|name| (*name).to_owned()).collect();
-        check(&files, &external)
-            .iter()
-            .map(Finding::to_string)
-            .collect()
+        check(&files, &external).iter().map(Finding::to_string).collect()
     }
 
     #[test]
@@ -250,10 +201,7 @@ mod tests {
         let expected = "DEPENDENCIES.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
         assert_eq!(findings_for(&[], &["left-pad", "serde"]), [expected]);
         let manifest = "[workspace]\n\n[workspace.dependencies]\nmuster-proto = { path = \"p\" }\nleft-pad = \"1\"\n\n[profile.dev]\nx = 1\n";
-        assert_eq!(
-            findings_for(&[("Cargo.toml", manifest)], &["serde"]),
-            [expected]
-        );
+        assert_eq!(findings_for(&[("Cargo.toml", manifest)], &["serde"]), [expected]);
     }
 
     #[test]
@@ -275,10 +223,7 @@ mod tests {
         );
         let page = format!("docs/errors/{code}.md");
         assert_eq!(
-            findings_for(
-                &[("crates/muster/src/a.rs", &source), (&page, "why")],
-                &["serde"]
-            ),
+            findings_for(&[("crates/muster/src/a.rs", &source), (&page, "why")], &["serde"]),
             [""; 0]
         );
     }
@@ -287,10 +232,8 @@ mod tests {
     fn a_page_without_its_error_is_found() {
         let code = code(108);
         let page = format!("docs/errors/{code}.md");
-        let found = findings_for(
-            &[(&page, "why"), ("docs/errors/README.md", "all pages")],
-            &["serde"],
-        );
+        let found =
+            findings_for(&[(&page, "why"), ("docs/errors/README.md", "all pages")], &["serde"]);
         assert_eq!(
             found,
             [format!(

@@ -16,11 +16,7 @@ pub fn check() -> Result<Vec<Finding>> {
     let binary_build = resolve(&["--package", "muster", "--edges", "no-dev"])?;
     let extension_build = resolve(&["--package", suite::PYTHON_EXTENSION])?;
     let mut findings = compare("crates/muster/Cargo.toml", &binary_build, &workspace);
-    findings.extend(compare(
-        "crates/python/Cargo.toml",
-        &extension_build,
-        &workspace,
-    ));
+    findings.extend(compare("crates/python/Cargo.toml", &extension_build, &workspace));
     Ok(findings)
 }
 
@@ -44,11 +40,7 @@ fn compare(manifest: &str, partial_build: &str, workspace: &str) -> Vec<Finding>
         );
         Finding::in_file(manifest, advice)
     };
-    partial_build
-        .lines()
-        .filter(|line| !workspace.contains(line))
-        .map(to_finding)
-        .collect()
+    partial_build.lines().filter(|line| !workspace.contains(line)).map(to_finding).collect()
 }
 
 #[cfg(test)]

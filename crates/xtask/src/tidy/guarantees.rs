@@ -10,10 +10,7 @@ const PAGE: &str = "docs/reference/guarantees.md";
 /// Finds citations of unknown guarantees, and guarantees without an existing test.
 pub fn check(files: &[File]) -> Vec<Finding> {
     let Some(page) = files.iter().find(|file| file.path == PAGE) else {
-        return vec![Finding::in_file(
-            PAGE,
-            "write it: it lists the guarantees with their tests.",
-        )];
+        return vec![Finding::in_file(PAGE, "write it: it lists the guarantees with their tests.")];
     };
     // Each table row becomes `(line number, guarantee ID, cell with the test names)`.
     let rows = page.lines().filter_map(|(number, line)| {
@@ -29,11 +26,7 @@ pub fn check(files: &[File]) -> Vec<Finding> {
     for (number, id, cell) in &rows {
         let test_names: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
         if test_names.is_empty() {
-            findings.push(Finding::at_line(
-                page,
-                *number,
-                format!("name a test of {id}."),
-            ));
+            findings.push(Finding::at_line(page, *number, format!("name a test of {id}.")));
         }
         for name in test_names.into_iter().filter(|name| !tests.contains(name)) {
             let advice = format!("correct `{name}`: there is no such test.");
@@ -79,8 +72,7 @@ fn tests(file: &File) -> Vec<&str> {
     let name = |line| {
         let rest: &str = str::trim_start(line).trim_start_matches("async ");
         let rest = rest.strip_prefix("fn ").or(rest.strip_prefix("def "))?;
-        rest.split(|character: char| !character.is_alphanumeric() && character != '_')
-            .next()
+        rest.split(|character: char| !character.is_alphanumeric() && character != '_').next()
     };
     let mut lines = file.lines().map(|(_, line)| line);
     let mut names = Vec::new();
@@ -103,10 +95,8 @@ mod tests {
 
     fn findings_for(rows: &str, path: &str, source: &str) -> Vec<String> {
         let page = format!("{TABLE_HEADER}{rows}\n");
-        let files = [(PAGE, page.as_str()), (path, source)].map(|(path, text)| File {
-            path: path.to_owned(),
-            text: text.to_owned(),
-        });
+        let files = [(PAGE, page.as_str()), (path, source)]
+            .map(|(path, text)| File { path: path.to_owned(), text: text.to_owned() });
         check(&files).iter().map(Finding::to_string).collect()
     }
 
@@ -129,10 +119,7 @@ mod tests {
 
     #[test]
     fn citing_an_unlisted_guarantee_is_reported() {
-        let source = format!(
-            "/// Waits for the disk ({}{}).\nconst T1: u32 = 1;\n",
-            'M', 2
-        );
+        let source = format!("/// Waits for the disk ({}{}).\nconst T1: u32 = 1;\n", 'M', 2);
         assert_eq!(
             findings_for("", "crates/a/src/b.rs", &source),
             [

@@ -15,9 +15,8 @@ const SUMMARY: &str = "docs/SUMMARY.md";
 /// other than Markdown files are looked up under `root`.
 pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
     let documents = files.iter().filter(|file| file.path.ends_with(".md"));
-    let pages: BTreeMap<&str, (&File, Page)> = documents
-        .map(|file| (file.path.as_str(), (file, Page::read(&file.text))))
-        .collect();
+    let pages: BTreeMap<&str, (&File, Page)> =
+        documents.map(|file| (file.path.as_str(), (file, Page::read(&file.text)))).collect();
     let (mut findings, mut pages_in_summary) = (Vec::new(), BTreeSet::from([SUMMARY.to_owned()]));
     for (file, page) in pages.values() {
         // A link with a colon is a URL, which is not checked.
@@ -37,9 +36,8 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
             pages_in_summary.extend((file.path == SUMMARY).then_some(path));
         }
     }
-    let unlisted = pages
-        .keys()
-        .filter(|path| path.starts_with(BOOK) && !pages_in_summary.contains(**path));
+    let unlisted =
+        pages.keys().filter(|path| path.starts_with(BOOK) && !pages_in_summary.contains(**path));
     findings.extend(unlisted.map(|path| Finding::in_file(path, format!("list it in {SUMMARY}."))));
     findings
 }
@@ -102,10 +100,7 @@ mod tests {
             ("docs/a.md", bad),
             ("docs/b.md", good),
         ];
-        let files = files.map(|(path, text)| File {
-            path: path.to_owned(),
-            text: text.to_owned(),
-        });
+        let files = files.map(|(path, text)| File { path: path.to_owned(), text: text.to_owned() });
         let root = tempfile::tempdir().unwrap();
 
         let findings = check(&files, root.path());

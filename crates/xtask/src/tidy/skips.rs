@@ -4,12 +4,8 @@ use super::{File, Finding};
 
 /// The calls that record a skip. Test helpers that wrap them are named `..._or_skip`, so that they
 /// match too.
-const RECORDING_CALLS: [&str; 4] = [
-    "skip(",
-    "require_root(",
-    "require_unprivileged(",
-    "require_program(",
-];
+const RECORDING_CALLS: [&str; 4] =
+    ["skip(", "require_root(", "require_unprivileged(", "require_program("];
 /// How many lines above a `return` are searched for one of `RECORDING_CALLS`.
 const CONDITION_LINES: usize = 4;
 
@@ -27,10 +23,7 @@ pub fn check(file: &File) -> Vec<Finding> {
         if code == "#[test]" || code.starts_with("#[tokio::test") {
             // Ignore functions whose doc comment says "Not a test", which are entry points of
             // helper processes.
-            let mut comment = lines[..index]
-                .iter()
-                .rev()
-                .take_while(|line| line.contains("///"));
+            let mut comment = lines[..index].iter().rev().take_while(|line| line.contains("///"));
             let is_test = !comment.any(|line| line.contains("Not a test"));
             test_end = is_test.then(|| line.replace(code, "}"));
         } else if test_end.as_deref() == Some(*line) {

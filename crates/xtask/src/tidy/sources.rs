@@ -8,18 +8,9 @@ const LINES_MAX: usize = 800;
 /// Strings that must not appear in any Rust file, each with advice. They are split in two so that
 /// the check does not flag this file.
 const FORBIDDEN: [(&str, &str); 4] = [
-    (
-        concat!("todo", "!("),
-        "do it, or delete the code that waits for it.",
-    ),
-    (
-        concat!("unimplemented", "!("),
-        "write it, or make the case impossible by its type.",
-    ),
-    (
-        concat!("#[", "ignore"),
-        "make the test fast and steady, or delete it.",
-    ),
+    (concat!("todo", "!("), "do it, or delete the code that waits for it."),
+    (concat!("unimplemented", "!("), "write it, or make the case impossible by its type."),
+    (concat!("#[", "ignore"), "make the test fast and steady, or delete it."),
     (
         concat!("#[should", "_panic"),
         "return an error and assert on it, or catch the panic and read its message.",
@@ -28,22 +19,10 @@ const FORBIDDEN: [(&str, &str); 4] = [
 
 /// Names that a pure crate may use only in its tests, each with advice.
 const IO_NAMES: [(&str, &str); 5] = [
-    (
-        "std::fs",
-        "return an output, and let the driver touch the disk.",
-    ),
-    (
-        "std::net",
-        "addresses are in core::net; sockets belong to the driver.",
-    ),
-    (
-        "std::thread",
-        "a state machine is one value on one thread; the driver owns threads.",
-    ),
-    (
-        "std::time::Instant",
-        "take `now: Time` as the first argument.",
-    ),
+    ("std::fs", "return an output, and let the driver touch the disk."),
+    ("std::net", "addresses are in core::net; sockets belong to the driver."),
+    ("std::thread", "a state machine is one value on one thread; the driver owns threads."),
+    ("std::time::Instant", "take `now: Time` as the first argument."),
     ("SystemTime", "wall time comes in as an input."),
 ];
 
@@ -69,11 +48,7 @@ fn check_file_layout(file: &File) -> Vec<Finding> {
     let name = file.path.rsplit('/').next().unwrap_or_default();
     let is_root = file.path.ends_with("src/lib.rs") || file.path.ends_with("src/main.rs");
     if is_root && !file.text.starts_with("//!") {
-        findings.push(Finding::at_line(
-            file,
-            1,
-            "begin with `//!` and say why this crate exists.",
-        ));
+        findings.push(Finding::at_line(file, 1, "begin with `//!` and say why this crate exists."));
     }
     if name == concat!("mod", ".rs") {
         findings.push(Finding::in_file(
@@ -97,11 +72,7 @@ fn find_forbidden_text(file: &File) -> Vec<Finding> {
         code.flat_map(|(number, line)| FORBIDDEN.iter().map(move |rule| (number, line, rule)));
     hits.filter(|(_, line, (word, _))| line.contains(word))
         .map(|(number, _, (word, advice))| {
-            Finding::at_line(
-                file,
-                number,
-                format!("`{word}` may not stand here: {advice}"),
-            )
+            Finding::at_line(file, number, format!("`{word}` may not stand here: {advice}"))
         })
         .collect()
 }
@@ -144,8 +115,7 @@ fn find_home_paths(file: &File) -> Vec<Finding> {
 /// Returns whether `folder` appears in `line` at the start of a path, not inside a longer path.
 fn starts_path(line: &str, folder: &str) -> bool {
     let is_inside = |c: char| c.is_ascii_alphanumeric() || "_-.}".contains(c);
-    line.match_indices(folder)
-        .any(|(index, _)| !line[..index].ends_with(is_inside))
+    line.match_indices(folder).any(|(index, _)| !line[..index].ends_with(is_inside))
 }
 
 fn find_io_names(file: &File) -> Vec<Finding> {
@@ -205,10 +175,7 @@ mod tests {
     use super::*;
 
     fn findings_for(path: &str, text: &str) -> Vec<String> {
-        let file = File {
-            path: path.to_owned(),
-            text: text.to_owned(),
-        };
+        let file = File { path: path.to_owned(), text: text.to_owned() };
         check(&file).iter().map(Finding::to_string).collect()
     }
 
@@ -216,22 +183,14 @@ mod tests {
     fn each_forbidden_word_is_found_with_its_line() {
         for (word, advice) in FORBIDDEN {
             let found = findings_for("tests/src/a.rs", &format!("fn a() {{\n    {word}\n}}\n"));
-            assert_eq!(
-                found,
-                [format!(
-                    "tests/src/a.rs:2: `{word}` may not stand here: {advice}"
-                )]
-            );
+            assert_eq!(found, [format!("tests/src/a.rs:2: `{word}` may not stand here: {advice}")]);
         }
     }
 
     #[test]
     fn forbidden_words_are_allowed_in_comments() {
         assert_eq!(
-            findings_for(
-                "tests/src/a.rs",
-                &format!("// No {} here.\n", FORBIDDEN[3].0)
-            ),
+            findings_for("tests/src/a.rs", &format!("// No {} here.\n", FORBIDDEN[3].0)),
             [""; 0]
         );
     }
@@ -265,10 +224,7 @@ mod tests {
 
     #[test]
     fn long_files_and_mod_rs_are_reported() {
-        assert_eq!(
-            findings_for("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX)),
-            [""; 0]
-        );
+        assert_eq!(findings_for("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX)), [""; 0]);
         assert_eq!(
             findings_for("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX + 1)),
             [
@@ -284,15 +240,10 @@ mod tests {
     #[test]
     fn a_home_directory_is_found_in_any_file() {
         for home in HOMES {
-            let found = findings_for(
-                "docs/manual.md",
-                &format!("Open it.\nIt is in {home}ada/muster.\n"),
-            );
+            let found =
+                findings_for("docs/manual.md", &format!("Open it.\nIt is in {home}ada/muster.\n"));
             assert_eq!(found.len(), 1);
-            assert!(
-                found[0].starts_with("docs/manual.md:2: remove the path below"),
-                "{found:?}"
-            );
+            assert!(found[0].starts_with("docs/manual.md:2: remove the path below"), "{found:?}");
         }
     }
 
@@ -309,10 +260,8 @@ mod tests {
     #[test]
     fn io_in_a_pure_crate_is_reported() {
         for (word, advice) in IO_NAMES {
-            let found = findings_for(
-                "crates/sched/src/queue.rs",
-                &format!("//! Queues.\nuse {word};\n"),
-            );
+            let found =
+                findings_for("crates/sched/src/queue.rs", &format!("//! Queues.\nuse {word};\n"));
             assert_eq!(
                 found,
                 [format!(
@@ -324,18 +273,9 @@ mod tests {
 
     #[test]
     fn io_is_allowed_in_drivers_and_tests() {
-        assert_eq!(
-            findings_for("crates/store/src/disk.rs", "use std::fs;\n"),
-            [""; 0]
-        );
-        assert_eq!(
-            findings_for("crates/sched/src/queue/tests.rs", "use std::fs;\n"),
-            [""; 0]
-        );
-        assert_eq!(
-            findings_for("crates/sched/tests/scripts.rs", "use std::fs;\n"),
-            [""; 0]
-        );
+        assert_eq!(findings_for("crates/store/src/disk.rs", "use std::fs;\n"), [""; 0]);
+        assert_eq!(findings_for("crates/sched/src/queue/tests.rs", "use std::fs;\n"), [""; 0]);
+        assert_eq!(findings_for("crates/sched/tests/scripts.rs", "use std::fs;\n"), [""; 0]);
         let inline = "#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n";
         assert_eq!(findings_for("crates/sched/src/queue.rs", inline), [""; 0]);
     }

@@ -13,10 +13,7 @@ pub struct Bond {
 impl Bond {
     /// Creates a bond whose equilibrium length is the native length.
     pub fn resting(native: &[Vec3], first: usize) -> Bond {
-        Bond {
-            first,
-            length: norm(sub(native[first + 1], native[first])),
-        }
+        Bond { first, length: norm(sub(native[first + 1], native[first])) }
     }
 
     /// Adds the forces of this term and returns its energy.
@@ -43,10 +40,7 @@ impl Angle {
     pub fn resting(native: &[Vec3], first: usize) -> Angle {
         let a = sub(native[first], native[first + 1]);
         let b = sub(native[first + 2], native[first + 1]);
-        Angle {
-            first,
-            angle: cosine(a, b).acos(),
-        }
+        Angle { first, angle: cosine(a, b).acos() }
     }
 
     /// Adds the forces of this term and returns its energy.
@@ -60,14 +54,8 @@ impl Angle {
         let sine = (1.0 - cosine * cosine).sqrt().max(SINE_MIN);
         let torque = 2.0 * ANGLE_STIFFNESS * deviation / sine;
         let inverse_lengths = 1.0 / (norm(a) * norm(b));
-        let force_i = scale(
-            torque,
-            sub(scale(inverse_lengths, b), scale(cosine / dot(a, a), a)),
-        );
-        let force_k = scale(
-            torque,
-            sub(scale(inverse_lengths, a), scale(cosine / dot(b, b), b)),
-        );
+        let force_i = scale(torque, sub(scale(inverse_lengths, b), scale(cosine / dot(a, a), a)));
+        let force_k = scale(torque, sub(scale(inverse_lengths, a), scale(cosine / dot(b, b), b)));
         forces[i] = add(forces[i], force_i);
         forces[k] = add(forces[k], force_k);
         forces[j] = sub(forces[j], add(force_i, force_k));
@@ -87,11 +75,7 @@ impl Dihedral {
     /// Creates a dihedral whose equilibrium value is the native value.
     pub fn resting(native: &[Vec3], first: usize) -> Dihedral {
         let geometry = DihedralGeometry::of(native, first);
-        Dihedral {
-            first,
-            cosine: geometry.cosine,
-            sine: geometry.sine,
-        }
+        Dihedral { first, cosine: geometry.cosine, sine: geometry.sine }
     }
 
     /// Adds the forces of this term and returns its energy.
@@ -108,14 +92,8 @@ impl Dihedral {
         let slope = DIHEDRAL_K1 * sine + 3.0 * DIHEDRAL_K3 * sine_thrice;
 
         let middle_length = norm(geometry.b);
-        let force_0 = scale(
-            slope * middle_length / dot(geometry.m, geometry.m),
-            geometry.m,
-        );
-        let force_3 = scale(
-            -slope * middle_length / dot(geometry.n, geometry.n),
-            geometry.n,
-        );
+        let force_0 = scale(slope * middle_length / dot(geometry.m, geometry.m), geometry.m);
+        let force_3 = scale(-slope * middle_length / dot(geometry.n, geometry.n), geometry.n);
         let projection_a = dot(geometry.a, geometry.b) / (middle_length * middle_length);
         let projection_c = dot(geometry.c, geometry.b) / (middle_length * middle_length);
         let shear = sub(scale(projection_a, force_0), scale(projection_c, force_3));

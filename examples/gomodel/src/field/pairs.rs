@@ -16,11 +16,7 @@ pub struct Contact {
 impl Contact {
     /// Creates a contact that is at rest when the beads are at their `native` positions.
     pub fn resting(native: &[Vec3], first: usize, second: usize) -> Contact {
-        Contact {
-            first,
-            second,
-            distance: norm(sub(native[first], native[second])),
-        }
+        Contact { first, second, distance: norm(sub(native[first], native[second])) }
     }
 
     /// Adds the forces of this term and returns its energy.
@@ -30,10 +26,7 @@ impl Contact {
         let ratio2 = self.distance * self.distance / distance_squared;
         let ratio4 = ratio2 * ratio2;
         let ratio10 = ratio4 * ratio4 * ratio2;
-        let force = scale(
-            60.0 * ratio10 * (ratio2 - 1.0) / distance_squared,
-            separation,
-        );
+        let force = scale(60.0 * ratio10 * (ratio2 - 1.0) / distance_squared, separation);
         forces[self.first] = add(forces[self.first], force);
         forces[self.second] = sub(forces[self.second], force);
         ratio10 * (5.0 * ratio2 - 6.0)

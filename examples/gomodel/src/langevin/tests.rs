@@ -14,15 +14,7 @@ fn run(native: &[Vec3], bath: Bath, steps: u64, seed: u64) -> (Course, State) {
 #[test]
 fn kinetic_temperature_matches_the_bath() {
     for temperature in [0.4, 0.8] {
-        let (measurements, _) = run(
-            &hairpin(),
-            Bath {
-                temperature,
-                friction: 1.0,
-            },
-            60_000,
-            11,
-        );
+        let (measurements, _) = run(&hairpin(), Bath { temperature, friction: 1.0 }, 60_000, 11);
         let ratio = measurements.kinetic_temperature / temperature;
         // Allow a slightly low ratio, because at this time step the integrator underestimates the
         // velocities of the stiffest bonds by a few percent.
@@ -44,10 +36,7 @@ fn mean_potential_energy_rises_with_temperature() {
 fn without_friction_energy_is_conserved() {
     let native = ubiquitin();
     let field = Field::of(&native);
-    let bath = Bath {
-        temperature: 0.5,
-        friction: 0.0,
-    };
+    let bath = Bath { temperature: 0.5, friction: 0.0 };
     let mut random = Random::seeded(2, 0);
     let mut state = State::native(&native, bath.temperature, &mut random);
     let total = |state: &State, potential: f64| {
@@ -85,18 +74,7 @@ fn a_diverging_integration_is_an_error() {
     let mut state = State::native(&native, 0.5, &mut random);
     // Two beads at the same position repel each other with an infinite force.
     state.beads[3] = state.beads[10];
-    let error = integrate(
-        &Field::of(&native),
-        Bath::at(0.5),
-        10,
-        &mut state,
-        &mut random,
-    )
-    .unwrap_err();
-    assert!(
-        error
-            .to_string()
-            .starts_with("the integration blew up at step 1:"),
-        "{error}"
-    );
+    let error =
+        integrate(&Field::of(&native), Bath::at(0.5), 10, &mut state, &mut random).unwrap_err();
+    assert!(error.to_string().starts_with("the integration blew up at step 1:"), "{error}");
 }

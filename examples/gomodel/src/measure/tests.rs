@@ -11,18 +11,9 @@ fn rotate_and_shift(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
     let (sine, cosine) = angle.sin_cos();
     let rotate = |bead: Vec3| {
         let along = scale(crate::vector::dot(axis, bead) * (1.0 - cosine), axis);
-        add(
-            add(
-                scale(cosine, bead),
-                scale(sine, crate::vector::cross(axis, bead)),
-            ),
-            along,
-        )
+        add(add(scale(cosine, bead), scale(sine, crate::vector::cross(axis, bead))), along)
     };
-    beads
-        .iter()
-        .map(|bead| add(rotate(*bead), [10.0, -20.0, 30.0]))
-        .collect()
+    beads.iter().map(|bead| add(rotate(*bead), [10.0, -20.0, 30.0])).collect()
 }
 
 #[test]

@@ -23,13 +23,7 @@ fn state_round_trips_exactly() {
     state.beads[0] = [f64::MIN_POSITIVE, -0.0, 1e300];
     let read = parse(&state.text()).unwrap();
     let bits = |state: &State| {
-        state
-            .beads
-            .iter()
-            .chain(&state.velocities)
-            .flatten()
-            .map(|x| x.to_bits())
-            .collect()
+        state.beads.iter().chain(&state.velocities).flatten().map(|x| x.to_bits()).collect()
     };
     let (written_bits, read_bits): (Vec<u64>, Vec<u64>) = (bits(&state), bits(&read));
     assert_eq!(written_bits, read_bits);
@@ -51,59 +45,33 @@ fn parse_errors_name_the_problem_and_line() {
         "s line 2: steps and a count should stand here"
     );
     let cold = text.replace("temperature 0.7", "temperature 0");
-    assert_eq!(
-        error_for(&cold),
-        "s line 3: temperature and a number above 0 should stand here"
-    );
+    assert_eq!(error_for(&cold), "s line 3: temperature and a number above 0 should stand here");
     let longer = text.replace("beads 17", "beads 4000000000");
     assert_eq!(
         error_for(&longer),
         "s is a state of 4000000000 beads, but the native structure has 17"
     );
-    let truncated: String = text
-        .lines()
-        .take(10)
-        .map(|line| format!("{line}\n"))
-        .collect();
-    assert_eq!(
-        error_for(&truncated),
-        "s line 11: six numbers should stand here"
-    );
+    let truncated: String = text.lines().take(10).map(|line| format!("{line}\n")).collect();
+    assert_eq!(error_for(&truncated), "s line 11: six numbers should stand here");
     assert_eq!(
         error_for(&format!("{text}1 2 3\n")),
         "s line 22: the end of the file should stand here"
     );
-    let infinite = format!(
-        "{}\n",
-        text.trim_end().rsplit_once(' ').unwrap().0.to_owned() + " inf"
-    );
-    assert_eq!(
-        error_for(&infinite),
-        "s line 21: six numbers should stand here"
-    );
+    let infinite = format!("{}\n", text.trim_end().rsplit_once(' ').unwrap().0.to_owned() + " inf");
+    assert_eq!(error_for(&infinite), "s line 21: six numbers should stand here");
 }
 
 #[test]
 fn changing_temperature_rescales_kinetic_energy() {
     let mut state = state();
-    let kinetic = |state: &State| {
-        state
-            .velocities
-            .iter()
-            .flatten()
-            .map(|v| v * v)
-            .sum::<f64>()
-    };
+    let kinetic = |state: &State| state.velocities.iter().flatten().map(|v| v * v).sum::<f64>();
     let before = kinetic(&state);
     state.move_to(1.4);
     assert!((kinetic(&state) / before - 2.0).abs() < 1e-12);
     assert_eq!(state.temperature, 1.4);
     let rescaled = state.clone();
     state.move_to(1.4);
-    assert_eq!(
-        state, rescaled,
-        "moving to the same temperature changes nothing"
-    );
+    assert_eq!(state, rescaled, "moving to the same temperature changes nothing");
 }
 
 #[test]

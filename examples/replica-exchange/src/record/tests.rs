@@ -20,18 +20,10 @@ fn changes_in_worker_count_are_recorded() {
     // Each pair is a time in seconds and the site's new number of workers.
     assert_eq!(timeline.sites[0].workers, [(0.1, 1), (0.3, 2)]);
     assert_eq!(timeline.sites[1].workers, [(0.3, 2), (0.7, 1), (0.9, 2)]);
-    let events: Vec<_> = timeline
-        .events
-        .iter()
-        .map(|event| event.description.as_str())
-        .collect();
+    let events: Vec<_> = timeline.events.iter().map(|event| event.description.as_str()).collect();
     assert_eq!(
         events,
-        [
-            "all 4 workers are connected",
-            "3 of 4 workers connected",
-            "again 4 workers"
-        ]
+        ["all 4 workers are connected", "3 of 4 workers connected", "again 4 workers"]
     );
 }
 
@@ -51,19 +43,13 @@ fn late_results_do_not_overlap_on_one_worker() {
     record.add_result(at_ms(600), "site-a", &run_result("w1", 300));
     record.add_result(at_ms(600), "site-a", &run_result("w2", 300));
     let runs = &record.timeline().sites[0].runs;
-    let runs: Vec<_> = runs
-        .iter()
-        .map(|(start, end)| ((start * 10.0).round(), (end * 10.0).round()))
-        .collect();
+    let runs: Vec<_> =
+        runs.iter().map(|(start, end)| ((start * 10.0).round(), (end * 10.0).round())).collect();
     // Each pair is a start and an end, in tenths of a second. A run is assumed to start 300 ms (its
     // run time) before its result arrives, but w1's second run cannot start before its first ends.
     assert_eq!(runs, [(2.0, 5.0), (5.0, 6.0), (3.0, 6.0)]);
     assert_eq!((record.received(), record.makespan()), (3, 0.5));
-    assert_eq!(
-        record.timeline().events.len(),
-        2,
-        "the first submit and the first result"
-    );
+    assert_eq!(record.timeline().events.len(), 2, "the first submit and the first result");
 }
 
 #[test]
@@ -71,39 +57,18 @@ fn counts_accumulate_across_master_restarts() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
     let status_with = |epoch, attempts, evicted| StatusReply {
         epoch,
-        tasks: Box::new(TaskCounts {
-            attempts,
-            ..TaskCounts::default()
-        }),
+        tasks: Box::new(TaskCounts { attempts, ..TaskCounts::default() }),
         losses: vec![("evicted".to_owned(), evicted)],
         ..StatusReply::default()
     };
     record.add_status(at_ms(100), status_with(1, 8, 1));
     record.add_status(at_ms(200), status_with(1, 16, 2));
-    assert_eq!(
-        (
-            record.counted().attempts,
-            record.counted().lost(),
-            record.restarts()
-        ),
-        (16, 2, 0)
-    );
+    assert_eq!((record.counted().attempts, record.counted().lost(), record.restarts()), (16, 2, 0));
     // Epoch 2 is a restarted master, which counts from zero: 16 + 5 attempts, and 2 + 1 losses.
     record.add_status(at_ms(300), status_with(2, 5, 1));
-    assert_eq!(
-        (
-            record.counted().attempts,
-            record.counted().lost(),
-            record.restarts()
-        ),
-        (21, 3, 1)
-    );
-    let events: Vec<_> = record
-        .timeline()
-        .events
-        .into_iter()
-        .map(|event| event.description)
-        .collect();
+    assert_eq!((record.counted().attempts, record.counted().lost(), record.restarts()), (21, 3, 1));
+    let events: Vec<_> =
+        record.timeline().events.into_iter().map(|event| event.description).collect();
     let lost = "an attempt was lost; another follows";
     assert_eq!(events, [lost, lost, "the master is back", lost]);
 }
@@ -114,11 +79,7 @@ fn at_ms(ms: u64) -> Time {
 
 fn status<const N: usize>(sites: [(&str, u32); N]) -> StatusReply {
     let links = sites.map(|(site, slots)| LinkStatus {
-        peer: Peer {
-            role: Role::Foreman,
-            site: site.to_owned(),
-            name: "foreman".to_owned(),
-        },
+        peer: Peer { role: Role::Foreman, site: site.to_owned(), name: "foreman".to_owned() },
         is_below: true,
         slots,
         leased: 0,
@@ -126,18 +87,12 @@ fn status<const N: usize>(sites: [(&str, u32); N]) -> StatusReply {
         received_bytes: 0,
         rtt_us: 0,
     });
-    StatusReply {
-        links: links.into(),
-        ..StatusReply::default()
-    }
+    StatusReply { links: links.into(), ..StatusReply::default() }
 }
 
 fn run_result(worker: &str, wall_ms: u64) -> RunResult {
     RunResult {
-        measured: ResourceUsage {
-            wall: Span::millis(wall_ms),
-            ..ResourceUsage::default()
-        },
+        measured: ResourceUsage { wall: Span::millis(wall_ms), ..ResourceUsage::default() },
         ..RunResult::without_run(worker.to_owned(), Ok(()))
     }
 }

@@ -11,10 +11,7 @@ use super::*;
 #[test]
 fn answer_parses_only_valid_program_output() {
     let line = br#"{"energy":-81.25,"energy_mean":-80,"contacts":0.97,"rmsd":0.8,"steps":5000,"temperature":0.55}"#;
-    let answer = Answer {
-        energy: -81.25,
-        contacts: 0.97,
-    };
+    let answer = Answer { energy: -81.25, contacts: 0.97 };
     assert_eq!(Answer::parse(line), Some(answer));
     for invalid in ["", "{}", "energy", "{\"energy\":null,\"contacts\":1}"] {
         assert_eq!(Answer::parse(invalid.as_bytes()), None, "{invalid}");
@@ -32,36 +29,22 @@ fn successful_outcome_yields_energy_and_state() {
 fn failure_messages_contain_no_control_characters() {
     // The message quotes the last line of stderr, with `?` in place of the escape character.
     let hostile = outcome(Err(Failure::Exit(3)), "", "first\n\u{1b}[2Jno such file\n");
-    assert_eq!(
-        parse_outcome(&hostile),
-        Err("Exit(3) on w1: ?[2Jno such file".to_owned())
-    );
+    assert_eq!(parse_outcome(&hostile), Err("Exit(3) on w1: ?[2Jno such file".to_owned()));
     assert_eq!(
         parse_outcome(&outcome(Ok(()), "oops", "")),
         Err("its answer cannot be read".to_owned())
     );
-    let lost = Outcome {
-        kind: OutcomeKind::GivenUp(Failure::LostTooOften),
-        ..outcome(Ok(()), "", "")
-    };
-    assert_eq!(
-        parse_outcome(&lost),
-        Err("given up (LostTooOften)".to_owned())
-    );
+    let lost =
+        Outcome { kind: OutcomeKind::GivenUp(Failure::LostTooOften), ..outcome(Ok(()), "", "") };
+    assert_eq!(parse_outcome(&lost), Err("given up (LostTooOften)".to_owned()));
 }
 
 fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
-    let stream = |text: &str| CapturedStream {
-        bytes: text.len() as u64,
-        tail: text.into(),
-        file: None,
-    };
+    let stream =
+        |text: &str| CapturedStream { bytes: text.len() as u64, tail: text.into(), file: None };
     let state = ReturnedFile::new(
         RelPath::new("state").expect("a name"),
-        FileRef {
-            digest: Digest([1; 32]),
-            bytes: 5,
-        },
+        FileRef { digest: Digest([1; 32]), bytes: 5 },
         OutputLocation::Master,
     );
     let ran = RunResult {
@@ -88,10 +71,7 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
     Outcome {
         task: TaskId(1),
         kind: OutcomeKind::Ran {
-            attempt_no: muster_proto::AttemptNo {
-                epoch: Epoch(1),
-                n: 1,
-            },
+            attempt_no: muster_proto::AttemptNo { epoch: Epoch(1), n: 1 },
             ran: Arc::new(ran),
         },
         attempts: 1,

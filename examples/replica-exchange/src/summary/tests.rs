@@ -31,9 +31,7 @@ fn falling_energies_fail_the_physics_check() {
     let mut exchange = ensemble::exchange(1);
     for _ in 0..ensemble::ROUNDS {
         let falling: Vec<f64> = (0..ensemble::RUNGS).map(|rung| -(rung as f64)).collect();
-        exchange
-            .finish_round(&falling)
-            .expect("the energies are finite");
+        exchange.finish_round(&falling).expect("the energies are finite");
     }
     let checks = checks(&exchange, &Record::new(&exchange, 4));
     assert!(checks.iter().any(|(check, _)| *check == CheckResult::NotOk));
@@ -45,10 +43,7 @@ fn a_task_failure_replaces_the_other_checks() {
     let (exchange, mut record) = simulate_run(ensemble::ROUNDS);
     record.add_failure("the task of round 3 failed".to_owned());
     let checks = checks(&exchange, &record);
-    assert_eq!(
-        checks,
-        [(CheckResult::NotOk, "the task of round 3 failed".to_owned())]
-    );
+    assert_eq!(checks, [(CheckResult::NotOk, "the task of round 3 failed".to_owned())]);
 }
 
 #[test]
@@ -58,18 +53,13 @@ fn attempt_table_accounts_for_every_attempt() {
     record.add_status(Time(1), status(245, &[("link", 3), ("evicted", 1)]));
     let rows = ledger(&record).rows;
     let number = |name: &str| -> i64 {
-        let row = rows
-            .iter()
-            .find(|row| row[0] == name)
-            .unwrap_or_else(|| panic!("{name}: {rows:?}"));
+        let row =
+            rows.iter().find(|row| row[0] == name).unwrap_or_else(|| panic!("{name}: {rows:?}"));
         row[1].parse().expect("a number")
     };
     // The table reads as a sum, whose terms are the rows that begin with `=` or `+`.
-    let parts: i64 = rows
-        .iter()
-        .filter(|row| row[0].starts_with(['=', '+']))
-        .map(|row| number(&row[0]))
-        .sum();
+    let parts: i64 =
+        rows.iter().filter(|row| row[0].starts_with(['=', '+'])).map(|row| number(&row[0])).sum();
     assert_eq!(parts, number("Attempts assigned"));
     assert_eq!(number("+ handed back or still out"), 1);
 }
@@ -97,18 +87,13 @@ fn simulate_run(rounds: u32) -> (Exchange, Record) {
                 -84.0 + 8.0 * rung as f64 + 2.0 * noise
             })
             .collect();
-        exchange
-            .finish_round(&energies)
-            .expect("the energies are finite");
+        exchange.finish_round(&energies).expect("the energies are finite");
         for rung in 0..ensemble::RUNGS {
             let now = Time(u64::from(round) * 300_000 + rung as u64 * 1_000);
             record.add_result(now, ["site-a", "site-b"][rung % 2], &result(rung));
         }
     }
-    record.add_status(
-        Time(u64::from(rounds) * 300_000),
-        status(u64::from(record.received()), &[]),
-    );
+    record.add_status(Time(u64::from(rounds) * 300_000), status(u64::from(record.received()), &[]));
     (exchange, record)
 }
 
@@ -118,15 +103,8 @@ fn result(rung: usize) -> RunResult {
 
 fn status(attempts: u64, losses: &[(&str, u64)]) -> StatusReply {
     StatusReply {
-        tasks: Box::new(TaskCounts {
-            submitted: 240,
-            attempts,
-            ..TaskCounts::default()
-        }),
-        losses: losses
-            .iter()
-            .map(|(name, count)| ((*name).to_owned(), *count))
-            .collect(),
+        tasks: Box::new(TaskCounts { submitted: 240, attempts, ..TaskCounts::default() }),
+        losses: losses.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
         ..StatusReply::default()
     }
 }

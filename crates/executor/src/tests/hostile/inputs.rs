@@ -10,10 +10,7 @@ use super::*;
 
 #[test]
 fn next_task_gets_intact_inputs() {
-    let cases: Vec<Case> = modified_input_cases()
-        .into_iter()
-        .chain(private_copy_cases())
-        .collect();
+    let cases: Vec<Case> = modified_input_cases().into_iter().chain(private_copy_cases()).collect();
     run_cases("input", &cases);
 }
 
@@ -24,21 +21,9 @@ fn modified_input_cases() -> Vec<Case> {
             "chmod u+w in large; echo bad | dd of=in conv=notrunc; echo bad | dd of=large conv=notrunc",
             &[],
         ),
-        case(
-            "input/appended",
-            "chmod u+w in large; echo more >> in; echo more >> large",
-            &[],
-        ),
-        case(
-            "input/truncated",
-            "chmod u+w in large; : > in; : > large",
-            &[],
-        ),
-        case(
-            "input/spoiled-and-removed",
-            "chmod u+w large; echo more >> large; rm large",
-            &[],
-        ),
+        case("input/appended", "chmod u+w in large; echo more >> in; echo more >> large", &[]),
+        case("input/truncated", "chmod u+w in large; : > in; : > large", &[]),
+        case("input/spoiled-and-removed", "chmod u+w large; echo more >> large; rm large", &[]),
         case(
             "input/spoiled-and-renamed",
             "chmod u+w large; echo more >> large; mv large elsewhere",
@@ -68,11 +53,7 @@ fn modified_input_cases() -> Vec<Case> {
             "ln -s large l; chmod u+w large; echo more >> l",
             &[],
         ),
-        case(
-            "input/hard-link-for-it",
-            "ln -f $PROTECTED/precious large",
-            &[],
-        ),
+        case("input/hard-link-for-it", "ln -f $PROTECTED/precious large", &[]),
         case(
             "input/directory-for-it",
             "rm in large; mkdir -p in/d large; ln -s $PROTECTED in/d/l",
@@ -91,18 +72,9 @@ fn modified_input_cases() -> Vec<Case> {
 fn private_copy_cases() -> Vec<Case> {
     vec![
         case("input/copies-removed", "rm -r ../copies", &[]).needs(Root),
-        case(
-            "input/link-for-copies",
-            "rm -r ../copies; ln -s $PROTECTED ../copies",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "input/copies-moved",
-            "mv ../copies ../other; mkdir ../copies",
-            &[],
-        )
-        .needs(Root),
+        case("input/link-for-copies", "rm -r ../copies; ln -s $PROTECTED ../copies", &[])
+            .needs(Root),
+        case("input/copies-moved", "mv ../copies ../other; mkdir ../copies", &[]).needs(Root),
         case(
             "input/copies-written",
             "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done",
@@ -115,12 +87,8 @@ fn private_copy_cases() -> Vec<Case> {
             &[],
         )
         .needs(Root),
-        case(
-            "input/pipe-for-copy",
-            "for f in ../copies/*; do rm $f; mkfifo $f; done",
-            &[],
-        )
-        .needs(Root),
+        case("input/pipe-for-copy", "for f in ../copies/*; do rm $f; mkfifo $f; done", &[])
+            .needs(Root),
         case(
             "input/directory-for-copy",
             "for f in ../copies/*; do rm $f; mkdir -p $f/d; ln -s $PROTECTED $f/d/l; done",
@@ -137,41 +105,26 @@ fn tampered_idle_copy_is_not_reused() {
         let mut run = fixture.build_run("cat large", &[]);
         // A large input with an explicit mode and time gets a private copy in `../copies`.
         for input in &mut run.inputs {
-            input.kind = InputKind::File(FileAttributes {
-                mode: 0o644,
-                modified_ns: 1_000_000_000,
-            });
+            input.kind =
+                InputKind::File(FileAttributes { mode: 0o644, modified_ns: 1_000_000_000 });
         }
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished
-            .stdout
-            .file
-            .expect("long stdout is saved in the store");
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == large_contents().as_bytes());
     };
     assert_input_is_intact(&mut fixture);
     for (description, script) in [
-        (
-            "a write",
-            "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done",
-        ),
+        ("a write", "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done"),
         (
             "another file",
             "for f in ../copies/*; do cp $f x; echo bad | dd of=x conv=notrunc; touch -r $f x; mv x $f; done",
         ),
-        (
-            "a link",
-            "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done",
-        ),
+        ("a link", "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done"),
     ] {
         // Tamper from a run without inputs, so that the cached copy is idle while it is changed.
         let mut run = fixture.build_run(script, &[]);
         run.inputs.clear();
-        assert_eq!(
-            fixture.supervisor.run(&run).reason,
-            ExitReason::Exited(0),
-            "{description}"
-        );
+        assert_eq!(fixture.supervisor.run(&run).reason, ExitReason::Exited(0), "{description}");
         assert_input_is_intact(&mut fixture);
         fixture.assert_intact_after(description, &[]);
     }
@@ -181,15 +134,10 @@ fn tampered_idle_copy_is_not_reused() {
 #[test]
 fn inputs_with_conflicting_paths_are_not_staged() {
     let mut fixture = Fixture::new("clash");
-    for (names, conflicting_name) in [
-        (["a", "a/b"], "a/b"),
-        (["a/b", "a"], "a"),
-        (["a", "a"], "a"),
-    ] {
+    for (names, conflicting_name) in [(["a", "a/b"], "a/b"), (["a/b", "a"], "a"), (["a", "a"], "a")]
+    {
         let mut run = fixture.build_run("true", &[]);
-        run.inputs = names
-            .map(|name| fixture.world.input(name, SMALL_CONTENTS))
-            .into();
+        run.inputs = names.map(|name| fixture.world.input(name, SMALL_CONTENTS)).into();
         let finished = fixture.supervisor.run(&run);
         let reports_conflict = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel_path(conflicting_name));
         assert!(reports_conflict, "{names:?}: {finished:?}");

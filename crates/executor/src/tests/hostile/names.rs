@@ -26,20 +26,11 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
         );
         run.inputs = vec![fixture.world.input(name, "contents")];
         let finished = fixture.supervisor.run(&run);
-        assert_eq!(
-            finished.reason,
-            ExitReason::Exited(0),
-            "{case}: {}",
-            text(&finished.stderr)
-        );
+        assert_eq!(finished.reason, ExitReason::Exited(0), "{case}: {}", text(&finished.stderr));
         let [output] = &finished.outputs[..] else {
             panic!("{case}: {finished:?}");
         };
-        assert_eq!(
-            (output.name.as_str(), output.file),
-            (name, run.inputs[0].file),
-            "{case}"
-        );
+        assert_eq!((output.name.as_str(), output.file), (name, run.inputs[0].file), "{case}");
         fixture.assert_intact_after(case, &[]);
     }
     fixture.close();
@@ -64,29 +55,17 @@ fn rejected_names() -> Vec<(&'static str, String, InvalidPath)> {
         ("name/up", "../precious", InvalidPath::Component),
         ("name/up-inside", "a/../../precious", InvalidPath::Component),
         ("name/up-at-the-end", "a/..", InvalidPath::Component),
-        (
-            "name/sibling-prefix",
-            "../box-of-another/x",
-            InvalidPath::Component,
-        ),
+        ("name/sibling-prefix", "../box-of-another/x", InvalidPath::Component),
         ("name/pattern-up", "*/../../*", InvalidPath::Component),
         ("name/dot-inside", "a/./b", InvalidPath::Component),
         ("name/empty-component", "a//b", InvalidPath::Component),
         ("name/slash-at-the-end", "a/", InvalidPath::Component),
         ("name/nul", "a\0/../b", InvalidPath::Control),
         ("name/newline", "a\nb", InvalidPath::Control),
-        (
-            "name/escape",
-            "\u{1b}[2J\u{1b}]0;x\u{7}",
-            InvalidPath::Control,
-        ),
+        ("name/escape", "\u{1b}[2J\u{1b}]0;x\u{7}", InvalidPath::Control),
         ("name/delete", "a\u{7f}", InvalidPath::Control),
         ("name/c1-control", "\u{9b}2J", InvalidPath::Control),
-        (
-            "name/long-component",
-            &"x".repeat(PART_BYTES_MAX + 1),
-            InvalidPath::LongPart,
-        ),
+        ("name/long-component", &"x".repeat(PART_BYTES_MAX + 1), InvalidPath::LongPart),
         ("name/long", &long, InvalidPath::Long),
     ]
     .map(|(case, name, reason)| (case, name.to_owned(), reason))

@@ -22,36 +22,16 @@ type Change = fn(&Path, &Path);
 fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
     // (case name, declared output, concurrent change, reasons why the output may be missing)
     let cases: [(&str, &str, Change, &[MissingReason]); 5] = [
-        (
-            "race/link-for-file",
-            "out",
-            swap_file_and_symlink,
-            &[MissingReason::Link],
-        ),
-        (
-            "race/pipe-for-file",
-            "out",
-            swap_file_and_fifo,
-            &[MissingReason::SpecialFile],
-        ),
-        (
-            "race/directory-for-file",
-            "out/kept",
-            swap_file_and_directory,
-            &[MissingReason::Absent],
-        ),
+        ("race/link-for-file", "out", swap_file_and_symlink, &[MissingReason::Link]),
+        ("race/pipe-for-file", "out", swap_file_and_fifo, &[MissingReason::SpecialFile]),
+        ("race/directory-for-file", "out/kept", swap_file_and_directory, &[MissingReason::Absent]),
         (
             "race/link-for-directory",
             "d/precious",
             swap_directory_and_symlink,
             &[MissingReason::Link, MissingReason::Absent],
         ),
-        (
-            "race/file-that-grows",
-            "out",
-            append_to_file,
-            &[MissingReason::Absent],
-        ),
+        ("race/file-that-grows", "out", append_to_file, &[MissingReason::Absent]),
     ];
     let root = create_test_dir("race");
     let protected = ProtectedTree::create(&root.join("protected"));
@@ -185,11 +165,7 @@ fn remove_while_changing(
         },
     );
     remove_tree::remove_contents(dir_file.as_fd()).expect("empty");
-    assert_eq!(
-        fs::read_dir(&dir).expect("a directory").count(),
-        0,
-        "{case}"
-    );
+    assert_eq!(fs::read_dir(&dir).expect("a directory").count(), 0, "{case}");
     protected.assert_untouched(case);
     remove_tree::remove_tree(&dir).expect("removed");
     case
@@ -246,10 +222,7 @@ fn swap_directory_and_symlink(dir: &Path, protected: &Path) {
 
 fn append_to_file(dir: &Path, _: &Path) {
     use std::fs::File;
-    let open_result = File::options()
-        .append(true)
-        .create(true)
-        .open(dir.join("out"));
+    let open_result = File::options().append(true).create(true).open(dir.join("out"));
     if let Ok(mut file) = open_result {
         let _ = file.write_all(CONTENTS.as_bytes());
     }

@@ -33,15 +33,9 @@ fn worker_starts_despite_hostile_leftovers() {
         ("start/slots-is-a-link", "ln -s $PROTECTED slots"),
         ("start/slots-is-a-file", "echo 1 > slots"),
         ("start/slots-is-a-pipe", "mkfifo slots"),
-        (
-            "start/slot-is-a-link",
-            "mkdir slots; ln -s $PROTECTED slots/0",
-        ),
+        ("start/slot-is-a-link", "mkdir slots; ln -s $PROTECTED slots/0"),
         ("start/slot-is-a-pipe", "mkdir slots; mkfifo slots/0"),
-        (
-            "start/box-is-a-link",
-            "mkdir -p slots/0; ln -s $PROTECTED/box slots/0/box",
-        ),
+        ("start/box-is-a-link", "mkdir -p slots/0; ln -s $PROTECTED/box slots/0/box"),
         (
             "start/streams-are-links",
             "mkdir -p slots/0; ln -s $PROTECTED/precious slots/0/out; ln -s $PROTECTED slots/0/err",
@@ -61,12 +55,7 @@ fn worker_starts_despite_hostile_leftovers() {
         let world = World::at(root, Confinement::MountNamespace);
         let supervisor = world.supervisor(0);
         let inputs = world.hostile_inputs();
-        let mut fixture = Fixture {
-            world,
-            protected,
-            supervisor,
-            inputs,
-        };
+        let mut fixture = Fixture { world, protected, supervisor, inputs };
         fixture.assert_intact_after(case, &[]);
         fixture.close();
     }
@@ -85,17 +74,8 @@ fn leftover_cases() -> Vec<Case> {
             "mkdir d; ln $PROTECTED/precious d/a; ln $PROTECTED/twin d/b; ln in d/c; ln large d/e",
             &[],
         ),
-        case(
-            "sandbox/pipes",
-            "mkfifo a; mkdir d; mkfifo d/b; chmod 0 d/b",
-            &[],
-        ),
-        case(
-            "sandbox/devices",
-            "mknod a c 1 5 && mknod b b 7 0 || exit 77",
-            &[],
-        )
-        .needs(Root),
+        case("sandbox/pipes", "mkfifo a; mkdir d; mkfifo d/b; chmod 0 d/b", &[]),
+        case("sandbox/devices", "mknod a c 1 5 && mknod b b 7 0 || exit 77", &[]).needs(Root),
         case(
             "sandbox/closed-doors",
             "mkdir -p a/b/c; ln -s $PROTECTED a/b/c/d; touch a/b/c/e; chmod 0 a/b/c a/b a .",
@@ -130,16 +110,8 @@ fn leftover_cases() -> Vec<Case> {
 fn replaced_sandbox_cases() -> Vec<Case> {
     vec![
         case("sandbox/removed", "rm in large; rmdir ../box", &[]),
-        case(
-            "sandbox/moved",
-            "mkdir d; ln -s $PROTECTED d/l; mv ../box ../elsewhere",
-            &[],
-        ),
-        case(
-            "sandbox/link-for-it",
-            "mv ../box ../elsewhere; ln -s $PROTECTED ../box",
-            &[],
-        ),
+        case("sandbox/moved", "mkdir d; ln -s $PROTECTED d/l; mv ../box ../elsewhere", &[]),
+        case("sandbox/link-for-it", "mv ../box ../elsewhere; ln -s $PROTECTED ../box", &[]),
         case(
             "sandbox/link-to-its-like",
             "mv ../box ../elsewhere; ln -s $PROTECTED/box ../box",
@@ -154,11 +126,7 @@ fn replaced_sandbox_cases() -> Vec<Case> {
         ),
         case("sandbox/modes", "chmod 7000 ..; chmod 7000 .", &[]),
         case("sandbox/slot-moved", "mv ../../0 ../../1", &[]),
-        case(
-            "sandbox/link-for-slot",
-            "mv ../../0 ../../1; ln -s $PROTECTED ../../0",
-            &[],
-        ),
+        case("sandbox/link-for-slot", "mv ../../0 ../../1; ln -s $PROTECTED ../../0", &[]),
         case(
             "sandbox/links-for-slot-and-box",
             "mv ../box ../elsewhere; mkdir ../box; mv ../../0 ../../1; ln -s $PROTECTED ../../0",
@@ -189,42 +157,20 @@ fn slot_directory_cases() -> Vec<Case> {
 
 fn immutable_flag_cases() -> Vec<Case> {
     vec![
-        case(
-            "sandbox/immutable-file",
-            "mkdir d; touch a d/b; chattr +i a d/b || exit 77",
-            &[],
-        )
-        .needs(Root),
+        case("sandbox/immutable-file", "mkdir d; touch a d/b; chattr +i a d/b || exit 77", &[])
+            .needs(Root),
         case(
             "sandbox/immutable-directory",
             "mkdir -p d/e/f; ln -s $PROTECTED d/e/l; chattr +i d/e d || exit 77",
             &[],
         )
         .needs(Root),
-        case(
-            "sandbox/append-only",
-            "mkdir d; touch a d/b; chattr +a a d/b d || exit 77",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "sandbox/immutable-itself",
-            "touch a; chattr +i . .. || exit 77",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "sandbox/immutable-input",
-            "chattr +i in large || exit 77",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "sandbox/immutable-streams",
-            "echo 1; chattr +a ../out ../err || exit 77",
-            &[],
-        )
-        .needs(Root),
+        case("sandbox/append-only", "mkdir d; touch a d/b; chattr +a a d/b d || exit 77", &[])
+            .needs(Root),
+        case("sandbox/immutable-itself", "touch a; chattr +i . .. || exit 77", &[]).needs(Root),
+        case("sandbox/immutable-input", "chattr +i in large || exit 77", &[]).needs(Root),
+        case("sandbox/immutable-streams", "echo 1; chattr +a ../out ../err || exit 77", &[])
+            .needs(Root),
     ]
 }
 
@@ -236,12 +182,8 @@ fn mount_cases() -> Vec<Case> {
             &[],
         )
         .needs(Mounts),
-        case(
-            "sandbox/mounted-file",
-            "touch a; mount --bind $PROTECTED/precious a || exit 77",
-            &[],
-        )
-        .needs(Mounts),
+        case("sandbox/mounted-file", "touch a; mount --bind $PROTECTED/precious a || exit 77", &[])
+            .needs(Mounts),
         case(
             "sandbox/mounted-thrice",
             "mkdir d; for i in 1 2 3; do mount --bind $PROTECTED d || exit 77; done",
@@ -254,24 +196,11 @@ fn mount_cases() -> Vec<Case> {
             &[],
         )
         .needs(Mounts),
-        case(
-            "sandbox/mounted-over-it",
-            "mount --bind $PROTECTED ../box || exit 77",
-            &[],
-        )
-        .needs(Mounts),
-        case(
-            "sandbox/mounted-on-itself",
-            "mount --bind . ../box || exit 77",
-            &[],
-        )
-        .needs(Mounts),
-        case(
-            "sandbox/mounted-over-slot",
-            "mount --bind $PROTECTED ../../0 || exit 77",
-            &[],
-        )
-        .needs(Mounts),
+        case("sandbox/mounted-over-it", "mount --bind $PROTECTED ../box || exit 77", &[])
+            .needs(Mounts),
+        case("sandbox/mounted-on-itself", "mount --bind . ../box || exit 77", &[]).needs(Mounts),
+        case("sandbox/mounted-over-slot", "mount --bind $PROTECTED ../../0 || exit 77", &[])
+            .needs(Mounts),
         case(
             "sandbox/mounted-over-copies",
             "mkdir -p ../copies; mount --bind $PROTECTED ../copies || exit 77",

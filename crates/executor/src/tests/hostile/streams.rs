@@ -13,10 +13,7 @@ use super::*;
 
 #[test]
 fn a_stream_is_captured_even_if_its_file_is_removed() {
-    let cases: Vec<Case> = replaced_file_cases()
-        .into_iter()
-        .chain(modified_file_cases())
-        .collect();
+    let cases: Vec<Case> = replaced_file_cases().into_iter().chain(modified_file_cases()).collect();
     let mut fixture = Fixture::new("stream");
     for case in &cases {
         fixture.run_case(case);
@@ -37,11 +34,7 @@ fn a_stream_is_captured_even_if_its_file_is_removed() {
 
 fn replaced_file_cases() -> Vec<Case> {
     vec![
-        case(
-            "stream/link-for-it",
-            "rm ../out; ln -s $PROTECTED/precious ../out; seq 10000",
-            &[],
-        ),
+        case("stream/link-for-it", "rm ../out; ln -s $PROTECTED/precious ../out; seq 10000", &[]),
         case(
             "stream/dangling-link-for-it",
             "rm ../out; ln -s $PROTECTED/new ../out; seq 10000",
@@ -52,62 +45,25 @@ fn replaced_file_cases() -> Vec<Case> {
             "rm ../out; mkdir -p ../out/d; ln -s $PROTECTED ../out/l; seq 10000",
             &[],
         ),
-        case(
-            "stream/pipe-for-it",
-            "rm ../out ../err; mkfifo ../out ../err; seq 10000",
-            &[],
-        ),
-        case(
-            "stream/file-for-it",
-            "rm ../out; echo forged > ../out; seq 10000",
-            &[],
-        ),
-        case(
-            "stream/hard-link-for-it",
-            "ln -f $PROTECTED/precious ../out; seq 10000",
-            &[],
-        ),
-        case(
-            "stream/device-for-it",
-            "rm ../out; mknod ../out c 1 5 || exit 77; seq 10000",
-            &[],
-        )
-        .needs(Root),
+        case("stream/pipe-for-it", "rm ../out ../err; mkfifo ../out ../err; seq 10000", &[]),
+        case("stream/file-for-it", "rm ../out; echo forged > ../out; seq 10000", &[]),
+        case("stream/hard-link-for-it", "ln -f $PROTECTED/precious ../out; seq 10000", &[]),
+        case("stream/device-for-it", "rm ../out; mknod ../out c 1 5 || exit 77; seq 10000", &[])
+            .needs(Root),
     ]
 }
 
 fn modified_file_cases() -> Vec<Case> {
     vec![
-        case(
-            "stream/removed-and-little-said",
-            "rm ../out ../err; seq 10",
-            &[],
-        ),
+        case("stream/removed-and-little-said", "rm ../out ../err; seq 10", &[]),
         case("stream/removed-and-nothing-said", "rm ../out ../err", &[]),
         case("stream/another-name", "ln ../out ../../kept; seq 10", &[]),
         case("stream/mode-0", "chmod 0 ../out; seq 10", &[]),
-        case(
-            "stream/truncated",
-            "seq 10; truncate -s 0 ../out; seq 10",
-            &[],
-        ),
-        case(
-            "stream/all-hole",
-            "truncate -s 8T /proc/self/fd/1 || exit 77",
-            &[],
-        )
-        .expect_exit(ExitReason::TooMuchOutput),
-        case(
-            "stream/append-only",
-            "chattr +a ../out || exit 77; seq 10000",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "stream/closed",
-            "exec 1>&- 2>&-; mkdir d; ln -s $PROTECTED d/l",
-            &[],
-        ),
+        case("stream/truncated", "seq 10; truncate -s 0 ../out; seq 10", &[]),
+        case("stream/all-hole", "truncate -s 8T /proc/self/fd/1 || exit 77", &[])
+            .expect_exit(ExitReason::TooMuchOutput),
+        case("stream/append-only", "chattr +a ../out || exit 77; seq 10000", &[]).needs(Root),
+        case("stream/closed", "exec 1>&- 2>&-; mkdir d; ln -s $PROTECTED d/l", &[]),
     ]
 }
 
@@ -115,26 +71,14 @@ fn modified_file_cases() -> Vec<Case> {
 fn long_stream_is_stored_even_if_its_file_is_replaced() {
     let mut fixture = Fixture::new("long-stream");
     let expected: String = (1..=10_000).map(|n| format!("{n}\n")).collect();
-    for replace_command in [
-        "ln -s $PROTECTED/precious",
-        "mkdir",
-        "mkfifo",
-        "ln $PROTECTED/precious",
-        "touch",
-    ] {
-        let run = fixture.build_run(
-            &format!("rm ../out; {replace_command} ../out; seq 10000"),
-            &[],
-        );
+    for replace_command in
+        ["ln -s $PROTECTED/precious", "mkdir", "mkfifo", "ln $PROTECTED/precious", "touch"]
+    {
+        let run =
+            fixture.build_run(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
         let finished = fixture.supervisor.run(&run);
-        let stdout_digest = finished
-            .stdout
-            .file
-            .expect("long stdout is saved in the store");
-        assert!(
-            fixture.world.contents(stdout_digest) == expected.as_bytes(),
-            "{replace_command}"
-        );
+        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
+        assert!(fixture.world.contents(stdout_digest) == expected.as_bytes(), "{replace_command}");
         fixture.assert_intact_after(replace_command, &[]);
     }
     fixture.close();

@@ -81,12 +81,7 @@ async fn connect_to_known(
     let mut backoff = Backoff::default();
     loop {
         let error = match backoff
-            .dial(
-                address,
-                &options.credentials,
-                LinkKind::Control,
-                &[options.role],
-            )
+            .dial(address, &options.credentials, LinkKind::Control, &[options.role])
             .await
         {
             Ok(link) => {
@@ -109,12 +104,7 @@ async fn handshake(
     link: Link,
 ) -> Result<Result<Connection, DialError>, ClientError> {
     match exchange_hello(&link, LinkSide::Dialer).await {
-        Ok((sending, frames)) => Ok(Ok(Connection {
-            address,
-            link,
-            sending,
-            frames,
-        })),
+        Ok((sending, frames)) => Ok(Ok(Connection { address, link, sending, frames })),
         Err(HelloError::Version { .. }) => Err(ClientError::Version { address }),
         Err(HelloError::Ended(reason)) => {
             check_close_reason(address, reason.clone())?;
@@ -137,11 +127,7 @@ fn check_project(
         return Ok(());
     };
     link.close(CloseCode::Done);
-    Err(ClientError::OtherProject {
-        address,
-        project: project.clone(),
-        found: found.clone(),
-    })
+    Err(ClientError::OtherProject { address, project: project.clone(), found: found.clone() })
 }
 
 /// Returns an error if reconnecting after `reason` cannot succeed.
@@ -183,11 +169,7 @@ pub(super) fn check_dial_error(
     error: DialError,
 ) -> Result<(), ClientError> {
     let address = master.get();
-    if let DialError::Handshake {
-        reason: CloseReason::NotValidToday(_),
-        ..
-    } = error
-    {
+    if let DialError::Handshake { reason: CloseReason::NotValidToday(_), .. } = error {
         return Err(ClientError::NotValidToday { address });
     }
     let is_permanent = match &error {

@@ -27,10 +27,8 @@ pub struct DataFinder {
 impl DataFinder {
     /// Looks up a task input in site storage. A directory is returned as an archive.
     pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
-        find_site_input(place, |place| {
-            self.request_file(&place.site, place.path.as_str())
-        })?
-        .map_err(io::Error::other)
+        find_site_input(place, |place| self.request_file(&place.site, place.path.as_str()))?
+            .map_err(io::Error::other)
     }
 
     /// Looks up a file in a site's storage. Blocks until the site has read the file.
@@ -57,9 +55,7 @@ impl DataFinder {
         let (sender, receiver) = oneshot::channel();
         let connection_lost = || io::Error::other("the connection to the master is lost");
         let request = SessionRequest::Frame(frame, ReplySender::Data(request_id, sender));
-        self.requests
-            .blocking_send(request)
-            .map_err(|_| connection_lost())?;
+        self.requests.blocking_send(request).map_err(|_| connection_lost())?;
         receiver.blocking_recv().map_err(|_| connection_lost())
     }
 }
@@ -87,15 +83,8 @@ impl super::Client {
         place: DataPlace,
     ) -> Result<Result<FileRef, DataUnavailable>, ClientError> {
         let (request_id, DataPlace { site, path }) = (RandomState::new().hash_one(0), place);
-        let frame = FindData {
-            ask: request_id,
-            master: None,
-            site,
-            path,
-            person: None,
-        };
-        self.request(frame.into(), |reply| ReplySender::Data(request_id, reply))
-            .await
+        let frame = FindData { ask: request_id, master: None, site, path, person: None };
+        self.request(frame.into(), |reply| ReplySender::Data(request_id, reply)).await
     }
 
     /// Checks that the sites accept writes to these destinations, so that no task runs in vain.
@@ -105,19 +94,14 @@ impl super::Client {
         destinations: &[SiteDestination],
     ) -> Result<(), ClientError> {
         for SiteDestination { place, .. } in destinations {
-            let (mut writable, storage) = (
-                self.writable_storage.lock().await,
-                format!("{}:{}", place.site, place.storage()),
-            );
+            let (mut writable, storage) =
+                (self.writable_storage.lock().await, format!("{}:{}", place.site, place.storage()));
             // Skip the check for an older master, where the submit itself fails later.
             if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
                 continue;
             }
             if let Err(failure) = self.check_storage(place, StorageCheck::Access).await? {
-                return Err(ClientError::NotWritable {
-                    storage,
-                    why: failure,
-                });
+                return Err(ClientError::NotWritable { storage, why: failure });
             }
             writable.insert(storage);
         }
@@ -145,9 +129,7 @@ impl super::Client {
             write: None,
             check: Some(check),
         };
-        let answer = self.request(frame.into(), |reply| {
-            ReplySender::Writable(request_id, reply)
-        });
+        let answer = self.request(frame.into(), |reply| ReplySender::Writable(request_id, reply));
         Ok(answer.await?.result.map(drop))
     }
 }

@@ -31,10 +31,7 @@ pub enum ClientError {
     },
     /// One side refuses the connection; retrying would not help.
     #[error("the connection to the master at {} was refused: {reason}", route::describe(*address))]
-    Refused {
-        address: SocketAddr,
-        reason: CloseReason,
-    },
+    Refused { address: SocketAddr, reason: CloseReason },
     /// The master at the address serves a different project.
     #[error(
         "the master of project {found} answers at {address}, not that of {project}; check the \
@@ -89,10 +86,7 @@ pub enum ClientError {
     TooLarge(#[from] ExceededLimit),
     /// A local file could not be read or written.
     #[error("{}: {source}", path.display())]
-    File {
-        path: PathBuf,
-        source: Arc<std::io::Error>,
-    },
+    File { path: PathBuf, source: Arc<std::io::Error> },
     /// An input changed after it was hashed. The upload fails so that a task never sees a mixture
     /// of two versions (guarantee X4).
     #[error("{} changed during the upload; submit again when nothing writes to the file", path.display())]

@@ -93,9 +93,7 @@ impl FileTransfers {
         if unsubmitted.is_empty() {
             Vec::new()
         } else {
-            digests
-                .filter(|digest| unsubmitted.contains_key(digest))
-                .collect()
+            digests.filter(|digest| unsubmitted.contains_key(digest)).collect()
         }
     }
 
@@ -103,15 +101,11 @@ impl FileTransfers {
     /// failover.
     pub(super) fn mark_submitted(&self, digests: &[Digest]) {
         let mut unsubmitted = self.lock_unsubmitted();
-        digests
-            .iter()
-            .for_each(|digest| drop(unsubmitted.remove(digest)));
+        digests.iter().for_each(|digest| drop(unsubmitted.remove(digest)));
     }
 
     fn lock_unsubmitted(&self) -> MutexGuard<'_, BTreeMap<Digest, PathBuf>> {
-        self.unsubmitted
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.unsubmitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
@@ -193,9 +187,7 @@ impl FileTransfers {
         let mut download = match Download::new(root, places, files, durability).await {
             Ok(download) => download,
             Err(ClientError::File { source, .. }) => {
-                files
-                    .iter()
-                    .for_each(|file| record_failure(file, Some(source.to_string())));
+                files.iter().for_each(|file| record_failure(file, Some(source.to_string())));
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -265,12 +257,7 @@ impl FileTransfers {
         loop {
             let address = self.address.get();
             match backoff
-                .dial(
-                    address,
-                    &self.options.credentials,
-                    LinkKind::Bulk,
-                    &[Role::Master],
-                )
+                .dial(address, &self.options.credentials, LinkKind::Bulk, &[Role::Master])
                 .await
             {
                 // The master moved while this link was being dialled.
@@ -278,11 +265,7 @@ impl FileTransfers {
                     link.close(CloseCode::Done)
                 }
                 Ok(link) => {
-                    let ClientOptions {
-                        share_dir,
-                        credentials,
-                        ..
-                    } = &self.options;
+                    let ClientOptions { share_dir, credentials, .. } = &self.options;
                     let store =
                         share_dir.open_master_store(credentials, link.peer(), address.port());
                     return Ok(connection
@@ -352,10 +335,7 @@ async fn back_off_or_fail(failure: TransferFailure, tries_left: u32) -> Result<u
 /// Returns a function that adds `path` to an IO error.
 pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
     let path = path.to_owned();
-    move |source| ClientError::File {
-        path,
-        source: Arc::new(source),
-    }
+    move |source| ClientError::File { path, source: Arc::new(source) }
 }
 
 /// Maximum number of tries for a transfer whose connection opens but then fails. Failures to

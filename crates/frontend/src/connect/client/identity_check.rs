@@ -95,10 +95,7 @@ impl IdentityCheck {
         {
             return Err(ClientError::TasksLost { task });
         }
-        state.replace(Numbering::consecutive(
-            status.master,
-            status.tasks.submitted,
-        ))?;
+        state.replace(Numbering::consecutive(status.master, status.tasks.submitted))?;
         state.older_master_epoch = Some(status.epoch);
         Ok(())
     }
@@ -122,10 +119,7 @@ impl CheckState {
         // A master with wire version 1 reports no id, so its tasks have incarnation 0. Assume that
         // the master that now answers is the same one, upgraded.
         let fill_in_incarnation = |last: TaskIdentity| match last.incarnation {
-            Incarnation(0) => TaskIdentity {
-                incarnation: new.master.into(),
-                ..last
-            },
+            Incarnation(0) => TaskIdentity { incarnation: new.master.into(), ..last },
             Incarnation(_) => last,
         };
         let last = self.last_identity().map(fill_in_incarnation);
@@ -179,19 +173,12 @@ mod tests {
         check.record_used_tasks(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);
         assert!(check.accept(&numbering_after_restart(20, 4)).is_ok());
         // A master with another id does not have those three tasks.
-        assert!(
-            check
-                .accept(&Numbering::consecutive(MasterId(2), 9))
-                .is_err()
-        );
+        assert!(check.accept(&Numbering::consecutive(MasterId(2), 9)).is_err());
     }
 
     /// The status of a master without incarnations.
     fn status(master: u64, epoch: u32, submitted: u64) -> StatusReply {
-        let mut status = StatusReply {
-            epoch,
-            ..StatusReply::default()
-        };
+        let mut status = StatusReply { epoch, ..StatusReply::default() };
         status.master = MasterId(master);
         status.tasks.submitted = submitted;
         status
@@ -202,21 +189,11 @@ mod tests {
         // Id 0 stands for a master that is too old to report its id.
         for reported_id in [0, 1] {
             let check = IdentityCheck::default();
-            check
-                .accept_older_master(&status(reported_id, 1, 0))
-                .unwrap();
+            check.accept_older_master(&status(reported_id, 1, 0)).unwrap();
             check.record_issued_task(TaskId(3));
-            assert!(
-                check
-                    .accept_older_master(&status(reported_id, 2, 7))
-                    .is_ok()
-            );
+            assert!(check.accept_older_master(&status(reported_id, 2, 7)).is_ok());
             // After an upgrade, the master passes only if it still has task 3.
-            assert!(
-                check
-                    .accept(&Numbering::consecutive(MasterId(1), 2))
-                    .is_err()
-            );
+            assert!(check.accept(&Numbering::consecutive(MasterId(1), 2)).is_err());
             assert!(check.accept(&numbering_after_restart(10, 9)).is_ok());
         }
     }
@@ -228,10 +205,7 @@ mod tests {
         check.record_issued_task(TaskId(3));
         // Another master id, too few tasks, and a jump in the epoch, in that order.
         for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
-            assert!(
-                check.accept_older_master(&new_status).is_err(),
-                "{new_status:?}"
-            );
+            assert!(check.accept_older_master(&new_status).is_err(), "{new_status:?}");
         }
     }
 }

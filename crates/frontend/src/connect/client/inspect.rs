@@ -39,10 +39,7 @@ impl Client {
         let mut merged_page = WorkerPage::default();
         loop {
             let after = merged_page.workers.last().map(|last| last.key.clone());
-            let question = Question::Workers {
-                master: None,
-                after: after.clone(),
-            };
+            let question = Question::Workers { master: None, after: after.clone() };
             let Answer::Workers(page) = self.inspect(question).await? else {
                 return Ok(None);
             };
@@ -74,9 +71,8 @@ impl Client {
         phase: Phase,
     ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
         if phase != Phase::Done
-            && let Some(records) = self
-                .query_task_records(Question::Tasks((first, last), phase))
-                .await?
+            && let Some(records) =
+                self.query_task_records(Question::Tasks((first, last), phase)).await?
         {
             return Ok(Some(records));
         }
@@ -92,8 +88,7 @@ impl Client {
         range: TaskRange,
         other: TaskId,
     ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
-        self.query_task_records(Question::TasksQueuedWith(range, other))
-            .await
+        self.query_task_records(Question::TasksQueuedWith(range, other)).await
     }
 
     /// Returns the most common failures, each as a task count and the first affected task.
@@ -149,9 +144,8 @@ impl Client {
     ) -> Result<Option<Vec<(UsageAccount, Usage)>>, ClientError> {
         let mut totals = Vec::new();
         while self.supports_updates()
-            && let Answer::Usage(page) = self
-                .inspect(Question::Usage(hour_of(since_ms), totals.len() as u64))
-                .await?
+            && let Answer::Usage(page) =
+                self.inspect(Question::Usage(hour_of(since_ms), totals.len() as u64)).await?
         {
             if page.is_empty() {
                 return Ok(Some(totals));
@@ -168,20 +162,12 @@ impl Client {
         let Answer::Tasks(lines) = self.inspect(question).await? else {
             return Ok(None);
         };
-        Ok(lines
-            .iter()
-            .map(|line| serde_json::from_str(line).ok())
-            .collect())
+        Ok(lines.iter().map(|line| serde_json::from_str(line).ok()).collect())
     }
 
     async fn inspect(&self, question: Question) -> Result<Answer, ClientError> {
         let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
-        let frame = Inspect {
-            ask: request_id,
-            question,
-        }
-        .into();
-        self.request(frame, |reply| ReplySender::Inspected(request_id, reply))
-            .await
+        let frame = Inspect { ask: request_id, question }.into();
+        self.request(frame, |reply| ReplySender::Inspected(request_id, reply)).await
     }
 }

@@ -34,9 +34,7 @@ impl LocalStore {
     /// there. Files that cannot be copied are skipped.
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)], sent_bytes: &Arc<AtomicU64>) {
         let store = Arc::clone(&self.0);
-        blocking(move || store.remove_leftovers().map_err(io::Error::other))
-            .await
-            .ok();
+        blocking(move || store.remove_leftovers().map_err(io::Error::other)).await.ok();
         let (mut copies, in_flight_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
         for (digest, path) in files {
             if copies.len() == copy_thread_count()
@@ -76,14 +74,9 @@ impl LocalStore {
                 let groups = batch
                     .chunk_by(can_copy_in_parallel)
                     .flat_map(|series| series.chunks(copy_thread_count()));
-                let copies = groups
-                    .flat_map(|group| copy_group(&store, &root, group))
-                    .zip(batch);
+                let copies = groups.flat_map(|group| copy_group(&store, &root, group)).zip(batch);
                 let verified_files = copies.map_while(|(file, target)| {
-                    file.ok()
-                        .filter(|file| file.matches(target.digest()))?
-                        .complete()
-                        .ok()
+                    file.ok().filter(|file| file.matches(target.digest()))?.complete().ok()
                 });
                 let published_count = publish_all(&Vec::from_iter(verified_files))
                     .iter()
@@ -173,9 +166,7 @@ fn copy_group(
     root: &DownloadDir,
     group: &[ResultFile],
 ) -> Vec<io::Result<TempFile>> {
-    in_parallel(group, group.len(), |target| {
-        copy_from_store(store, root, target)
-    })
+    in_parallel(group, group.len(), |target| copy_from_store(store, root, target))
 }
 
 /// Returns the file name for an in-memory buffer that is written to disk. Buffer files are never
@@ -186,8 +177,7 @@ pub(crate) fn buffer_name(digest: Digest) -> String {
 
 /// Whether `path` is named like a buffer file. Python's `put` uses the same naming.
 pub(crate) fn is_buffer(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|extension| extension == BUFFER_EXTENSION)
+    path.extension().is_some_and(|extension| extension == BUFFER_EXTENSION)
 }
 
 fn copy_from_store(
@@ -199,11 +189,7 @@ fn copy_from_store(
     let mut source = source.map_err(io::Error::other)?.take(target.bytes());
     let mut file = root.create_file(target)?;
     let mut chunk = Vec::with_capacity(target.bytes().min(BUFFER_BYTES as u64) as usize);
-    while (&mut source)
-        .take(BUFFER_BYTES as u64)
-        .read_to_end(&mut chunk)?
-        > 0
-    {
+    while (&mut source).take(BUFFER_BYTES as u64).read_to_end(&mut chunk)? > 0 {
         file.write(&chunk)?;
         chunk.clear();
     }
@@ -242,10 +228,7 @@ mod tests {
                 file: FileRef { digest, bytes },
                 executable: false,
             };
-            ResultFile {
-                task: TaskId(task.into()),
-                ..ResultFile::plain(&target)
-            }
+            ResultFile { task: TaskId(task.into()), ..ResultFile::plain(&target) }
         };
         let results = [1, 2, 3, 4].map(result);
         store.remove(results[2].digest()).unwrap();

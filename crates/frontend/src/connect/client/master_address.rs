@@ -32,11 +32,7 @@ pub enum Relocation {
 impl Relocation {
     /// Returns `Catalog` with these replicas, or `ThisHost` if the list is empty.
     pub fn from_catalog(catalog: Vec<String>) -> Relocation {
-        if catalog.is_empty() {
-            Relocation::ThisHost
-        } else {
-            Relocation::Catalog(catalog)
-        }
+        if catalog.is_empty() { Relocation::ThisHost } else { Relocation::Catalog(catalog) }
     }
 }
 
@@ -118,10 +114,7 @@ impl MasterAddress {
         state.has_seen_election = false;
         if std::mem::replace(&mut state.address, address) != address {
             self.credentials.add_parent(address);
-            state
-                .bulk_link
-                .take()
-                .inspect(|link| link.close(CloseCode::Done));
+            state.bulk_link.take().inspect(|link| link.close(CloseCode::Done));
         }
     }
 
@@ -185,12 +178,7 @@ impl MasterAddress {
         for address in self.look_up(&project).await {
             if address != self.get()
                 && let Ok(link) = Backoff::default()
-                    .dial(
-                        address,
-                        &self.credentials,
-                        LinkKind::Control,
-                        &[Role::Master],
-                    )
+                    .dial(address, &self.credentials, LinkKind::Control, &[Role::Master])
                     .await
                 && link.peer().name == project
             {

@@ -37,11 +37,7 @@ impl OutcomeDigests {
             return;
         }
         let (digest, mut digests) = (short_digest(&outputs), self.lock());
-        if digests
-            .by_task
-            .insert(outcome.task, digest)
-            .is_some_and(|previous| previous != digest)
-        {
+        if digests.by_task.insert(outcome.task, digest).is_some_and(|previous| previous != digest) {
             digests.changed.insert(outcome.task);
             digests.diverged.insert(outcome.task);
         }
@@ -59,9 +55,7 @@ impl OutcomeDigests {
     /// If there is one, also marks `task` as diverged.
     pub fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
         let mut digests = self.lock();
-        let producer = *producers
-            .iter()
-            .find(|producer| digests.diverged.contains(**producer))?;
+        let producer = *producers.iter().find(|producer| digests.diverged.contains(**producer))?;
         digests.diverged.insert(task);
         Some(producer)
     }

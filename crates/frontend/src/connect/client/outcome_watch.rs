@@ -131,11 +131,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Handles one frame, timer tick or check for taken tasks. The result may be empty.
     async fn step(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let is_shared = self.master_use == MasterUse::Shared;
-        if self
-            .early_outcomes
-            .iter()
-            .any(|outcome| self.awaited.contains(outcome.task))
-        {
+        if self.early_outcomes.iter().any(|outcome| self.awaited.contains(outcome.task)) {
             let early = std::mem::take(&mut self.early_outcomes);
             return Ok(self.accept(early));
         }
@@ -205,10 +201,7 @@ impl<'a> OutcomeWatch<'a> {
         if self.master_use == MasterUse::Exclusive {
             self.early_outcomes.extend(outcomes);
         }
-        WatchedOutcomes {
-            outcomes: new_outcomes,
-            ..WatchedOutcomes::default()
-        }
+        WatchedOutcomes { outcomes: new_outcomes, ..WatchedOutcomes::default() }
     }
 
     /// Asks the master which of the subscribed tasks are taken.
@@ -226,10 +219,7 @@ impl<'a> OutcomeWatch<'a> {
         }
         self.is_taken_check_due = false;
         let taken = pending.map(|pending| self.remove_taken(&pending));
-        Ok(WatchedOutcomes {
-            taken: taken.unwrap_or_default(),
-            ..WatchedOutcomes::default()
-        })
+        Ok(WatchedOutcomes { taken: taken.unwrap_or_default(), ..WatchedOutcomes::default() })
     }
 
     /// Discards the frames of earlier subscriptions, and subscribes again.
@@ -254,9 +244,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Ends the wait for the subscribed tasks that are not `pending`, and returns them.
     fn remove_taken(&mut self, pending: &TaskSet) -> TaskSet {
         let difference = |set: &TaskSet, other: &TaskSet| -> TaskSet {
-            set.ranges()
-                .flat_map(|range| other.absent_in(range))
-                .collect()
+            set.ranges().flat_map(|range| other.absent_in(range)).collect()
         };
         let taken = difference(&self.subscribed, pending);
         self.subscribed = difference(&self.subscribed, &taken);

@@ -74,9 +74,7 @@ impl<'a> Download<'a> {
 
     /// Returns how many bytes of the next file have been received.
     pub(super) fn resume_offset(&self) -> u64 {
-        self.partial_file
-            .as_ref()
-            .map_or(0, TempFile::written_bytes)
+        self.partial_file.as_ref().map_or(0, TempFile::written_bytes)
     }
 
     /// Skips the next file and returns it.
@@ -102,9 +100,7 @@ impl<'a> Download<'a> {
             let (mut temp_files, mut failure) = (Vec::new(), None);
             root.prefetch_names(batch.iter().map(|(file, _)| file));
             for move_result in parallel_files::map(&batch, |(file, source)| {
-                root.take_direct(file, source)?
-                    .map(|file| root.flush_early(file))
-                    .transpose()
+                root.take_direct(file, source)?.map(|file| root.flush_early(file)).transpose()
             }) {
                 match move_result {
                     Ok(Some(file)) => temp_files.push(file),
@@ -121,10 +117,7 @@ impl<'a> Download<'a> {
             root.close(temp_files);
             Ok(results)
         };
-        for result in blocking(move_batch)
-            .await
-            .map_err(file_error(&self.root_path))?
-        {
+        for result in blocking(move_batch).await.map_err(file_error(&self.root_path))? {
             let next = &self.remaining[0];
             if !result.map_err(file_error(&self.root_path.join(path_of(&next.target.name))))? {
                 let digest = next.digest();
@@ -141,24 +134,17 @@ impl<'a> Download<'a> {
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
-        let non_direct_files = self
-            .remaining
-            .iter()
-            .take_while(|file| file.direct_path.is_none());
+        let non_direct_files = self.remaining.iter().take_while(|file| file.direct_path.is_none());
         let candidates = &self.remaining[..non_direct_files.take(PACK_FILES).count()];
         // If the master is on this host, copy large files straight from its store. Small files
         // always use the connection, because the store keeps many of them in one file.
-        let large_count = candidates
-            .iter()
-            .take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX)
-            .count();
+        let large_count =
+            candidates.iter().take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX).count();
         if let Some(local_store) = local_store
             && large_count > 0
             && self.partial_file.is_none()
         {
-            let copied_count = local_store
-                .get(&self.root, &candidates[..large_count])
-                .await;
+            let copied_count = local_store.get(&self.root, &candidates[..large_count]).await;
             self.remaining = &self.remaining[copied_count..];
             if copied_count > 0 {
                 return Ok(());
@@ -211,24 +197,16 @@ impl<'a> Download<'a> {
         if !link.supports_ranges_and_parallel() {
             self.discard_partial();
         } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
-            let (file, path) = (
-                next[0].clone(),
-                self.root_path.join(path_of(&next[0].target.name)),
-            );
-            self.partial_file = Some(
-                blocking(move || root.resume_file(&file))
-                    .await
-                    .map_err(file_error(&path))?,
-            );
+            let (file, path) =
+                (next[0].clone(), self.root_path.join(path_of(&next[0].target.name)));
+            self.partial_file =
+                Some(blocking(move || root.resume_file(&file)).await.map_err(file_error(&path))?);
         }
         if self.resume_offset() == 0 {
             return Ok(false);
         }
         let ranges = RangeReader::new(link, next[0].target.file).starting_at(self.resume_offset());
-        match self
-            .receive_batch(&mut FileResponse::Ranges(Box::new(ranges)), next)
-            .await
-        {
+        match self.receive_batch(&mut FileResponse::Ranges(Box::new(ranges)), next).await {
             // Start over, because a power cut may have damaged the part that was already on disk.
             Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
                 RefusalReason::WrongContents,
@@ -261,12 +239,8 @@ impl<'a> Download<'a> {
                 return (None, partial);
             };
             let mut response = FileResponse::Stream(streams);
-            let mut download = Download {
-                root,
-                root_path,
-                remaining: &batch,
-                partial_file: partial,
-            };
+            let mut download =
+                Download { root, root_path, remaining: &batch, partial_file: partial };
             let receive_result = download.receive_batch(&mut response, &batch).await;
             if let (Err(TransferFailure::Connection(error)), FileResponse::Stream(streams)) =
                 (&receive_result, response)
@@ -332,10 +306,7 @@ impl<'a> Download<'a> {
                 .map_err(file_error(&path))?
         };
         while temp_file.written_bytes() < expected.bytes() {
-            match response
-                .read(expected, expected.bytes() - temp_file.written_bytes())
-                .await
-            {
+            match response.read(expected, expected.bytes() - temp_file.written_bytes()).await {
                 Ok(chunk) => {
                     temp_file = blocking(move || write(temp_file, &chunk))
                         .await
@@ -375,9 +346,7 @@ fn write_batch(
     });
     let mut failure = None;
     let files = Vec::from_iter(
-        written
-            .into_iter()
-            .map_while(|file| file.map_err(|error| failure = Some(error)).ok()),
+        written.into_iter().map_while(|file| file.map_err(|error| failure = Some(error)).ok()),
     );
     let mut results = publish_all(&files);
     root.close(files);
@@ -400,12 +369,7 @@ impl FileResponse {
         file: &ResultFile,
         remaining: u64,
     ) -> Result<Vec<u8>, TransferFailure> {
-        let missing_error = || {
-            ClientError::ContentMissing {
-                digest: file.digest(),
-            }
-            .into()
-        };
+        let missing_error = || ClientError::ContentMissing { digest: file.digest() }.into();
         let receiving = match self {
             FileResponse::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing_error),
             FileResponse::Stream(streams) => &mut streams.receiving,
@@ -419,17 +383,12 @@ impl FileResponse {
                 _ => chunk_bytes_max = SMALL_BYTES,
             }
         }
-        Ok(stream::read_small(
-            receiving,
-            remaining.min(chunk_bytes_max),
-            &RateLimiter::default(),
-        )
-        .await?)
+        Ok(stream::read_small(receiving, remaining.min(chunk_bytes_max), &RateLimiter::default())
+            .await?)
     }
 }
 
 fn write(mut file: TempFile, bytes: &[u8]) -> io::Result<TempFile> {
-    file.write(bytes)
-        .inspect_err(|_| file.keep_on_drop = false)?;
+    file.write(bytes).inspect_err(|_| file.keep_on_drop = false)?;
     Ok(file)
 }

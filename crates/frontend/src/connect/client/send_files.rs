@@ -50,8 +50,7 @@ pub(super) struct Uploads {
 impl Uploads {
     /// Enables resuming if the master's wire version supports it.
     pub(super) fn set_version(&self, version: u16) {
-        self.can_resume
-            .store(version >= RESUME_VERSION, Ordering::Relaxed);
+        self.can_resume.store(version >= RESUME_VERSION, Ordering::Relaxed);
     }
 }
 
@@ -64,10 +63,8 @@ pub(super) async fn send_missing(
     uploads: &Uploads,
 ) -> Result<(), TransferFailure> {
     let (missing, sent_bytes) = (find_missing(link, files).await?, &uploads.sent_bytes);
-    let mut outgoing = map_in_parallel(missing, |(digest, path)| {
-        OutgoingFile::from_path(*digest, path)
-    })
-    .await?;
+    let mut outgoing =
+        map_in_parallel(missing, |(digest, path)| OutgoingFile::from_path(*digest, path)).await?;
     // A file of up to `SMALL_FILE_BYTES_MAX` cannot be copied into a local store. The store appends
     // such files to shared segment files, which only the master can write.
     let is_copyable = |file: &OutgoingFile| file.bytes > SMALL_FILE_BYTES_MAX;
@@ -142,10 +139,7 @@ async fn find_missing(
     // The master answers with one byte per file, which is 0 if it lacks the file.
     let mut presence = vec![0; files.len()];
     stream::read_exact(&mut answer, &mut presence).await?;
-    let missing = files
-        .iter()
-        .zip(presence)
-        .filter(|(_, presence)| *presence == 0);
+    let missing = files.iter().zip(presence).filter(|(_, presence)| *presence == 0);
     Ok(missing.map(|(file, _)| file.clone()).collect())
 }
 
@@ -163,19 +157,12 @@ impl OutgoingFile {
     }
 
     fn file_ref(&self) -> FileRef {
-        FileRef {
-            digest: self.digest,
-            bytes: self.bytes,
-        }
+        FileRef { digest: self.digest, bytes: self.bytes }
     }
 
     fn from_path(digest: Digest, path: &Path) -> Result<OutgoingFile, ClientError> {
         let bytes = std::fs::metadata(path).map_err(file_error(path))?.len();
-        Ok(OutgoingFile {
-            digest,
-            path: path.to_owned(),
-            bytes,
-        })
+        Ok(OutgoingFile { digest, path: path.to_owned(), bytes })
     }
 
     /// Reads a small file and encodes it for a `Put` request: its length, then its verified
@@ -188,10 +175,7 @@ impl OutgoingFile {
         let length = self.bytes.to_le_bytes();
         let mut framed = Vec::with_capacity(length.len() + self.bytes as usize);
         framed.extend(length);
-        source
-            .take(self.bytes)
-            .read_to_end(&mut framed)
-            .map_err(file_error(&self.path))?;
+        source.take(self.bytes).read_to_end(&mut framed).map_err(file_error(&self.path))?;
         if *blake3::hash(&framed[length.len()..]).as_bytes() == self.digest.0 {
             Ok(framed)
         } else {
@@ -228,9 +212,7 @@ async fn send_files(
         for file in large_files {
             stream::write(&mut streams.sending, &file.bytes.to_le_bytes()).await?;
             let mut reader = InputReader::open(file).await?;
-            reader
-                .send(&mut streams.sending, file.bytes, sent_bytes)
-                .await?;
+            reader.send(&mut streams.sending, file.bytes, sent_bytes).await?;
         }
         for group in small_files.chunks(READ_FILES_MAX) {
             for framed in map_in_parallel(group.to_vec(), OutgoingFile::read_framed).await? {
@@ -275,23 +257,14 @@ async fn resume_upload(
     // first, which can be slow, so wait for as long as the connection stays alive.
     let mut reply = Vec::new();
     while reply.len() < 8 && answer.read_arrived(1, &mut reply).await? == ReadStatus::Data {}
-    let offset = u64::from_le_bytes(
-        reply
-            .try_into()
-            .map_err(|_| TransferError::ConnectionLost)?,
-    );
+    let offset = u64::from_le_bytes(reply.try_into().map_err(|_| TransferError::ConnectionLost)?);
     if offset == 0 {
         return Ok(false);
     }
     uploads.resumed_at.store(offset, Ordering::Relaxed);
     let mut reader = InputReader::open(file).await?;
-    reader.remaining = file
-        .bytes
-        .checked_sub(offset)
-        .ok_or(TransferError::Protocol)?;
-    (&*reader.handle)
-        .seek(SeekFrom::Start(offset))
-        .map_err(file_error(&file.path))?;
+    reader.remaining = file.bytes.checked_sub(offset).ok_or(TransferError::Protocol)?;
+    (&*reader.handle).seek(SeekFrom::Start(offset)).map_err(file_error(&file.path))?;
     match send_ranges(link, reader, answer, &uploads.sent_bytes).await {
         // Either the master's partial file is damaged or the local file has changed. Upload the
         // whole file to find out.
@@ -310,10 +283,7 @@ async fn send_ranges(
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
     // `credit` reserves space for this file in the connection's send window.
-    let (file_ref, credit) = (
-        reader.file.file_ref(),
-        link.window().reserve_send(reader.remaining),
-    );
+    let (file_ref, credit) = (reader.file.file_ref(), link.window().reserve_send(reader.remaining));
     let send = async {
         while reader.remaining > 0 {
             let (mut sending, bytes) =
@@ -352,9 +322,8 @@ impl<'a> InputReader<'a> {
     async fn open(file: &'a OutgoingFile) -> Result<InputReader<'a>, ClientError> {
         let path = file.path.clone();
         let opened = blocking(move || open_file(&path)).await;
-        let (handle, stamp) = opened
-            .map_err(file_error(&file.path))?
-            .ok_or_else(|| file.changed_error())?;
+        let (handle, stamp) =
+            opened.map_err(file_error(&file.path))?.ok_or_else(|| file.changed_error())?;
         Ok(InputReader {
             file,
             handle: Arc::new(handle),
@@ -412,9 +381,7 @@ impl<'a> InputReader<'a> {
 /// pipe.
 fn open_file(path: &Path) -> io::Result<Option<(File, Stamp)>> {
     let mut options = File::options();
-    options
-        .read(true)
-        .custom_flags(OFlags::NONBLOCK.bits() as i32);
+    options.read(true).custom_flags(OFlags::NONBLOCK.bits() as i32);
     let file = options.open(path)?;
     let metadata = file.metadata()?;
     Ok(metadata.is_file().then(|| (file, Stamp::of(&metadata))))

@@ -168,12 +168,7 @@ impl Session {
         let (mut first_attempt, mut has_moved) = (FirstAttempt::Known, false);
         loop {
             let connection = connect(&self.options, &files.address, first_attempt).await?;
-            let Connection {
-                address,
-                link,
-                sending,
-                frames,
-            } = connection;
+            let Connection { address, link, sending, frames } = connection;
             self.version = frames.version();
             self.identity.set_version(self.version);
             self.files.uploads.set_version(self.version);
@@ -360,11 +355,7 @@ impl Session {
             }
             SessionRequest::Watch(frame, sender) => {
                 frame.encode_for(self.version, bytes);
-                self.subscription = Some(Subscription {
-                    frame,
-                    sender,
-                    seen: TaskSet::default(),
-                });
+                self.subscription = Some(Subscription { frame, sender, seen: TaskSet::default() });
             }
             SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
             SessionRequest::ForgetSite(_) if self.version < TENTH_VERSION => {}
@@ -490,9 +481,8 @@ impl Session {
         // Fall back to any `Explain` request, because a master with wire version 1 answers a list
         // request with a history.
         let is_any_explain = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
-        if let Some(ReplySender::Explained(_, sender)) = self
-            .take_reply(is_same_kind)
-            .or_else(|| self.take_reply(is_any_explain))
+        if let Some(ReplySender::Explained(_, sender)) =
+            self.take_reply(is_same_kind).or_else(|| self.take_reply(is_any_explain))
         {
             sender.send(lines).ok();
         }
@@ -624,10 +614,7 @@ impl Session {
 
     /// Removes the oldest unanswered request that `matches_reply` accepts, and returns its sender.
     fn take_reply(&mut self, matches_reply: impl Fn(&ReplySender) -> bool) -> Option<ReplySender> {
-        let index = self
-            .unanswered
-            .iter()
-            .position(|(_, reply)| matches_reply(reply))?;
+        let index = self.unanswered.iter().position(|(_, reply)| matches_reply(reply))?;
         self.unanswered.remove(index).map(|(_, reply)| reply)
     }
 
@@ -655,10 +642,7 @@ impl Session {
             watch.seen.insert(task)
         });
         if !already_delivered.is_empty() {
-            Frame::from(Delivered {
-                tasks: already_delivered,
-            })
-            .encode(bytes);
+            Frame::from(Delivered { tasks: already_delivered }).encode(bytes);
         }
         if outcomes.outcomes.is_empty() && !was_empty {
             // `open` counts the outcomes that the master has yet to send. The subscriber takes an

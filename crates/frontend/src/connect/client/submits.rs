@@ -58,14 +58,7 @@ impl Client {
         template: &Template,
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
-        self.submit_rows(
-            template,
-            NewTasks {
-                bodies,
-                ..NewTasks::default()
-            },
-        )
-        .await
+        self.submit_rows(template, NewTasks { bodies, ..NewTasks::default() }).await
     }
 
     /// Like [`Client::submit`], but also sends the metadata in `NewTasks`.
@@ -103,17 +96,12 @@ impl Client {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let mut ranges = Vec::new();
         while !groups.is_empty() {
-            let frame = Submit {
-                groups: groups.clone(),
-                ..Submit::default()
-            };
+            let frame = Submit { groups: groups.clone(), ..Submit::default() };
             let accepted = self.submit_frame(frame).await?;
             // A master that crashed may have recorded only the first groups, so keep the rest for
             // another submit.
-            let mut accepted_count: u64 = accepted
-                .iter()
-                .map(|(first, last)| last.0 - first.0 + 1)
-                .sum();
+            let mut accepted_count: u64 =
+                accepted.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
             groups.retain(|group| {
                 let is_unsubmitted = accepted_count == 0;
                 accepted_count = accepted_count.saturating_sub(group.tasks.len() as u64);
@@ -128,10 +116,8 @@ impl Client {
     /// With `includes_delivered`, also releases the keys of this user's other delivered tasks.
     pub(crate) async fn release_keys(&self, frame: ReleaseKeys) -> Result<(), ClientError> {
         for tasks in frame.tasks.chunks(BATCH_MAX) {
-            let batch = ReleaseKeys {
-                tasks: tasks.to_vec(),
-                includes_delivered: frame.includes_delivered,
-            };
+            let batch =
+                ReleaseKeys { tasks: tasks.to_vec(), includes_delivered: frame.includes_delivered };
             self.request(batch.into(), ReplySender::Released).await?;
         }
         Ok(())
@@ -160,10 +146,7 @@ impl Client {
         let mut total = Updated::default();
         for ranges in std::mem::take(&mut request.ranges).chunks(muster_proto::limits::RANGES_MAX) {
             self.identity.record_used_tasks(ranges);
-            let batch = UpdateTasks {
-                ranges: ranges.to_vec(),
-                ..request.clone()
-            };
+            let batch = UpdateTasks { ranges: ranges.to_vec(), ..request.clone() };
             let updated = self.request(batch.into(), ReplySender::Updated).await?;
             total.selected += updated.selected;
             total.changed += updated.changed;
@@ -190,14 +173,8 @@ impl Client {
             muster_proto::tagged::append(&identity_of(template), &mut bytes);
         }
         let mut key = [0; 16];
-        blake3::Hasher::new()
-            .update(&bytes)
-            .finalize_xof()
-            .fill(&mut key);
-        Template {
-            submit: Some(SubmitKey(key)),
-            ..template.clone()
-        }
+        blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut key);
+        Template { submit: Some(SubmitKey(key)), ..template.clone() }
     }
 
     /// Returns whether the master stores submits and output directories, which older masters do
@@ -211,8 +188,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn submit_by_key(&self, key: SubmitKey) -> Result<Option<SubmitRecord>, ClientError> {
-        self.read_submit(Some(key), (TaskId(1), TaskId(u64::MAX)))
-            .await
+        self.read_submit(Some(key), (TaskId(1), TaskId(u64::MAX))).await
     }
 
     /// Returns the user's first submit that has tasks in `range`. The record lists only the tasks
@@ -230,8 +206,7 @@ impl Client {
         range: TaskRange,
     ) -> Result<Option<SubmitRecord>, ClientError> {
         let query = async |key, range| {
-            self.request(QuerySubmit { key, range }.into(), ReplySender::Submit)
-                .await
+            self.request(QuerySubmit { key, range }.into(), ReplySender::Submit).await
         };
         let Some(mut record) = query(key, range).await? else {
             return Ok(None);
@@ -272,10 +247,7 @@ impl Client {
         let needs = needs.chain([Capabilities::of_weight(template.weight() + weight_max)]);
         match needs.collect::<Capabilities>().without(supported) {
             Capabilities::NONE => Ok(()),
-            missing => Err(ClientError::EarlierRelease {
-                address: self.address,
-                missing,
-            }),
+            missing => Err(ClientError::EarlierRelease { address: self.address, missing }),
         }
     }
 
@@ -284,18 +256,10 @@ impl Client {
         let mut submits = self.submits.lock().await;
         submits.sequence += 1;
         let (session, sequence) = (submits.session, submits.sequence);
-        let frame = Submit {
-            session,
-            sequence,
-            ..frame
-        };
+        let frame = Submit { session, sequence, ..frame };
         let inputs = frame.files();
-        let uploaded_digests = self
-            .files
-            .unsubmitted_among(inputs.map(|input| input.file.digest));
-        let reply = self.request(frame.into(), |reply| {
-            ReplySender::Submitted(sequence, reply)
-        });
+        let uploaded_digests = self.files.unsubmitted_among(inputs.map(|input| input.file.digest));
+        let reply = self.request(frame.into(), |reply| ReplySender::Submitted(sequence, reply));
         let accepted = reply.await?.map_err(ClientError::SubmitRefused)?;
         self.files.mark_submitted(&uploaded_digests);
         Ok(accepted)
@@ -308,16 +272,10 @@ fn split_into_frames(
     template: &Arc<Template>,
     tasks: NewTasks,
 ) -> Result<Vec<Submit>, ClientError> {
-    let new_frame = || Submit {
-        template: Arc::clone(template),
-        ..Submit::default()
-    };
+    let new_frame = || Submit { template: Arc::clone(template), ..Submit::default() };
     let template_bytes = template.weight();
     let mut bytes = template_bytes + tasks.begins.as_ref().map_or(0, Vec::len);
-    let first = tasks.begins.map(|note| Submit {
-        begins: Some(note),
-        ..new_frame()
-    });
+    let first = tasks.begins.map(|note| Submit { begins: Some(note), ..new_frame() });
     let mut frames = Vec::from_iter(first);
     let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
     for task in tasks.bodies {
@@ -349,11 +307,7 @@ fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
         {
             last.count += 1;
         }
-        Some(_) | None => rows.push(Rows {
-            row,
-            count: 1,
-            digest,
-        }),
+        Some(_) | None => rows.push(Rows { row, count: 1, digest }),
     }
 }
 
@@ -364,7 +318,5 @@ const ROWS_BYTES: usize = 32;
 pub(super) fn calling_task() -> Option<CallingTask> {
     let master = MasterId(u64::from_str_radix(&std::env::var("MUSTER_MASTER").ok()?, 16).ok()?);
     let task = TaskId(std::env::var("MUSTER_TASK_ID").ok()?.parse().ok()?);
-    Some(CallingTask {
-        key: TaskKey { master, task },
-    })
+    Some(CallingTask { key: TaskKey { master, task } })
 }

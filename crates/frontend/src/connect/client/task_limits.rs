@@ -31,27 +31,15 @@ pub(super) fn check_weighed(
     body: &TaskBody,
     weight: usize,
 ) -> Result<(), ExceededLimit> {
-    if let Some((name, value)) = template
-        .environment
-        .iter()
-        .find(|(_, value)| value.len() > TEXT_BYTES_MAX)
+    if let Some((name, value)) =
+        template.environment.iter().find(|(_, value)| value.len() > TEXT_BYTES_MAX)
     {
         let advice = "Unset it, or pass its value in a file";
-        check(
-            &format!("bytes in the variable {name:?}"),
-            value.len(),
-            TEXT_BYTES_MAX,
-            advice,
-        )?;
+        check(&format!("bytes in the variable {name:?}"), value.len(), TEXT_BYTES_MAX, advice)?;
     }
     let inputs = template.files().count().max(body.submitted_files().count());
     let advice = "Put the files into a directory, and use the directory as the input";
-    check(
-        "inputs that cannot be packed",
-        inputs,
-        FILES_PER_TASK_MAX,
-        advice,
-    )?;
+    check("inputs that cannot be packed", inputs, FILES_PER_TASK_MAX, advice)?;
     let outputs = template.outputs.len().max(body.outputs.len());
     let advice = "Name their directory or a pattern";
     check("outputs", outputs, FILES_PER_TASK_MAX, advice)?;
@@ -62,26 +50,11 @@ pub(super) fn check_weighed(
         "Name their directory",
     )?;
     let advice = "Wait for them, and give the task their results as files";
-    check(
-        "predecessors",
-        body.dependencies.len(),
-        PREDECESSORS_MAX,
-        advice,
-    )?;
+    check("predecessors", body.dependencies.len(), PREDECESSORS_MAX, advice)?;
     let advice = "Pass the values in a file";
-    check(
-        "variables",
-        template.environment.len(),
-        ENVIRONMENT_MAX,
-        advice,
-    )?;
+    check("variables", template.environment.len(), ENVIRONMENT_MAX, advice)?;
     let advice = "Name their sites";
-    check(
-        "preferred hosts",
-        template.policy.preferred.len(),
-        PREFERRED_MAX,
-        advice,
-    )?;
+    check("preferred hosts", template.policy.preferred.len(), PREFERRED_MAX, advice)?;
     // The task grows later, because each dependency on another task's output becomes an entry in
     // the list of inputs. Allow the file's name plus 32 bytes per entry, and keep a margin of
     // 64 KiB below the limit.
@@ -89,12 +62,7 @@ pub(super) fn check_weighed(
     let growth: usize = dependency_inputs.map(|name| name.as_str().len() + 32).sum();
     let bytes = weight + growth;
     let advice = "Pass long arguments in a file, or merge in several steps";
-    check(
-        "bytes of command, variables and file names",
-        bytes,
-        TASK_BYTES_MAX - (64 << 10),
-        advice,
-    )
+    check("bytes of command, variables and file names", bytes, TASK_BYTES_MAX - (64 << 10), advice)
 }
 
 fn check(
@@ -107,10 +75,5 @@ fn check(
         return Ok(());
     }
     let quantity = quantity.to_owned();
-    Err(ExceededLimit {
-        what: quantity,
-        value,
-        limit,
-        advice,
-    })
+    Err(ExceededLimit { what: quantity, value, limit, advice })
 }

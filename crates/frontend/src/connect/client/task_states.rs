@@ -41,15 +41,12 @@ impl Client {
 
     /// Returns the identity of a task that this client has submitted or learned of.
     pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
-        self.identity
-            .with_numbering(|numbering| numbering.identify(task))?
+        self.identity.with_numbering(|numbering| numbering.identify(task))?
     }
 
     /// Returns the master's id, once it has answered a request.
     pub fn master_id(&self) -> MasterId {
-        self.identity
-            .with_numbering(|numbering| numbering.master)
-            .unwrap_or_default()
+        self.identity.with_numbering(|numbering| numbering.master).unwrap_or_default()
     }
 
     /// Splits a range of known tasks by the incarnation that issued them.
@@ -62,8 +59,7 @@ impl Client {
     /// restored from a backup. This is automatic for submitted and watched tasks.
     pub fn rely_on(&self, tasks: &TaskSet) {
         // The last range is enough, because only the highest task number is recorded.
-        self.identity
-            .record_used_tasks(tasks.ranges().next_back().as_slice());
+        self.identity.record_used_tasks(tasks.ranges().next_back().as_slice());
     }
 
     /// Returns the states of issued `tasks` as recorded in the master's journal, in order. Returns
@@ -83,9 +79,8 @@ impl Client {
                 return Ok(None);
             };
             // Continue after the page's last task. The `max` ensures that the loop advances.
-            next_range = page
-                .last()
-                .and_then(|last| remaining_range(tasks, last.range.1.max(range.0)));
+            next_range =
+                page.last().and_then(|last| remaining_range(tasks, last.range.1.max(range.0)));
             for entry in page {
                 for range in tasks.present_in(entry.range) {
                     StateRange { range, ..entry }.append_to(&mut states);
@@ -149,13 +144,8 @@ impl Client {
         let is_pending =
             |entry: &StateRange| entry.is_undelivered || entry.state == KnownState::Open;
         let states = self.durable_states(tasks).await?;
-        Ok(states.map(|states| {
-            states
-                .into_iter()
-                .filter(is_pending)
-                .map(|entry| entry.range)
-                .collect()
-        }))
+        Ok(states
+            .map(|states| states.into_iter().filter(is_pending).map(|entry| entry.range).collect()))
     }
 
     /// Cancels superseded tasks, waits until they have stopped, and discards their results.
@@ -216,10 +206,7 @@ impl Client {
     }
 
     pub(super) async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
-        if let Some(info) = self
-            .request(DescribeQueue {}.into(), ReplySender::Queue)
-            .await?
-        {
+        if let Some(info) = self.request(DescribeQueue {}.into(), ReplySender::Queue).await? {
             return Ok(info);
         }
         // An older master does not support `DescribeQueue`, so derive the answer from its status.
@@ -237,9 +224,7 @@ impl Client {
 /// Returns the smallest range that covers all `tasks` after `last_seen`.
 fn remaining_range(tasks: &TaskSet, last_seen: TaskId) -> Option<TaskRange> {
     let (_, last) = tasks.ranges().next_back()?;
-    let (first, _) = tasks
-        .present_in((TaskId(last_seen.0.checked_add(1)?), last))
-        .next()?;
+    let (first, _) = tasks.present_in((TaskId(last_seen.0.checked_add(1)?), last)).next()?;
     Some((first, last))
 }
 

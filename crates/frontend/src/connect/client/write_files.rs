@@ -112,12 +112,7 @@ impl ResultFile {
 
     /// A file that belongs to no task and gets the permissions of a new file.
     pub(crate) fn plain(target: &DownloadTarget) -> ResultFile {
-        ResultFile {
-            target: target.clone(),
-            task: TaskId(0),
-            attributes: None,
-            direct_path: None,
-        }
+        ResultFile { target: target.clone(), task: TaskId(0), attributes: None, direct_path: None }
     }
 }
 
@@ -222,10 +217,7 @@ impl DownloadDir {
         target: &[u8],
         task: TaskId,
     ) -> io::Result<()> {
-        let (parent, file_name) = name
-            .as_str()
-            .rsplit_once('/')
-            .unwrap_or(("", name.as_str()));
+        let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
         let dir = self.open_or_create_dir(parent)?;
         if !link_target::stays_inside(&self.path, &path_of(name), target) {
             return Err(io::Error::other("it leads out of the directory"));
@@ -238,9 +230,7 @@ impl DownloadDir {
         }
         let path = self.path.join(path_of(name));
         let digest = Digest(*blake3::hash(target).as_bytes());
-        let chosen_name = self
-            .places
-            .choose(dir.as_fd(), &file_name, &path, task, digest)?;
+        let chosen_name = self.places.choose(dir.as_fd(), &file_name, &path, task, digest)?;
         let temp_name = random_name();
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
         let renamed = renameat(&dir, &temp_name, &dir, &*chosen_name);
@@ -263,10 +253,7 @@ impl DownloadDir {
     /// Returns the directory and name under which a file is written, following the user's symbolic
     /// links.
     fn locate(&self, name: &RelPath) -> io::Result<(OwnedFd, OsString)> {
-        let (parent, file_name) = name
-            .as_str()
-            .rsplit_once('/')
-            .unwrap_or(("", name.as_str()));
+        let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
         let mut dir = self.open_or_create_dir(parent)?;
         let mut file_name = OsString::from_vec(os_text::decode(file_name).into_owned());
         for _ in 0..LINKS_MAX {
@@ -367,10 +354,7 @@ impl TempFile {
             rustix::fs::fchmod(&self.file, Mode::from_raw_mode(mode))?;
         }
         let times = Timestamps {
-            last_access: Timespec {
-                tv_sec: 0,
-                tv_nsec: rustix::fs::UTIME_OMIT,
-            },
+            last_access: Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_OMIT },
             last_modification: Timespec {
                 tv_sec: attributes.modified_ns.div_euclid(1_000_000_000),
                 tv_nsec: attributes.modified_ns.rem_euclid(1_000_000_000),
@@ -410,22 +394,14 @@ impl Draft for TempFile {
 
 /// Renames complete files to their final names, in order, and returns a result for each.
 pub(crate) fn publish_all(files: &[TempFile]) -> Vec<io::Result<()>> {
-    publish::publish(
-        files,
-        files
-            .first()
-            .map(|file| file.durability)
-            .unwrap_or_default(),
-    )
+    publish::publish(files, files.first().map(|file| file.durability).unwrap_or_default())
 }
 
 /// Returns the prefix of `files` to publish together. A batch is limited in files and bytes, and
 /// contains no path below an earlier path: `a/b` starts a new batch after `a`.
 pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
     let is_not_nested = |(index, file): &(usize, &ResultFile)| {
-        files[..*index]
-            .iter()
-            .all(|earlier| file.target.name.below(&earlier.target.name).is_none())
+        files[..*index].iter().all(|earlier| file.target.name.below(&earlier.target.name).is_none())
     };
     let mut bytes = 0_u64;
     let fits_in_batch = |(_, file): &(usize, &ResultFile)| {
@@ -521,9 +497,7 @@ impl TempFile {
         if !self.matches(digest) {
             return Ok(WriteResult::DigestMismatch);
         }
-        publish_all(&[self.complete()?])
-            .remove(0)
-            .map(|()| WriteResult::Written)
+        publish_all(&[self.complete()?]).remove(0).map(|()| WriteResult::Written)
     }
 }
 
@@ -590,18 +564,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         place(dir.path(), "out", b"old", false).expect("the file is written");
         let root = open(dir.path()).expect("a root");
-        let mut file = root
-            .create_file(&result("out", false))
-            .expect("a temporary file");
+        let mut file = root.create_file(&result("out", false)).expect("a temporary file");
         file.write(b"forged").expect("written");
         assert_eq!(
             file.finish(digest(b"true")).expect("the digest is checked"),
             WriteResult::DigestMismatch
         );
-        drop(
-            root.create_file(&result("out", false))
-                .expect("an abandoned file"),
-        );
+        drop(root.create_file(&result("out", false)).expect("an abandoned file"));
         assert_eq!(fs::read(dir.path().join("out")).expect("a file"), b"old");
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1);
     }
@@ -635,11 +604,8 @@ mod tests {
             let found = fs::read_link(dir.path().join("root").join(name)).expect("a link");
             assert_eq!(found.as_os_str().as_bytes(), target);
         }
-        for (name, target) in [
-            ("x", &b"/etc/passwd"[..]),
-            ("x", b"../x"),
-            ("d/x", b"self/../../x"),
-        ] {
+        for (name, target) in [("x", &b"/etc/passwd"[..]), ("x", b"../x"), ("d/x", b"self/../../x")]
+        {
             assert!(link(name, target).is_err(), "{name}");
         }
     }
@@ -675,24 +641,17 @@ mod tests {
         let root = DownloadDir::open(dir.path(), &places, muster_store::Durability::Synced)
             .expect("a root");
         let place = |task, name: &str, text: &str| {
-            let file = ResultFile {
-                task: TaskId(task),
-                ..result(name, false)
-            };
+            let file = ResultFile { task: TaskId(task), ..result(name, false) };
             let mut file = root.create_file(&file).expect("a temporary file");
             file.write(text.as_bytes()).expect("written");
-            file.finish(digest(text.as_bytes()))
-                .expect("the file is written");
+            file.finish(digest(text.as_bytes())).expect("the file is written");
         };
         // Three tasks return `log`. Task 2's contents differ, so its file gets the suffix `.t2`.
         place(1, "log", "one");
         place(2, "log", "two");
         place(3, "log", "one");
         assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
-        assert!(
-            !dir.path().join("log.t3").exists(),
-            "an identical result gets no separate file"
-        );
+        assert!(!dir.path().join("log.t3").exists(), "an identical result gets no separate file");
         // The user edits `mine` during the run. Repeat the edit until its timestamp advances,
         // because the file system's clock only ticks every few milliseconds.
         let edit = || {
@@ -703,10 +662,7 @@ mod tests {
         let before = edit();
         while edit() == before {}
         place(1, "mine", "result");
-        assert_eq!(
-            (read("mine"), read("mine.t1")),
-            ("edited".into(), "result".into())
-        );
+        assert_eq!((read("mine"), read("mine.t1")), ("edited".into(), "result".into()));
         // `old` has not changed since the run began, so it may be overwritten.
         place(1, "old", "new");
         assert_eq!(read("old"), "new");
@@ -720,11 +676,7 @@ mod tests {
         place(dir.path(), "sparse", &bytes, false).expect("the file is written");
         let metadata = fs::metadata(dir.path().join("sparse")).expect("a file");
         assert_eq!(metadata.len(), bytes.len() as u64);
-        assert!(
-            metadata.blocks() * 512 < 1 << 20,
-            "{} blocks",
-            metadata.blocks()
-        );
+        assert!(metadata.blocks() * 512 < 1 << 20, "{} blocks", metadata.blocks());
         assert_eq!(fs::read(dir.path().join("sparse")).expect("a file"), bytes);
     }
 }

@@ -69,11 +69,7 @@ impl ArgumentPart {
             // The user typed an absolute path, and `sandbox_path` is its relative form.
             None => typed_part.starts_with('/') && sandbox_part.ends_with(&typed_part),
         };
-        if is_in_same_directory {
-            sandbox_part
-        } else {
-            typed_part
-        }
+        if is_in_same_directory { sandbox_part } else { typed_part }
     }
 
     /// Returns this part of `value`.

@@ -49,10 +49,8 @@ pub(super) fn read_computed(script: &Script, placeholder_values: &[Vec<String>])
     let literal_at = |index: Option<usize>| script.words.get(index?)?.literal();
     for (index, word) in script.words.iter().enumerate() {
         let expansions = variables.expand_word(word, &[]);
-        let is_file_test_operand = matches!(
-            literal_at(index.checked_sub(1)).as_deref(),
-            Some("-f" | "-e" | "-s" | "-r")
-        );
+        let is_file_test_operand =
+            matches!(literal_at(index.checked_sub(1)).as_deref(), Some("-f" | "-e" | "-s" | "-r"));
         if expansions.is_empty()
             && word.is_computed
             && (is_file_test_operand || word.parts.contains(&STAR))
@@ -60,31 +58,20 @@ pub(super) fn read_computed(script: &Script, placeholder_values: &[Vec<String>])
             computed.unknown_patterns.extend(variables.pattern_of(word));
         }
         if word.is_computed {
-            let to_word = |parts: &Value| Word {
-                parts: parts.clone(),
-                is_computed: false,
-                ..*word
-            };
-            computed.words.extend(
-                expansions
-                    .iter()
-                    .flat_map(|parts| expand(&to_word(parts), script, &[])),
-            );
+            let to_word =
+                |parts: &Value| Word { parts: parts.clone(), is_computed: false, ..*word };
+            computed
+                .words
+                .extend(expansions.iter().flat_map(|parts| expand(&to_word(parts), script, &[])));
         }
         // In `for NAME in WORDS; do`, each word between `in` and `do` is a value of `NAME`.
         match (word.literal().as_deref(), &loop_variable) {
             (Some("in"), None) if literal_at(index.checked_sub(2)).as_deref() == Some("for") => {
                 loop_variable = literal_at(index.checked_sub(1));
-                variables
-                    .known
-                    .extend(loop_variable.clone().zip(Some(Vec::new())));
+                variables.known.extend(loop_variable.clone().zip(Some(Vec::new())));
             }
             (Some("do"), _) => loop_variable = None,
-            (_, Some(name)) => variables
-                .known
-                .entry(name.clone())
-                .or_default()
-                .extend(expansions),
+            (_, Some(name)) => variables.known.entry(name.clone()).or_default().extend(expansions),
             (_, None) => variables.assign(word, expansions),
         }
     }
@@ -105,11 +92,8 @@ impl KnownVariables<'_> {
     fn assign(&mut self, word: &Word, expansions: Vec<Value>) {
         let length = name_length(&word.parts);
         if length > 0 && word.parts.get(length) == Some(&WordPart::Bare('=')) {
-            let values = expansions
-                .into_iter()
-                .map(|parts| parts[length + 1..].to_vec());
-            self.known
-                .insert(text_of(&word.parts[..length]), values.collect());
+            let values = expansions.into_iter().map(|parts| parts[length + 1..].to_vec());
+            self.known.insert(text_of(&word.parts[..length]), values.collect());
         }
     }
 
@@ -120,10 +104,7 @@ impl KnownVariables<'_> {
             text_of(self.expand_word(word, &[vec![STAR]]).first()?)
         } else {
             // The word follows a command substitution, as in `$(dirname x)/*.fq`.
-            format!(
-                "*{}",
-                Some(text_of(&word.parts)).filter(|text| text.starts_with('/'))?
-            )
+            format!("*{}", Some(text_of(&word.parts)).filter(|text| text.starts_with('/'))?)
         };
         let is_path = text.contains(['.', '/']) && text.contains(char::is_alphanumeric);
         is_path.then(|| text.replace("**", "*"))
@@ -142,9 +123,7 @@ impl KnownVariables<'_> {
             let choices = match *first {
                 DOLLAR if word.is_computed => {
                     let values = Some(self.read_variable(&mut rest));
-                    values
-                        .filter(|values| !values.is_empty())
-                        .unwrap_or_else(|| fallback.to_vec())
+                    values.filter(|values| !values.is_empty()).unwrap_or_else(|| fallback.to_vec())
                 }
                 WordPart::Placeholder(index) => {
                     let values = self.placeholder_values.get(index).into_iter().flatten();
@@ -155,15 +134,11 @@ impl KnownVariables<'_> {
                     continue;
                 }
             };
-            let joined = expansions.iter().flat_map(|start| {
-                choices
-                    .iter()
-                    .map(move |choice| [&start[..], choice].concat())
-            });
-            expansions = joined
-                .filter(|parts| parts.len() <= VALUE_LENGTH_MAX)
-                .take(VALUES_MAX)
-                .collect();
+            let joined = expansions
+                .iter()
+                .flat_map(|start| choices.iter().map(move |choice| [&start[..], choice].concat()));
+            expansions =
+                joined.filter(|parts| parts.len() <= VALUE_LENGTH_MAX).take(VALUES_MAX).collect();
         }
         expansions
     }
@@ -182,9 +157,7 @@ impl KnownVariables<'_> {
             self.unassigned.insert(text_of(name));
         }
         let values = self.known.get(&text_of(name)).into_iter().flatten();
-        values
-            .filter_map(|value| apply_expansion(&text_of(operation), value))
-            .collect()
+        values.filter_map(|value| apply_expansion(&text_of(operation), value)).collect()
     }
 }
 
@@ -201,17 +174,9 @@ fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
         None => (false, operand),
     };
     let split = |delimiter: &str, at_last_match: bool| {
-        if at_last_match {
-            text.rsplit_once(delimiter)
-        } else {
-            text.split_once(delimiter)
-        }
+        if at_last_match { text.rsplit_once(delimiter) } else { text.split_once(delimiter) }
     };
-    let result = match (
-        operator,
-        operand.strip_suffix('*'),
-        operand.strip_prefix('*'),
-    ) {
+    let result = match (operator, operand.strip_suffix('*'), operand.strip_prefix('*')) {
         ('/', _, _) => {
             let (old, new) = operand.split_once('/').unwrap_or((operand, ""));
             &text.replacen(old, new, if is_doubled { usize::MAX } else { 1 })
@@ -264,11 +229,7 @@ mod tests {
 
     #[test]
     fn known_variables_expand_as_in_bash() {
-        for start in [
-            "v=d/s.1_R1.fq",
-            "w=d/s.1; v=${w}_R1.fq",
-            "for v in a_R1_R1.fq 'b c.fq'",
-        ] {
+        for start in ["v=d/s.1_R1.fq", "w=d/s.1; v=${w}_R1.fq", "for v in a_R1_R1.fq 'b c.fq'"] {
             for word in [
                 "$v.bai",
                 "x/${v}_L",
@@ -290,9 +251,7 @@ mod tests {
                 let output = Command::new("bash").args(["-c", &line]).output().unwrap();
                 let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
 
-                let actual = assigned_words(&script, &[])
-                    .into_iter()
-                    .map(|word| word.text);
+                let actual = assigned_words(&script, &[]).into_iter().map(|word| word.text);
 
                 let actual = Vec::from_iter(actual.filter(|word| !word.starts_with("v=")));
                 let expected = String::from_utf8(output.stdout).unwrap();

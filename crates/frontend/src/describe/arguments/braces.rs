@@ -47,10 +47,7 @@ pub(super) enum Doubt {
 /// Parses the braces at the start of `text`, and returns their meaning and length in bytes.
 /// `before` is the text since the previous placeholder.
 pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Braces, usize) {
-    if let Some((content, _)) = text
-        .strip_prefix("{=")
-        .and_then(|rest| rest.split_once("=}"))
-    {
+    if let Some((content, _)) = text.strip_prefix("{=").and_then(|rest| rest.split_once("=}")) {
         // The delimiters `{=` and `=}` add 4 bytes.
         return (read_expression(content, sources), content.len() + 4);
     }
@@ -96,9 +93,7 @@ fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces 
     if before.ends_with('$') && !is_position {
         let column = sources.find(content);
         let column = column.filter(|index| sources.name_of(*index) == Some(content));
-        return column.map_or(Braces::Text, |index| {
-            Braces::Doubtful(Doubt::Variable(index))
-        });
+        return column.map_or(Braces::Text, |index| Braces::Doubtful(Doubt::Variable(index)));
     }
     // Try the whole text as a column name first, because a column may be called `a.b` or `2020`.
     if let Some(index) = sources.find(content) {
@@ -121,9 +116,8 @@ fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces 
 
 /// Parses a `--plus` placeholder, or returns `None` if the text is not one.
 fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
-    const UNSUPPORTED: [&str; 8] = [
-        "choose_k", "uniq", "0%", "slot", "host", "sshlogin", "hgrp", "agrp",
-    ];
+    const UNSUPPORTED: [&str; 8] =
+        ["choose_k", "uniq", "0%", "slot", "host", "sshlogin", "hgrp", "agrp"];
     let (number, form) = split_number(content);
     if !sources.has_plus() {
         // Without `--plus`, report only forms that start with `%`, `#` or `/`, such as `{%.gz}`.
@@ -138,9 +132,7 @@ fn read_plus(content: &str, sources: &ArgumentSources) -> Option<Braces> {
     let total = sources.len_before_selection();
     Some(match content {
         "##" => Braces::Placeholder(Placeholder::Total(total)),
-        "0#" => Braces::Placeholder(Placeholder::Number {
-            digits: total.to_string().len(),
-        }),
+        "0#" => Braces::Placeholder(Placeholder::Number { digits: total.to_string().len() }),
         _ if UNSUPPORTED.contains(&content) => Braces::Doubtful(Doubt::UnsupportedForm),
         // `{1,2}` is a shell brace expansion or a regex repetition, not a placeholder.
         _ if !number.is_empty() && form.starts_with(',') => return None,
@@ -194,11 +186,7 @@ fn split_number(text: &str) -> (&str, &str) {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let rest = unsigned.trim_start_matches(|character: char| character.is_ascii_digit());
     let has_digits = rest.len() < unsigned.len();
-    text.split_at(if has_digits {
-        text.len() - rest.len()
-    } else {
-        0
-    })
+    text.split_at(if has_digits { text.len() - rest.len() } else { 0 })
 }
 
 /// Converts a placeholder's number to a position: `1` is the first argument, `-1` is the last, and
@@ -219,9 +207,7 @@ fn find_position(number: &str, sources: &ArgumentSources) -> Option<Position> {
 /// Returns whether `text` ends with a regex character class, such as `[0-9]` or `\d`.
 fn ends_with_class(text: &str) -> bool {
     const RANGES: [&str; 7] = ["0-9", "1-9", "a-z", "A-Z", "a-f", "A-F", ":]"];
-    let class = text
-        .strip_suffix(']')
-        .and_then(|rest| rest.rsplit_once('['));
+    let class = text.strip_suffix(']').and_then(|rest| rest.rsplit_once('['));
     class.is_some_and(|(_, class)| RANGES.iter().any(|range| class.contains(range)))
         || [r"\d", r"\w"].iter().any(|class| text.ends_with(class))
 }

@@ -23,7 +23,7 @@ impl ColumnSeparator {
         let text = input.replace("\\t", "\t");
         if text.is_empty() {
             return Err(
-                "expected a character such as , or \\t, or a pattern such as ' +'".to_owned(),
+                "expected a character such as , or \\t, or a pattern such as ' +'".to_owned()
             );
         }
         if text.chars().count() == 1 || regex_lite::escape(&text) == text {
@@ -56,9 +56,8 @@ impl ColumnSeparator {
         if self.pattern.is_none() || !is_in_every_entry || self.text.ends_with(['+', '*']) {
             return (self.clone(), None);
         }
-        let splits_differently = entries
-            .iter()
-            .any(|entry| self.split(entry) != literal.split(entry));
+        let splits_differently =
+            entries.iter().any(|entry| self.split(entry) != literal.split(entry));
         let warning = format!(
             "--colsep '{}' is taken as text, because every entry contains it; GNU parallel takes \
              it as a pattern. '{}' is the pattern for this text",
@@ -82,9 +81,7 @@ impl ColumnSeparator {
     /// Returns the start and the end of the first separator in a text.
     pub(super) fn find(&self, text: &str) -> Option<(usize, usize)> {
         let Some(pattern) = &self.pattern else {
-            return text
-                .find(&self.text)
-                .map(|offset| (offset, offset + self.text.len()));
+            return text.find(&self.text).map(|offset| (offset, offset + self.text.len()));
         };
         let found = pattern.find_iter(text).find(|found| !found.is_empty())?;
         Some((found.start(), found.end()))

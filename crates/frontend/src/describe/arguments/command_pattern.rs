@@ -72,18 +72,14 @@ impl CommandPattern {
         match (&self.shell, &mut self.words[..]) {
             (Some(_), [line]) => {
                 let pieces = (0..sources.width()).flat_map(|position| {
-                    [
-                        Piece::Text(" ".to_owned()),
-                        Piece::Placeholder(argument(position)),
-                    ]
+                    [Piece::Text(" ".to_owned()), Piece::Placeholder(argument(position))]
                 });
                 line.text.pieces.extend(pieces);
                 line.script = Some(read_script(&line.text));
             }
-            _ => self.words.push(PatternWord {
-                text: PlaceholderText::new("{}", sources),
-                script: None,
-            }),
+            _ => self
+                .words
+                .push(PatternWord { text: PlaceholderText::new("{}", sources), script: None }),
         }
         self
     }
@@ -110,26 +106,19 @@ impl CommandPattern {
     /// directory name itself, as in `echo {//}` or with `dirname`, does not.
     pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         let is_dirname = |word: &Word| word.literal().as_deref() == Some("dirname");
-        self.words
-            .iter()
-            .any(|word| word.text.loses_directory(row, sandbox_row))
+        self.words.iter().any(|word| word.text.loses_directory(row, sandbox_row))
             || row != sandbox_row
-                && self
-                    .scripts()
-                    .any(|(_, script)| script.words.iter().any(is_dirname))
+                && self.scripts().any(|(_, script)| script.words.iter().any(is_dirname))
     }
 
     /// Returns the file patterns that depend on a value known only at run time, with `*` for that
     /// value. For example, `[ -f $dir/a.fq ]` gives `*/a.fq`.
     pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
-        let computed = self
-            .scripts()
-            .filter(|(_, script)| script.words.iter().any(|word| word.is_computed));
+        let computed =
+            self.scripts().filter(|(_, script)| script.words.iter().any(|word| word.is_computed));
         let patterns = computed.flat_map(|(text, script)| {
-            let values = Vec::from_iter(
-                text.placeholders()
-                    .map(|placeholder| placeholder.values(row)),
-            );
+            let values =
+                Vec::from_iter(text.placeholders().map(|placeholder| placeholder.values(row)));
             read_computed(script, &values).unknown_patterns
         });
         patterns.collect()
@@ -137,15 +126,11 @@ impl CommandPattern {
 
     /// Returns the variables that the command's scripts use and do not set.
     pub fn unassigned_variables(&self) -> BTreeSet<String> {
-        self.scripts()
-            .flat_map(|(_, script)| read_computed(script, &[]).unassigned)
-            .collect()
+        self.scripts().flat_map(|(_, script)| read_computed(script, &[]).unassigned).collect()
     }
 
     fn scripts(&self) -> impl Iterator<Item = (&PlaceholderText, &Script)> {
-        self.words
-            .iter()
-            .filter_map(|word| Some((&word.text, word.script.as_ref()?)))
+        self.words.iter().filter_map(|word| Some((&word.text, word.script.as_ref()?)))
     }
 
     /// Checks that the arguments in `rows` can be substituted safely. The rows are read only if a
@@ -154,9 +139,8 @@ impl CommandPattern {
     /// # Errors
     /// Fails for the first argument that the shell would read as code.
     pub fn check_values(&self, rows: impl Iterator<Item = Row>) -> Result<(), InvalidArguments> {
-        let placeholders = self
-            .scripts()
-            .flat_map(|(text, script)| text.placeholders().zip(&script.contexts));
+        let placeholders =
+            self.scripts().flat_map(|(text, script)| text.placeholders().zip(&script.contexts));
         let unquotable = Vec::from_iter(placeholders.filter(|(placeholder, context)| {
             matches!(context, Context::Arithmetic | Context::Literal) && !placeholder.is_unquoted()
         }));
@@ -201,13 +185,9 @@ impl CommandPattern {
     /// Returns the first word of the command, or an empty string if it is not a literal.
     pub fn first_word(&self) -> String {
         let word = match (self.words.first(), &self.shell) {
-            (
-                Some(PatternWord {
-                    script: Some(script),
-                    ..
-                }),
-                Some(_),
-            ) => script.words.first().and_then(Word::literal),
+            (Some(PatternWord { script: Some(script), .. }), Some(_)) => {
+                script.words.first().and_then(Word::literal)
+            }
             (Some(word), _) if !word.text.has_placeholders() => Some(word.text.fill(&Row::empty())),
             _ => None,
         };
@@ -238,11 +218,7 @@ impl CommandPattern {
     /// Returns the words that depend on the row, splitting scripts into their words.
     pub fn row_words(&self, row: &Row) -> Vec<CommandWord> {
         let mut words = Vec::new();
-        for word in self
-            .words
-            .iter()
-            .filter(|word| word.text.has_placeholders())
-        {
+        for word in self.words.iter().filter(|word| word.text.has_placeholders()) {
             match &word.script {
                 Some(script) => words.extend(word.row_script_words(script, row)),
                 None => words.extend(word.fill_words(row).into_iter().map(CommandWord::literal)),
@@ -289,11 +265,8 @@ impl PatternWord {
             // The argument is the whole script, at nesting depth 1.
             return words_of_text(&self.text.fill(row), 1);
         }
-        let values: Vec<Vec<String>> = self
-            .text
-            .placeholders()
-            .map(|placeholder| placeholder.values(row))
-            .collect();
+        let values: Vec<Vec<String>> =
+            self.text.placeholders().map(|placeholder| placeholder.values(row)).collect();
         let mut words = Vec::new();
         for (position, word) in script.words.iter().enumerate() {
             if !has_placeholder(word) {
@@ -302,20 +275,15 @@ impl PatternWord {
             let expanded = expand(word, script, &values);
             let unquoted = self.text.placeholders().enumerate();
             let mut unquoted = unquoted.filter(|(_, placeholder)| placeholder.is_unquoted());
-            let previous_word = position
-                .checked_sub(1)
-                .and_then(|position| script.words[position].literal());
+            let previous_word =
+                position.checked_sub(1).and_then(|position| script.words[position].literal());
             // A shell will parse the expansion again if it is unquoted or follows `-c`, so also
             // read it as an inner script (nesting depth 2).
             if unquoted.any(|(index, _)| word.parts.contains(&WordPart::Placeholder(index)))
                 || previous_word
                     .is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
             {
-                words.extend(
-                    expanded
-                        .iter()
-                        .flat_map(|word| words_of_text(&word.text, 2)),
-                );
+                words.extend(expanded.iter().flat_map(|word| words_of_text(&word.text, 2)));
             }
             words.extend(expanded);
         }

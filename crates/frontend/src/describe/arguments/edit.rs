@@ -78,10 +78,7 @@ impl Edit {
             Some(rest) => parse_colon_form(rest)?,
             None => Step::Substitute(parse_pattern_form(&text)?),
         };
-        Some(Edit {
-            steps: vec![step],
-            is_unquoted: false,
-        })
+        Some(Edit { steps: vec![step], is_unquoted: false })
     }
 
     /// Returns `value` after all steps.
@@ -112,9 +109,7 @@ impl Substitution {
             if !self.is_global || matched.is_empty() && next.is_none() {
                 break;
             }
-            start += next
-                .filter(|_| matched.is_empty())
-                .map_or(0, char::len_utf8);
+            start += next.filter(|_| matched.is_empty()).map_or(0, char::len_utf8);
         }
         output + &text[copied_up_to..]
     }
@@ -232,11 +227,7 @@ fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
             ('$', Some(_)) => {
                 let has_braces = characters.next_if_eq(&'{').is_some();
                 let digits = std::iter::from_fn(|| characters.next_if(char::is_ascii_digit));
-                let number = digits
-                    .collect::<String>()
-                    .parse()
-                    .ok()
-                    .filter(|group| *group > 0)?;
+                let number = digits.collect::<String>().parse().ok().filter(|group| *group > 0)?;
                 // Reject `$1[` and `$1{`, which Perl reads as indexing.
                 let is_closed = if has_braces {
                     characters.next() == Some('}')
@@ -268,19 +259,13 @@ fn parse_colon_form(text: &str) -> Option<Step> {
 /// Parses the Bash-like forms: `#` removes a prefix, `%` removes a suffix, `/` replaces a match,
 /// and `^` and `,` convert a match to upper and lower case.
 fn parse_pattern_form(text: &str) -> Option<Substitution> {
-    const OPERATORS: [&str; 12] = [
-        "##", "#", "%%", "%", "//", "/#", "/%", "/", "^^", "^", ",,", ",",
-    ];
-    let operator = OPERATORS
-        .into_iter()
-        .find(|operator| text.starts_with(operator))?;
+    const OPERATORS: [&str; 12] =
+        ["##", "#", "%%", "%", "//", "/#", "/%", "/", "^^", "^", ",,", ","];
+    let operator = OPERATORS.into_iter().find(|operator| text.starts_with(operator))?;
     let (pattern, mut replacement) = match &text[operator.len()..] {
         rest if operator.starts_with('/') => {
             let (pattern, replacement) = rest.split_once('/')?;
-            (
-                pattern,
-                replacement.chars().map(Replacement::Character).collect(),
-            )
+            (pattern, replacement.chars().map(Replacement::Character).collect())
         }
         rest => (rest, Vec::new()),
     };
@@ -309,9 +294,5 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
 
 /// Converts each byte of `text` to one `char`.
 fn bytes_as_chars(text: &str) -> String {
-    os_text::decode(text)
-        .iter()
-        .copied()
-        .map(char::from)
-        .collect()
+    os_text::decode(text).iter().copied().map(char::from).collect()
 }

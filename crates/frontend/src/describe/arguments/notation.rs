@@ -106,10 +106,7 @@ impl NotationChecker<'_> {
         words: &[String],
     ) -> Result<(), InvalidArguments> {
         if let Some(column) = self.sources.closest_column_name(name) {
-            let (text, column) = (
-                braces.trim_matches(['{', '}']).to_owned(),
-                column.to_owned(),
-            );
+            let (text, column) = (braces.trim_matches(['{', '}']).to_owned(), column.to_owned());
             return Err(InvalidArguments::Misspelt { text, column });
         }
         let columns = self.sources.describe_columns();
@@ -125,9 +122,7 @@ impl NotationChecker<'_> {
             word.contains(braces) && word.replace(braces, "").chars().all(is_plain)
         };
         if words.iter().any(is_path) {
-            self.warn(format!(
-                "{braces} is not a column, so it is not replaced; {columns}"
-            ));
+            self.warn(format!("{braces} is not a column, so it is not replaced; {columns}"));
         }
         Ok(())
     }
@@ -137,10 +132,7 @@ impl NotationChecker<'_> {
     fn check_variable(&mut self, column: usize, words: &[String]) {
         let name = self.sources.name_of(column).unwrap_or_default();
         let assignment = format!("{name}=");
-        if !words
-            .iter()
-            .any(|word| word.starts_with(&assignment) || word == name)
-        {
+        if !words.iter().any(|word| word.starts_with(&assignment) || word == name) {
             self.warn(format!(
                 "${{{name}}} is a shell variable, so it is not replaced; {{{name}}} is the column"
             ));
@@ -164,9 +156,7 @@ impl NotationChecker<'_> {
         // In a shell script, the shell splits `--in=a b`, so both tools agree. The exception is
         // `-N` (several combinations per task), where GNU parallel writes `--in=a --in=b`.
         let needs_warning = (word.script.is_none() || self.sources.has_several_combinations())
-            && (0..pieces.len())
-                .filter(has_several_values)
-                .any(is_inside_word);
+            && (0..pieces.len()).filter(has_several_values).any(is_inside_word);
         if needs_warning {
             self.warn(
                 "{} expands to several values inside a longer argument, which GNU parallel would split or repeat; write {1}, {2} and so on"
@@ -177,16 +167,11 @@ impl NotationChecker<'_> {
 
     /// Warns if a program's argument contains a shell operator or shell quotes.
     fn check_operators(&mut self, command: &CommandPattern) {
-        let words = command
-            .words
-            .iter()
-            .take_while(|word| word.script.is_none());
+        let words = command.words.iter().take_while(|word| word.script.is_none());
         let words: Vec<String> = words.map(|word| with_empty_braces(&word.text)).collect();
         for (index, word) in words.iter().enumerate().skip(1) {
-            let ends_find_exec = word == ";"
-                && words[..index]
-                    .iter()
-                    .any(|earlier| earlier.starts_with("-exec"));
+            let ends_find_exec =
+                word == ";" && words[..index].iter().any(|earlier| earlier.starts_with("-exec"));
             if let Some(operator) = find_operator(word).filter(|_| !ends_find_exec) {
                 self.warn(format!(
                     "'{operator}' is an argument of {}, and no shell reads it; to use it as an \

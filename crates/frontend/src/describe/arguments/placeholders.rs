@@ -88,8 +88,7 @@ impl PlaceholderText {
 
     /// Returns whether the text contains `{%}`, whose value is known only when a task starts.
     pub fn has_slot(&self) -> bool {
-        self.placeholders()
-            .any(|placeholder| matches!(placeholder, Placeholder::Slot))
+        self.placeholders().any(|placeholder| matches!(placeholder, Placeholder::Slot))
     }
 
     /// Expands the placeholders with the arguments of `row`.
@@ -100,11 +99,7 @@ impl PlaceholderText {
     /// Fills in the arguments of `row`, after applying `transform` to each.
     pub fn fill_with(&self, row: &Row, transform: impl Fn(&str) -> String) -> String {
         self.fill_by(|placeholder| {
-            placeholder
-                .values(row)
-                .iter()
-                .map(|argument| transform(argument))
-                .collect()
+            placeholder.values(row).iter().map(|argument| transform(argument)).collect()
         })
     }
 
@@ -115,11 +110,7 @@ impl PlaceholderText {
     /// directory keeps only its base name in the sandbox.
     pub fn fill_local(&self, row: &Row, sandbox_row: &Row) -> String {
         self.fill_by(|placeholder| {
-            placeholder.values(if placeholder.is_directory() {
-                row
-            } else {
-                sandbox_row
-            })
+            placeholder.values(if placeholder.is_directory() { row } else { sandbox_row })
         })
     }
 
@@ -155,9 +146,7 @@ impl PlaceholderText {
 
     /// Returns the placeholder if the text consists of nothing else.
     pub(super) fn only_placeholder(&self) -> Option<&Placeholder> {
-        self.placeholders()
-            .next()
-            .filter(|_| self.pieces.len() == 1)
+        self.placeholders().next().filter(|_| self.pieces.len() == 1)
     }
 
     /// Iterates over the braces that look like placeholders but are not replaced.
@@ -173,19 +162,15 @@ impl Placeholder {
         match self {
             // This row has paths in the task's sandbox, and also the paths that the user typed.
             Placeholder::Argument(position, part) if !row.typed_values.is_empty() => {
-                let values = position
-                    .select(&row.values)
-                    .iter()
-                    .zip(position.select(&row.typed_values));
+                let values =
+                    position.select(&row.values).iter().zip(position.select(&row.typed_values));
                 values
                     .map(|(argument, typed_path)| part.of_sandbox_path(argument, typed_path))
                     .collect()
             }
-            Placeholder::Argument(position, part) => position
-                .select(&row.values)
-                .iter()
-                .map(|argument| part.of(argument))
-                .collect(),
+            Placeholder::Argument(position, part) => {
+                position.select(&row.values).iter().map(|argument| part.of(argument)).collect()
+            }
             Placeholder::Number { digits } => vec![format!("{:01$}", row.number, digits)],
             Placeholder::Total(total) => vec![total.to_string()],
             // The worker replaces this mark with the slot number.
@@ -207,10 +192,7 @@ impl Placeholder {
     fn is_directory(&self) -> bool {
         matches!(
             self,
-            Placeholder::Argument(
-                _,
-                ArgumentPart::Directory | ArgumentPart::DirectoryOrNothing
-            )
+            Placeholder::Argument(_, ArgumentPart::Directory | ArgumentPart::DirectoryOrNothing)
         )
     }
 }
@@ -223,8 +205,6 @@ impl Position {
             Position::At(index) => Some(index),
             Position::FromEnd(width, count) => clamp(width).checked_sub(count),
         };
-        index
-            .and_then(|index| values.get(index..=index))
-            .unwrap_or_default()
+        index.and_then(|index| values.get(index..=index)).unwrap_or_default()
     }
 }

@@ -9,11 +9,7 @@ pub(super) enum RowOrder {
     Listed(Vec<u64>),
     /// All rows except those in `skipped`, which is sorted. `kept` is the number of remaining rows.
     /// `appended` lists skipped rows that are added back at the end.
-    Skipping {
-        kept: u64,
-        skipped: Vec<u64>,
-        appended: Vec<u64>,
-    },
+    Skipping { kept: u64, skipped: Vec<u64>, appended: Vec<u64> },
     /// A pseudorandom permutation of `count` rows.
     Shuffled { count: u64, seed: u64 },
 }
@@ -62,11 +58,7 @@ impl RowOrder {
         };
         match self {
             RowOrder::Listed(positions) => position(positions),
-            RowOrder::Skipping {
-                kept,
-                skipped,
-                appended,
-            } => match skipped.binary_search(&index) {
+            RowOrder::Skipping { kept, skipped, appended } => match skipped.binary_search(&index) {
                 Ok(_) => Some(kept + position(appended)?),
                 Err(skipped_before) => Some(index - skipped_before as u64),
             },
@@ -84,14 +76,8 @@ fn permute(index: u64, count: u64, seed: u64, rounds: impl Iterator<Item = u8>) 
         let pivot = hash((seed, round)) % count;
         // Pair each position with `(pivot - index) mod count`. Hashing the larger of the two gives
         // both the same coin flip, so they either swap or both stay.
-        let partner = pivot
-            .checked_sub(index)
-            .unwrap_or_else(|| count - index + pivot);
-        if hash((seed, round, index.max(partner))) & 1 == 1 {
-            partner
-        } else {
-            index
-        }
+        let partner = pivot.checked_sub(index).unwrap_or_else(|| count - index + pivot);
+        if hash((seed, round, index.max(partner))) & 1 == 1 { partner } else { index }
     })
 }
 
@@ -111,11 +97,7 @@ mod tests {
 
     #[test]
     fn skipped_rows_are_omitted_or_appended() {
-        let order = RowOrder::Skipping {
-            kept: 3,
-            skipped: vec![0, 2, 3, 6],
-            appended: vec![3, 0],
-        };
+        let order = RowOrder::Skipping { kept: 3, skipped: vec![0, 2, 3, 6], appended: vec![3, 0] };
         assert_eq!(old_positions(&order), [1, 4, 5, 3, 0]);
         assert_eq!(order.new_position(2), None);
     }

@@ -142,11 +142,7 @@ impl Parser<'_> {
         while self.construct_stack.len() > depth
             && let Some(token) = self.tokens.get(self.position)
         {
-            let innermost = self
-                .construct_stack
-                .last()
-                .copied()
-                .unwrap_or(Construct::Plain(None));
+            let innermost = self.construct_stack.last().copied().unwrap_or(Construct::Plain(None));
             match token {
                 Token::Placeholder => {
                     self.add_placeholder(match innermost {
@@ -240,8 +236,7 @@ impl Parser<'_> {
         if ";&|)".contains(character) {
             // The command ends before any `in`, so a preceding `case` was an ordinary word, as in
             // `ls case; for name in ...`.
-            self.case_keyword_depth
-                .take_if(|depth| *depth == self.construct_stack.len());
+            self.case_keyword_depth.take_if(|depth| *depth == self.construct_stack.len());
         }
         match character {
             '\\' => self.read_escape(),
@@ -369,21 +364,13 @@ impl Parser<'_> {
             }
             self.position += 1;
         }
-        self.pending_here_docs.push(HereDocument {
-            delimiter,
-            is_literal,
-            strips_tabs,
-        });
+        self.pending_here_docs.push(HereDocument { delimiter, is_literal, strips_tabs });
     }
 
     /// Reads a here document and collects its words, because the program that receives it may open
     /// files named there.
     fn read_here_doc(&mut self, document: &HereDocument) {
-        let context = if document.is_literal {
-            Context::Literal
-        } else {
-            Context::Double
-        };
+        let context = if document.is_literal { Context::Literal } else { Context::Double };
         // The current line, or `None` if a substitution or placeholder rules out the delimiter.
         let mut line = Some(String::new());
         while let Some(token) = self.tokens.get(self.position) {
@@ -391,10 +378,7 @@ impl Parser<'_> {
             if !document.is_literal
                 && depth < DOCUMENT_DEPTH_MAX
                 && self.character_before() != Some('\\')
-                && matches!(
-                    (self.peek(0), self.peek(1)),
-                    (Some('`'), _) | (Some('$'), Some('('))
-                )
+                && matches!((self.peek(0), self.peek(1)), (Some('`'), _) | (Some('$'), Some('(')))
             {
                 self.read_substitution();
                 self.parse_until_depth(depth);

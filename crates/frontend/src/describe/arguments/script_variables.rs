@@ -43,9 +43,7 @@ impl Variables {
         match context {
             // The placeholder is outside quotes.
             Context::Plain => {
-                let words = values
-                    .iter()
-                    .map(|value| format!("\"{}\"", self.assign(value)));
+                let words = values.iter().map(|value| format!("\"{}\"", self.assign(value)));
                 words.collect::<Vec<_>>().join(" ")
             }
             Context::Double => self.assign(&values.join(" ")),
@@ -90,10 +88,9 @@ impl Variables {
 pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidArguments> {
     let (place, remedy) = match context {
         Context::Arithmetic if !needs_no_quotes(value) => ("$(( ))", "pass a number"),
-        Context::Literal if value.contains('\n') => (
-            "a here document with a quoted delimiter",
-            "remove the quotes from the delimiter",
-        ),
+        Context::Literal if value.contains('\n') => {
+            ("a here document with a quoted delimiter", "remove the quotes from the delimiter")
+        }
         Context::Plain
         | Context::Double
         | Context::Single
@@ -102,11 +99,7 @@ pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidAr
         | Context::Literal
         | Context::Comment => return Ok(()),
     };
-    Err(InvalidArguments::Unquotable {
-        value: value.to_owned(),
-        place,
-        remedy,
-    })
+    Err(InvalidArguments::Unquotable { value: value.to_owned(), place, remedy })
 }
 
 /// Whether a shell reads the text as one literal word, both inside and outside quotes.
@@ -151,10 +144,7 @@ mod tests {
                 }
             }
         }
-        let output = Command::new(shell)
-            .arg("-c")
-            .arg(variables.assignments() + &filled)
-            .output();
+        let output = Command::new(shell).arg("-c").arg(variables.assignments() + &filled).output();
         String::from_utf8_lossy(&output.expect("a shell").stdout).into_owned()
     }
 
@@ -225,9 +215,7 @@ mod tests {
             "echo \"${unset:-$( INNER )}\"",
             "{ cat <<END\nit's $( INNER )\nEND\n}",
         ];
-        for (outer, inner) in CONTEXTS
-            .iter()
-            .flat_map(|outer| CONTEXTS.map(|inner| (outer, inner)))
+        for (outer, inner) in CONTEXTS.iter().flat_map(|outer| CONTEXTS.map(|inner| (outer, inner)))
         {
             // Bash itself cannot parse these combinations.
             if outer.contains('`') && inner.contains('`')
@@ -241,9 +229,7 @@ mod tests {
 
             let words = parse(&script).1.words;
             assert!(
-                words
-                    .iter()
-                    .any(|word| word.literal().as_deref() == Some("data.txt")),
+                words.iter().any(|word| word.literal().as_deref() == Some("data.txt")),
                 "{script}"
             );
             let value = "liver  1 * it's $(id)\n\"";

@@ -20,11 +20,7 @@ pub struct CommandWord {
 impl CommandWord {
     /// Creates a word that is not subject to shell expansion.
     pub(crate) fn literal(text: String) -> CommandWord {
-        CommandWord {
-            text,
-            pattern: None,
-            is_overwritten: false,
-        }
+        CommandWord { text, pattern: None, is_overwritten: false }
     }
 }
 
@@ -78,9 +74,7 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
     }
     fields.push(current_field);
     let expanded = fields.into_iter().flat_map(expand_braces);
-    expanded
-        .map(|parts| to_command_word(&parts, word))
-        .collect()
+    expanded.map(|parts| to_command_word(&parts, word)).collect()
 }
 
 fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
@@ -96,9 +90,7 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
             WordPart::Placeholder(_) => {}
         }
     }
-    let has_bracket_class = pattern
-        .split_once('[')
-        .is_some_and(|(_, rest)| rest.contains(']'));
+    let has_bracket_class = pattern.split_once('[').is_some_and(|(_, rest)| rest.contains(']'));
     let is_pattern = has_bracket_class || pattern.contains(['*', '?']);
     CommandWord {
         text: text_of(parts),
@@ -165,19 +157,12 @@ fn expand_sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     let items: Vec<String> = match (first.as_bytes(), last.as_bytes()) {
         ([first], [last]) if first.is_ascii_alphabetic() && last.is_ascii_alphabetic() => {
             let letters = values(i32::from(*first), i32::from(*last));
-            letters
-                .map(|letter| char::from(letter as u8).to_string())
-                .collect()
+            letters.map(|letter| char::from(letter as u8).to_string()).collect()
         }
         _ => {
-            let is_padded = [first, last]
-                .iter()
-                .any(|bound| bound.len() > 1 && bound.starts_with('0'));
-            let digits = if is_padded {
-                first.len().max(last.len())
-            } else {
-                0
-            };
+            let is_padded =
+                [first, last].iter().any(|bound| bound.len() > 1 && bound.starts_with('0'));
+            let digits = if is_padded { first.len().max(last.len()) } else { 0 };
             let numbers = values(first.parse().ok()?, last.parse().ok()?);
             numbers.map(|number| format!("{number:0digits$}")).collect()
         }

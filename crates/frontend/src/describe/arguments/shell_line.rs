@@ -41,11 +41,7 @@ impl Shell {
     }
 
     pub(super) fn dialect(&self) -> Dialect {
-        if self
-            .chosen
-            .first()
-            .is_none_or(|program| is_posix_shell(program))
-        {
+        if self.chosen.first().is_none_or(|program| is_posix_shell(program)) {
             Dialect::Posix
         } else {
             Dialect::Other
@@ -64,9 +60,7 @@ pub fn is_shell_line(word: &str) -> bool {
 /// Returns the positions of scripts in a command: `TEXT` in each `sh OPTIONS -c TEXT`.
 pub(super) fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
     let shells = (0..arguments.len()).filter(|index| is_posix_shell(arguments[*index].as_ref()));
-    shells
-        .filter_map(|index| find_script_operand(arguments, index))
-        .collect()
+    shells.filter_map(|index| find_script_operand(arguments, index)).collect()
 }
 
 /// Returns the index of the script, if the shell at index `shell` is called with `-c`.
@@ -76,9 +70,7 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
         let word = arguments.get(index)?.as_ref();
         let letters = word.strip_prefix(['-', '+']);
         let letters = letters.filter(|letters| {
-            letters
-                .chars()
-                .all(|letter| letter.is_alphanumeric() || letter == '-')
+            letters.chars().all(|letter| letter.is_alphanumeric() || letter == '-')
         });
         // Skip each option and its values; the script is the first other argument. `letters` lacks
         // the leading `-`, so `"-"` means `--` and `"-rcfile"` means `--rcfile FILE`.
@@ -99,9 +91,7 @@ fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<us
 }
 
 fn is_posix_shell(program: &str) -> bool {
-    const SHELLS: [&str; 9] = [
-        "sh", "bash", "dash", "ksh", "ksh93", "mksh", "zsh", "ash", "yash",
-    ];
+    const SHELLS: [&str; 9] = ["sh", "bash", "dash", "ksh", "ksh93", "mksh", "zsh", "ash", "yash"];
     SHELLS.contains(&base_name(program))
 }
 
@@ -115,11 +105,7 @@ mod tests {
 
     #[test]
     fn shell_commands_are_distinguished_from_program_names() {
-        assert!(
-            ["gzip -k {}", "cat<x", "A=1 prog"]
-                .into_iter()
-                .all(is_shell_line)
-        );
+        assert!(["gzip -k {}", "cat<x", "A=1 prog"].into_iter().all(is_shell_line));
         assert!(!["gzip", "./a.out"].into_iter().any(is_shell_line));
     }
 
@@ -137,11 +123,7 @@ mod tests {
             ("bash -c", None),
         ] {
             let arguments: Vec<&str> = command.split(' ').collect();
-            assert_eq!(
-                script_positions(&arguments).pop(),
-                script_index,
-                "{command}"
-            );
+            assert_eq!(script_positions(&arguments).pop(), script_index, "{command}");
         }
     }
 }

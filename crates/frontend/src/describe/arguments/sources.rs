@@ -38,11 +38,7 @@ pub enum Column {
         values: Vec<Option<String>>,
     },
     /// The first `period` values of a column, cycled to a length of `count`.
-    Repeated {
-        column: Box<Column>,
-        period: u64,
-        count: u64,
-    },
+    Repeated { column: Box<Column>, period: u64, count: u64 },
 }
 
 /// Columns that are zipped together. The group ends with its shortest column.
@@ -128,17 +124,15 @@ impl Column {
     pub fn parse_array(text: &str) -> Result<Column, InvalidArguments> {
         let invalid = || InvalidArguments::NoArray(text.to_owned());
         if text.contains(',') {
-            let parts = text
-                .split(',')
-                .map(|part| Column::parse_array(part).map_err(|_| invalid()));
+            let parts =
+                text.split(',').map(|part| Column::parse_array(part).map_err(|_| invalid()));
             let parts: Vec<Column> = parts.collect::<Result<_, _>>()?;
             let count = parts.iter().map(Column::len).try_fold(0, u64::checked_add);
             if count.ok_or(InvalidArguments::TooMany)? > LISTED_NUMBERS_MAX {
                 return Ok(Column::Joined(parts));
             }
-            let values = parts
-                .iter()
-                .flat_map(|part| (0..part.len()).filter_map(|index| part.get(index)));
+            let values =
+                parts.iter().flat_map(|part| (0..part.len()).filter_map(|index| part.get(index)));
             return Ok(Column::unnamed(values.collect()));
         }
         let (range, step) = text.split_once(':').unwrap_or((text, "1"));
@@ -185,14 +179,11 @@ impl Group {
         let is_table = groups.iter().any(|group| group.is_table);
         let columns = groups.into_iter().flat_map(|group| {
             let period = group.len();
-            group
-                .columns
-                .into_iter()
-                .map(move |column| Column::Repeated {
-                    column: Box::new(column),
-                    period,
-                    count,
-                })
+            group.columns.into_iter().map(move |column| Column::Repeated {
+                column: Box::new(column),
+                period,
+                count,
+            })
         });
         let columns = columns.collect();
         Group { columns, is_table }
@@ -246,8 +237,7 @@ fn split_column(entries: &[String], separator: &ColumnSeparator) -> Vec<Column> 
     let column = |index: usize| Column::Split {
         name: None,
         values: Vec::from_iter(
-            rows.iter()
-                .map(|row| row.get(index).map(|field| (*field).to_owned())),
+            rows.iter().map(|row| row.get(index).map(|field| (*field).to_owned())),
         ),
     };
     (0..width).map(column).collect()
@@ -268,21 +258,14 @@ impl Row {
     /// Creates the row with this number, counted from 1.
     pub fn new(number: u64, values: Vec<String>) -> Row {
         let typed_values = Vec::new();
-        Row {
-            number,
-            values,
-            typed_values,
-        }
+        Row { number, values, typed_values }
     }
 
     /// Returns a copy with the sandbox paths in `values`, remembering the original values.
     #[must_use]
     pub fn renamed(&self, values: Vec<String>) -> Row {
         let typed_values = (values != self.values).then(|| self.values.clone());
-        Row {
-            typed_values: typed_values.unwrap_or_default(),
-            ..Row::new(self.number, values)
-        }
+        Row { typed_values: typed_values.unwrap_or_default(), ..Row::new(self.number, values) }
     }
 }
 
@@ -296,10 +279,7 @@ impl ArgumentSources {
             .iter()
             .try_fold(1_u64, |product, group| product.checked_mul(group.len()))
             .ok_or(InvalidArguments::TooMany)?;
-        Ok(ArgumentSources {
-            groups,
-            ..ArgumentSources::default()
-        })
+        Ok(ArgumentSources { groups, ..ArgumentSources::default() })
     }
 
     /// Gives each task `count` combinations, as `-N` does. The last task may get fewer.
@@ -334,10 +314,7 @@ impl ArgumentSources {
     /// Lists the column names for an error message.
     pub(crate) fn describe_columns(&self) -> String {
         const NAMES_SHOWN_MAX: usize = 20;
-        let names = self
-            .columns()
-            .filter_map(Column::name)
-            .take(NAMES_SHOWN_MAX);
+        let names = self.columns().filter_map(Column::name).take(NAMES_SHOWN_MAX);
         let names: Vec<String> = names.map(|name| format!("{{{name}}}")).collect();
         let has_file = self.groups.iter().any(|group| group.is_table);
         let remedy = if has_file {
@@ -359,9 +336,7 @@ impl ArgumentSources {
 
     /// Returns the number of tasks; one if there is no source.
     pub fn len(&self) -> u64 {
-        self.orders
-            .last()
-            .map_or_else(|| self.len_before_selection(), RowOrder::len)
+        self.orders.last().map_or_else(|| self.len_before_selection(), RowOrder::len)
     }
 
     /// Returns the number of tasks before any selection.
@@ -392,20 +367,13 @@ impl ArgumentSources {
     pub fn shuffle(&mut self) {
         // The standard library seeds this state from the system's random number generator.
         let seed = RandomState::new().hash_one(0);
-        self.orders.push(RowOrder::Shuffled {
-            count: self.len(),
-            seed,
-        });
+        self.orders.push(RowOrder::Shuffled { count: self.len(), seed });
     }
 
     /// Returns the position, counted from 0, of the task with this number.
     pub fn position_of(&self, number: u64) -> Option<u64> {
-        let index = number
-            .checked_sub(1)
-            .filter(|index| *index < self.len_before_selection())?;
-        self.orders
-            .iter()
-            .try_fold(index, |index, order| order.new_position(index))
+        let index = number.checked_sub(1).filter(|index| *index < self.len_before_selection())?;
+        self.orders.iter().try_fold(index, |index, order| order.new_position(index))
     }
 
     /// Returns the number of arguments per task.
@@ -427,9 +395,7 @@ impl ArgumentSources {
 
     /// Returns the arguments of the task with this number, whether it is selected or not.
     pub fn row_by_number(&self, number: u64) -> Option<Row> {
-        let index = number
-            .checked_sub(1)
-            .filter(|index| *index < self.len_before_selection())?;
+        let index = number.checked_sub(1).filter(|index| *index < self.len_before_selection())?;
         let count = self.combinations_per_task.unwrap_or(1);
         let combinations =
             index * count..(index + 1).saturating_mul(count).min(self.combinations());
@@ -449,13 +415,7 @@ impl ArgumentSources {
             }
         }
         values.reverse();
-        values.extend(
-            self.derived_rows
-                .get(index as usize)
-                .into_iter()
-                .flatten()
-                .cloned(),
-        );
+        values.extend(self.derived_rows.get(index as usize).into_iter().flatten().cloned());
         Some(Row::new(number, values))
     }
 
@@ -474,13 +434,7 @@ impl ArgumentSources {
         };
         let exact = self.columns().position(is_exact);
         let derived = || {
-            Some(
-                self.width()
-                    + self
-                        .derived_names
-                        .iter()
-                        .position(|candidate| candidate == name)?,
-            )
+            Some(self.width() + self.derived_names.iter().position(|candidate| candidate == name)?)
         };
         let found = exact.filter(|_| !name.is_empty()).or_else(derived);
         found.or_else(|| self.columns().position(matches_ignoring_case))
@@ -551,10 +505,8 @@ fn read_list(
     read: &mut dyn FnMut(&str) -> io::Result<String>,
     parse_list: &dyn Fn(&str) -> Column,
 ) -> Result<Column, InvalidArguments> {
-    let text = read(file).map_err(|source| InvalidArguments::File {
-        file: file.to_owned(),
-        source,
-    })?;
+    let text =
+        read(file).map_err(|source| InvalidArguments::File { file: file.to_owned(), source })?;
     Ok(parse_list(&text))
 }
 
@@ -584,31 +536,13 @@ enum CombineMode {
 
 impl Separator {
     const ALL: [Separator; 4] = [
-        Separator {
-            text: ":::",
-            from: ArgumentOrigin::Line,
-            mode: CombineMode::Product,
-        },
-        Separator {
-            text: ":::+",
-            from: ArgumentOrigin::Line,
-            mode: CombineMode::Zip,
-        },
-        Separator {
-            text: "::::",
-            from: ArgumentOrigin::Files,
-            mode: CombineMode::Product,
-        },
-        Separator {
-            text: "::::+",
-            from: ArgumentOrigin::Files,
-            mode: CombineMode::Zip,
-        },
+        Separator { text: ":::", from: ArgumentOrigin::Line, mode: CombineMode::Product },
+        Separator { text: ":::+", from: ArgumentOrigin::Line, mode: CombineMode::Zip },
+        Separator { text: "::::", from: ArgumentOrigin::Files, mode: CombineMode::Product },
+        Separator { text: "::::+", from: ArgumentOrigin::Files, mode: CombineMode::Zip },
     ];
 
     fn of(word: &str) -> Option<Separator> {
-        Separator::ALL
-            .into_iter()
-            .find(|separator| separator.text == word)
+        Separator::ALL.into_iter().find(|separator| separator.text == word)
     }
 }

@@ -69,11 +69,7 @@ struct TableAmbiguity {
 impl TableAmbiguity {
     fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> TableAmbiguity {
         let (cause, remedy) = (cause.into(), remedy.into());
-        TableAmbiguity {
-            line,
-            cause,
-            remedy,
-        }
+        TableAmbiguity { line, cause, remedy }
     }
 
     fn into_error(self, file: &str, purpose: Purpose<'_>) -> InvalidArguments {
@@ -119,9 +115,7 @@ pub fn read_measurements(
     text: &str,
 ) -> Result<(String, Vec<String>), InvalidArguments> {
     let (layout, warnings) = read(file, text, &TableOptions::default(), Purpose::Measurements)?;
-    let mut output = csv::WriterBuilder::new()
-        .flexible(true)
-        .from_writer(Vec::new());
+    let mut output = csv::WriterBuilder::new().flexible(true).from_writer(Vec::new());
     for record in layout.header.iter().chain(&layout.rows) {
         // Writing to memory cannot fail.
         drop(output.write_record(record.fields.iter().map(|field| &field.text)));
@@ -139,15 +133,9 @@ fn read(
     let to_error = |ambiguity: TableAmbiguity| ambiguity.into_error(file, purpose);
     let text = decode_table(text).map_err(|line| {
         let cause = "its encoding is neither UTF-8 nor UTF-16";
-        to_error(TableAmbiguity::new(
-            line as u64,
-            cause,
-            "save the table as UTF-8",
-        ))
+        to_error(TableAmbiguity::new(line as u64, cause, "save the table as UTF-8"))
     })?;
-    let no_table = || InvalidArguments::NoTable {
-        file: file.to_owned(),
-    };
+    let no_table = || InvalidArguments::NoTable { file: file.to_owned() };
     let (mut layout, mut ambiguities) =
         layout::find(&text, options, purpose).ok_or_else(no_table)?;
     if let (Some(row), Purpose::Arguments(_)) = (layout.ragged_row(), purpose) {
@@ -170,8 +158,6 @@ fn read(
             }
         }
     }
-    let warnings = ambiguities
-        .into_iter()
-        .map(|ambiguity| to_error(ambiguity).to_string());
+    let warnings = ambiguities.into_iter().map(|ambiguity| to_error(ambiguity).to_string());
     Ok((layout, warnings.collect()))
 }

@@ -43,14 +43,8 @@ fn command_without_sources_runs_once_unchanged() {
 
 #[test]
 fn without_a_placeholder_the_argument_is_appended() {
-    assert_eq!(
-        expand_line(&["echo", ":::", "a", "b c"]),
-        [["echo", "a"], ["echo", "b c"]]
-    );
-    assert_eq!(
-        expand_line(&["echo", ":::", "a", ":::", "b"]),
-        [["echo", "a", "b"]]
-    );
+    assert_eq!(expand_line(&["echo", ":::", "a", "b c"]), [["echo", "a"], ["echo", "b c"]]);
+    assert_eq!(expand_line(&["echo", ":::", "a", ":::", "b"]), [["echo", "a", "b"]]);
     assert_eq!(
         expand_line(&["echo", "{#}", ":::", "a"]),
         [["echo", "1"]],
@@ -73,19 +67,7 @@ fn linked_sources_are_zipped_to_the_shortest() {
         [["e", "a1"], ["e", "b2"]]
     );
     assert_eq!(
-        expand_line(&[
-            "e",
-            "{1}{2}{3}",
-            ":::",
-            "x",
-            "y",
-            ":::",
-            "a",
-            "b",
-            ":::+",
-            "1",
-            "2"
-        ]),
+        expand_line(&["e", "{1}{2}{3}", ":::", "x", "y", ":::", "a", "b", ":::+", "1", "2"]),
         [["e", "xa1"], ["e", "xb2"], ["e", "ya1"], ["e", "yb2"]]
     );
 }
@@ -117,21 +99,9 @@ fn placeholders_select_parts_of_a_path() {
         ("a/b/", "a/b/", "", "a", ""),
         ("", "", "", ".", ""),
         ("größe/日本.dat", "größe/日本", "日本.dat", "größe", "日本"),
-        (
-            "with space.x",
-            "with space",
-            "with space.x",
-            ".",
-            "with space",
-        ),
+        ("with space.x", "with space", "with space.x", ".", "with space"),
         ("-rf.x", "-rf", "-rf.x", ".", "-rf"),
-        (
-            "it's \"q\".x",
-            "it's \"q\"",
-            "it's \"q\".x",
-            ".",
-            "it's \"q\"",
-        ),
+        ("it's \"q\".x", "it's \"q\"", "it's \"q\".x", ".", "it's \"q\""),
         ("$(rm).x", "$(rm)", "$(rm).x", ".", "$(rm)"),
         ("{}.x", "{}", "{}.x", ".", "{}"),
         ("a\nb.x", "a\nb", "a\nb.x", ".", "a\nb"),
@@ -188,10 +158,7 @@ fn a_placeholder_by_itself_gives_a_word_for_each_argument() {
 
 #[test]
 fn placeholders_in_arguments_are_not_expanded() {
-    assert_eq!(
-        expand_line(&["e", "{1}-{2}", ":::", "{2}", ":::", "{1}"]),
-        [["e", "{2}-{1}"]]
-    );
+    assert_eq!(expand_line(&["e", "{1}-{2}", ":::", "{2}", ":::", "{1}"]), [["e", "{2}-{1}"]]);
 }
 
 #[test]
@@ -200,28 +167,12 @@ fn placeholders_refer_to_columns_by_name() {
     // cells. `{file.x.}` is the value of the column `file.x` without its extension.
     let text = "\u{feff}temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
     let sources = table(text);
-    let command = [
-        "e",
-        "{temp}",
-        "{file.x.}",
-        "{note}",
-        "{3}",
-        "{#}",
-        "{other}",
-    ]
-    .map(str::to_owned);
+    let command =
+        ["e", "{temp}", "{file.x.}", "{note}", "{3}", "{#}", "{other}"].map(str::to_owned);
     assert_eq!(
         expand_command(&command, &sources),
         [
-            [
-                "e",
-                "300",
-                "a",
-                "said \"hi\", left",
-                "said \"hi\", left",
-                "1",
-                "{other}"
-            ],
+            ["e", "300", "a", "said \"hi\", left", "said \"hi\", left", "1", "{other}"],
             ["e", "310", "b", "two\nlines", "two\nlines", "2", "{other}"],
         ]
     );
@@ -244,11 +195,7 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
         "f() { true; }; { f; }",
     ] {
         let line = CommandPattern::shell_line(&format!("{text} {{n}}"), Shell::default(), &sources);
-        assert_eq!(
-            check_notation(&line, &[], &sources).unwrap(),
-            [""; 0],
-            "{text}"
-        );
+        assert_eq!(check_notation(&line, &[], &sources).unwrap(), [""; 0], "{text}");
         // The command is `sh -c SCRIPT`, and only the appended `{n}` in the script is replaced.
         assert_eq!(line.fill(&sources.row(0).unwrap())[2], format!("{text} 3"));
     }
@@ -291,15 +238,9 @@ fn shell_operator_in_program_arguments_causes_a_warning() {
         let pattern = CommandPattern::new(&words, &sources);
         !check_notation(&pattern, &[], &sources).unwrap().is_empty()
     };
-    for command in [
-        "e {} > f",
-        "e {} 2>&1",
-        "e >{}.out",
-        "e {}; f",
-        "e {}|wc",
-        "cd d&& f {}",
-        "e 'a' {}",
-    ] {
+    for command in
+        ["e {} > f", "e {} 2>&1", "e >{}.out", "e {}; f", "e {}|wc", "cd d&& f {}", "e 'a' {}"]
+    {
         assert!(warns(command), "{command}");
     }
     for command in [
@@ -319,11 +260,7 @@ fn shell_line_is_split_into_words_as_in_bash() {
     let sources = table("a\nx *\n");
     let words = |text: &str| {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
-        let words = [
-            line.shared_words(),
-            line.row_words(&sources.row(0).unwrap()),
-        ]
-        .concat();
+        let words = [line.shared_words(), line.row_words(&sources.row(0).unwrap())].concat();
         // In the expected text, `|` separates words and a trailing `?` marks a glob.
         let render = |word: &CommandWord| {
             format!("{}{}", word.text, word.pattern.as_ref().map_or("", |_| "?"))
@@ -333,24 +270,12 @@ fn shell_line_is_split_into_words_as_in_bash() {
     // The words of nested commands are listed too. Operators, comments and words whose value is
     // known only at run time, such as `$v/k`, are left out.
     for (text, expected) in [
-        (
-            "cat 'a b' <in|sort -k\"2\" &>out;x # no",
-            "cat|a b|in|sort|-k2|out|x",
-        ),
+        ("cat 'a b' <in|sort -k\"2\" &>out;x # no", "cat|a b|in|sort|-k2|out|x"),
         ("e \"$(cat f)\" `g h`x <(i j) $v/k", "e|cat|f|g|h|i|j"),
         ("e *.c '*.d' \\* {a} {a}_[12]", "e|*.c?|*.d|*|x *|x *_[12]?"),
-        (
-            "e R{1,2}{a,b} n{08..10} '{c,d}'",
-            "e|R1a|R1b|R2a|R2b|n08|n09|n10|{c,d}",
-        ),
-        (
-            "case $x in *) ((y * 2));; esac; e $((2 * 3))",
-            "case|in|esac|e",
-        ),
-        (
-            "timeout 5 bash -ec 'cat f'",
-            "timeout|5|bash|-ec|cat f|cat|f",
-        ),
+        ("e R{1,2}{a,b} n{08..10} '{c,d}'", "e|R1a|R1b|R2a|R2b|n08|n09|n10|{c,d}"),
+        ("case $x in *) ((y * 2));; esac; e $((2 * 3))", "case|in|esac|e"),
+        ("timeout 5 bash -ec 'cat f'", "timeout|5|bash|-ec|cat f|cat|f"),
         ("plot <<END\nload \"d.txt\"\nEND", "plot|load|d.txt|END"),
     ] {
         assert_eq!(words(text), expected, "{text}");
@@ -385,10 +310,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
 
 /// Parses CSV text whose first row names the columns.
 fn table(text: &str) -> ArgumentSources {
-    let options = TableOptions {
-        header: HeaderPlace::First,
-        ..TableOptions::default()
-    };
+    let options = TableOptions { header: HeaderPlace::First, ..TableOptions::default() };
     let (group, _) = read_table("t.csv", text, &options, &["a"]).expect("a table");
     ArgumentSources::new(vec![group]).expect("the row count fits in a u64")
 }
@@ -406,21 +328,10 @@ fn arrays_are_generated_lazily() {
     assert_eq!(parse_array("1-3"), ["1", "2", "3"]);
     assert_eq!(parse_array("0-10:5"), ["0", "5", "10"]);
     assert_eq!(parse_array("7"), ["7"]);
-    for invalid in [
-        "",
-        "a",
-        "3-1",
-        "1-3:0",
-        "1-",
-        "-3",
-        "1-2-3",
-        "1-18446744073709551615",
-    ] {
+    for invalid in ["", "a", "3-1", "1-3:0", "1-", "-3", "1-2-3", "1-18446744073709551615"] {
         assert!(Column::parse_array(invalid).is_err(), "{invalid:?}");
     }
-    let huge: Group = Column::parse_array("0-18446744073709551614")
-        .expect("a range")
-        .into();
+    let huge: Group = Column::parse_array("0-18446744073709551614").expect("a range").into();
     let sources = ArgumentSources::new(vec![huge.clone()]).expect("u64::MAX tasks are allowed");
     let last = sources.row(sources.len() - 1).map(|row| row.values);
     assert_eq!(last, Some(vec!["18446744073709551614".to_owned()]));

@@ -57,11 +57,7 @@ pub(super) fn decode_table(text: &str) -> Result<String, usize> {
     if is_windows_1252 {
         Ok(WINDOWS_1252.decode(bytes).0.into_owned())
     } else {
-        Err(bytes[..valid_up_to]
-            .iter()
-            .filter(|byte| **byte == b'\n')
-            .count()
-            + 1)
+        Err(bytes[..valid_up_to].iter().filter(|byte| **byte == b'\n').count() + 1)
     }
 }
 

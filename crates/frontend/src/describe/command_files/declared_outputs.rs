@@ -27,8 +27,7 @@ impl DeclaredOutputs {
     pub fn add(&mut self, text: &str) {
         if let Some((directory, _)) = normalize(text).rsplit_once('/') {
             self.has_pattern_directory |= is_pattern(directory);
-            self.directories
-                .extend(with_directories(directory).map(str::to_owned));
+            self.directories.extend(with_directories(directory).map(str::to_owned));
         }
         if !is_pattern(text) {
             self.names.insert(normalize(text));
@@ -55,9 +54,7 @@ impl DeclaredOutputs {
 
     /// Whether an output names or matches `path`. Patterns that match everything are ignored.
     pub fn covers(&self, path: &str) -> bool {
-        self.outputs_covering(path)
-            .iter()
-            .any(|output| !output.trim_matches(['*', '/']).is_empty())
+        self.outputs_covering(path).iter().any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
 
     /// Returns whether `path` is a result of the tasks rather than an input. `glob` is the pattern
@@ -75,13 +72,8 @@ impl DeclaredOutputs {
     fn outputs_covering(&self, path: &str) -> Vec<&str> {
         let path = normalize(path);
         let names = with_directories(&path).filter_map(|ancestor| self.names.get(ancestor));
-        let prefix_lengths = path
-            .char_indices()
-            .map(|(offset, _)| offset)
-            .chain([path.len()]);
-        let patterns = prefix_lengths
-            .filter_map(|end| self.patterns.get(&path[..end]))
-            .flatten();
+        let prefix_lengths = path.char_indices().map(|(offset, _)| offset).chain([path.len()]);
+        let patterns = prefix_lengths.filter_map(|end| self.patterns.get(&path[..end])).flatten();
         let patterns = patterns.filter(|pattern| PathPattern::new(pattern).covers(&path));
         names.chain(patterns).map(String::as_str).collect()
     }

@@ -28,10 +28,7 @@ struct Cache {
 
 impl Listings {
     pub(crate) fn below(base: &str) -> Listings {
-        Listings {
-            base: local_path(base),
-            cache: Mutex::default(),
-        }
+        Listings { base: local_path(base), cache: Mutex::default() }
     }
 
     /// Returns the metadata of `path`. Skips the system call if its first component is not in the
@@ -39,10 +36,7 @@ impl Listings {
     pub(crate) fn metadata(&self, path: &str) -> Option<fs::Metadata> {
         let first = path.trim_start_matches("./").split('/').next()?;
         let is_listed = matches!(first, ".." | "")
-            || self
-                .names("")
-                .binary_search_by(|name| name.as_str().cmp(first))
-                .is_ok();
+            || self.names("").binary_search_by(|name| name.as_str().cmp(first)).is_ok();
         is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
     }
 
@@ -74,13 +68,8 @@ impl Listings {
         let prefix = name.split(['*', '?', '[']).next().unwrap_or_default();
         // Filter by the longest literal part first, which is much faster than glob matching.
         let before_bracket = name.split('[').next().unwrap_or_default();
-        let longest = before_bracket
-            .split(['*', '?'])
-            .max_by_key(|part| part.len());
-        let (longest, pattern) = (
-            unescape(longest.unwrap_or_default()),
-            PathPattern::new(name),
-        );
+        let longest = before_bracket.split(['*', '?']).max_by_key(|part| part.len());
+        let (longest, pattern) = (unescape(longest.unwrap_or_default()), PathPattern::new(name));
         let is_match = |name: &str| name.contains(&longest) && pattern.covers(name);
         self.select(directory, &unescape(prefix), is_match)
     }
@@ -93,9 +82,7 @@ impl Listings {
     ) -> Vec<String> {
         let names = self.names(directory);
         let from_prefix = &names[names.partition_point(|name| name.as_str() < prefix)..];
-        let matching = from_prefix
-            .iter()
-            .take_while(|name| name.starts_with(prefix));
+        let matching = from_prefix.iter().take_while(|name| name.starts_with(prefix));
         let matching = matching.filter(|name| is_wanted(name));
         matching.map(|name| format!("{directory}{name}")).collect()
     }
@@ -110,21 +97,14 @@ impl Listings {
         let name_of = |entry: fs::DirEntry| {
             os_text::encode(entry.file_name().as_encoded_bytes()).into_owned()
         };
-        let mut names: Vec<String> = entries
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(name_of)
-            .collect();
+        let mut names: Vec<String> = entries.into_iter().flatten().flatten().map(name_of).collect();
         names.sort_unstable();
         if cache.name_count > CACHED_NAMES_MAX {
             *cache = Cache::default();
         }
         cache.name_count += names.len() + 1;
         let names = Arc::<[String]>::from(names);
-        cache
-            .sorted_names
-            .insert(directory.to_owned(), Arc::clone(&names));
+        cache.sorted_names.insert(directory.to_owned(), Arc::clone(&names));
         names
     }
 }

@@ -74,26 +74,16 @@ impl LocalEntries {
 
     /// Returns whether a path is a directory, like [`Path::is_dir`], but is faster for many missing paths.
     pub(crate) fn is_directory(&self, path: &Path) -> bool {
-        self.missing
-            .metadata(path)
-            .is_some_and(|metadata| metadata.is_dir())
+        self.missing.metadata(path).is_some_and(|metadata| metadata.is_dir())
     }
 
     fn classify_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
-        let is_ancestor = path
-            .canonicalize()
-            .is_ok_and(|path| current_dir.starts_with(path));
+        let is_ancestor = path.canonicalize().is_ok_and(|path| current_dir.starts_with(path));
         if is_ancestor {
             return LocalEntry::None;
         }
-        let mut cache = self
-            .is_small_by_path
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if *cache
-            .entry(path)
-            .or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0))
-        {
+        let mut cache = self.is_small_by_path.lock().unwrap_or_else(PoisonError::into_inner);
+        if *cache.entry(path).or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0)) {
             LocalEntry::Uploaded
         } else {
             LocalEntry::Large
@@ -106,24 +96,15 @@ pub(super) fn is_within_limit(paths: &[String]) -> bool {
     if paths.len() as u64 > DIRECTORY_FILES_MAX {
         return false;
     }
-    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) = paths
-        .iter()
-        .map(|path| local_path(path))
-        .partition(|path| path.is_dir());
-    let bytes = files
-        .iter()
-        .flat_map(fs::metadata)
-        .map(|metadata| metadata.len())
-        .sum();
+    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) =
+        paths.iter().map(|path| local_path(path)).partition(|path| path.is_dir());
+    let bytes = files.iter().flat_map(fs::metadata).map(|metadata| metadata.len()).sum();
     bytes <= DIRECTORY_BYTES_MAX && is_small(directories, bytes, paths.len() as u64)
 }
 
 /// Describes the upload limit for a warning.
 pub(super) fn describe_limit() -> String {
-    format!(
-        "more than {} MiB or {DIRECTORY_FILES_MAX} files",
-        DIRECTORY_BYTES_MAX >> 20
-    )
+    format!("more than {} MiB or {DIRECTORY_FILES_MAX} files", DIRECTORY_BYTES_MAX >> 20)
 }
 
 /// Whether the `pending` directories, added to the `bytes` and `files` already counted, are within

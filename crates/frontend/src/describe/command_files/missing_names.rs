@@ -26,23 +26,17 @@ struct Directory {
 impl MissingNames {
     /// Returns the metadata of a path. A file that is created after the listing is not found.
     pub(super) fn metadata(&self, path: &Path) -> Option<Metadata> {
-        let Some((parent, name)) = path
-            .parent()
-            .zip(path.file_name())
-            .filter(|(_, name)| name.is_ascii())
+        let Some((parent, name)) =
+            path.parent().zip(path.file_name()).filter(|(_, name)| name.is_ascii())
         else {
             return fs::metadata(path).ok();
         };
-        if let Some(Directory {
-            names: Some(names), ..
-        }) = self.lock().get(parent)
+        if let Some(Directory { names: Some(names), .. }) = self.lock().get(parent)
             && !names.contains(&name.to_ascii_lowercase())
         {
             return None;
         }
-        fs::metadata(path)
-            .inspect_err(|_| self.count_miss(parent))
-            .ok()
+        fs::metadata(path).inspect_err(|_| self.count_miss(parent)).ok()
     }
 
     fn count_miss(&self, parent: &Path) {
@@ -74,11 +68,7 @@ fn list_names(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
         .take(names_max)
         .map(|entry| Some(entry.ok()?.file_name().to_ascii_lowercase()));
     let names = names.collect();
-    if entries.next().is_none() {
-        names
-    } else {
-        None
-    }
+    if entries.next().is_none() { names } else { None }
 }
 
 const MISSES_BEFORE_LISTING: usize = 16;

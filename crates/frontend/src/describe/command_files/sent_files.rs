@@ -24,17 +24,13 @@ impl SentFiles {
         let prefix = normalize(path) + "/";
         let mut candidates = self.0.range(prefix.clone()..);
         self.covers(path)
-            || candidates
-                .next()
-                .is_some_and(|candidate| candidate.starts_with(&prefix))
+            || candidates.next().is_some_and(|candidate| candidate.starts_with(&prefix))
     }
 
     /// Iterates over the paths that are outside the current directory.
     pub fn outside(&self) -> impl Iterator<Item = String> {
         let paths = self.0.iter();
-        paths
-            .filter(|path| path.starts_with('/') || path.starts_with("../"))
-            .cloned()
+        paths.filter(|path| path.starts_with('/') || path.starts_with("../")).cloned()
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &String> {
@@ -49,8 +45,7 @@ impl SentFiles {
 
 impl<T: AsRef<str>> Extend<T> for SentFiles {
     fn extend<I: IntoIterator<Item = T>>(&mut self, paths: I) {
-        self.0
-            .extend(paths.into_iter().map(|path| normalize(path.as_ref())));
+        self.0.extend(paths.into_iter().map(|path| normalize(path.as_ref())));
     }
 }
 
@@ -72,7 +67,5 @@ pub(crate) fn normalize(path: &str) -> String {
 
 /// Iterates over the ancestors of `path`, followed by `path` itself.
 pub(crate) fn with_directories(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/')
-        .map(|(offset, _)| &path[..offset])
-        .chain([path])
+    path.match_indices('/').map(|(offset, _)| &path[..offset]).chain([path])
 }

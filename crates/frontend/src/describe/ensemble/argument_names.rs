@@ -34,25 +34,15 @@ pub(super) fn name_arguments(
             continue;
         }
         used_names.insert(sandbox_name.name.clone(), value);
-        files.push(NamedFile {
-            path: value.clone(),
-            name: sandbox_name.name,
-        });
+        files.push(NamedFile { path: value.clone(), name: sandbox_name.name });
     }
     for (index, value, sandbox_name) in outside_files {
-        let relative_path = sandbox_name
-            .outside_name
-            .or_else(|| relative_to_current_dir(value));
-        let is_name_free = used_names
-            .get(&sandbox_name.name)
-            .is_none_or(|other| *other == value);
+        let relative_path = sandbox_name.outside_name.or_else(|| relative_to_current_dir(value));
+        let is_name_free = used_names.get(&sandbox_name.name).is_none_or(|other| *other == value);
         // A file given by a relative path, such as `../data/a.txt`, stays available to the task
         // under that path, in addition to its base name.
-        let mut names: Vec<RelPath> = relative_path
-            .clone()
-            .filter(|_| !value.starts_with('/'))
-            .into_iter()
-            .collect();
+        let mut names: Vec<RelPath> =
+            relative_path.clone().filter(|_| !value.starts_with('/')).into_iter().collect();
         match relative_path {
             Some(relative_path) if !is_name_free => {
                 values[index] = os_text::encode(&relative_path.as_bytes()).into_owned();
@@ -64,10 +54,7 @@ pub(super) fn name_arguments(
                 names.push(sandbox_name.name);
             }
         }
-        files.extend(names.into_iter().map(|name| NamedFile {
-            path: value.clone(),
-            name,
-        }));
+        files.extend(names.into_iter().map(|name| NamedFile { path: value.clone(), name }));
     }
     Ok((row.renamed(values), files))
 }

@@ -83,11 +83,7 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     if options.has_plus {
         sources.enable_plus();
     }
-    Ok(ParsedArguments {
-        words: command,
-        sources,
-        warnings,
-    })
+    Ok(ParsedArguments { words: command, sources, warnings })
 }
 
 fn read_argument_table(
@@ -97,18 +93,14 @@ fn read_argument_table(
 ) -> Result<(Group, Vec<String>), InvalidArguments> {
     let text = read_argument_file(file)?;
     let texts = command.iter().map(String::as_str);
-    let texts = texts
-        .chain(file_option_values(spec))
-        .chain(other_option_values(spec));
+    let texts = texts.chain(file_option_values(spec)).chain(other_option_values(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
     // `--colsep` also splits the values of lists (`--each-line` or `:::`). If there is a list and
     // the separator does not occur in the table, assume that it is meant for the list only.
     let has_list =
         spec.each_line.is_some() || spec.command.iter().any(|word| word.starts_with(":::"));
-    options
-        .separator
-        .take_if(|separator| has_list && !separator.is_in(&text));
+    options.separator.take_if(|separator| has_list && !separator.is_in(&text));
     read_table(file, &text, &options, &used_names)
 }
 

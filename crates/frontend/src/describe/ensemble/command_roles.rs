@@ -17,11 +17,7 @@ impl Ensemble {
     pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
         for row in self.first_rows() {
-            let line = self
-                .command_pattern
-                .fill(&row)
-                .join(" ")
-                .replace(['\'', '"'], "");
+            let line = self.command_pattern.fill(&row).join(" ").replace(['\'', '"'], "");
             let targets = line
                 .split('>')
                 .skip(1)
@@ -41,10 +37,7 @@ impl Ensemble {
         if self.settings.checkpoint || !self.command.iter().any(|word| word.contains(">>")) {
             return Vec::new();
         }
-        let line = self
-            .given_command_of(position)
-            .join(" ")
-            .replace(['\'', '"'], "");
+        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
         let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
         let targets = line.match_indices(">>").filter_map(|(offset, operator)| {
             let (before, after) = (&line[..offset], &line[offset + operator.len()..]);
@@ -72,14 +65,9 @@ impl Ensemble {
 
     /// Returns whether the task at `position` redirects to `path` with `operator`, such as `>>`.
     pub(crate) fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
-        let line = self
-            .given_command_of(position)
-            .join(" ")
-            .replace(['\'', '"'], "");
-        let mut targets = line
-            .split(operator)
-            .skip(1)
-            .map(|rest| rest.trim_start().trim_start_matches("./"));
+        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
+        let mut targets =
+            line.split(operator).skip(1).map(|rest| rest.trim_start().trim_start_matches("./"));
         let is_path_character = |next: char| next.is_alphanumeric() || "._-/".contains(next);
         // After `cd dir`, the command refers to `dir/out` as `out`.
         let cd_target = self.entered_directory(position);
@@ -100,10 +88,7 @@ impl Ensemble {
     /// Returns the directory of the first `cd` in a task's command, and the rest of the command's
     /// words up to the next `cd`.
     pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<String>)> {
-        let line = self
-            .given_command_of(position)
-            .join(" ")
-            .replace(['\'', '"'], "");
+        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
         let words = line.split(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
         let mut rest = words
             .filter(|word| !word.is_empty())
@@ -131,9 +116,7 @@ impl Ensemble {
         local_path(path)
             .metadata()
             .is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
-            || words
-                .windows(2)
-                .any(|pair| is_interpreter(pair[0]) && pair[1] == path)
+            || words.windows(2).any(|pair| is_interpreter(pair[0]) && pair[1] == path)
     }
 
     /// Returns what the command takes from the user's environment. The key `$NAME` has the value of
@@ -142,10 +125,7 @@ impl Ensemble {
     pub(crate) fn exported_values(&self) -> BTreeMap<String, OsString> {
         let variables = self.command_pattern.unassigned_variables().into_iter();
         let variables = variables.filter(|name| {
-            self.settings
-                .environment
-                .iter()
-                .all(|(declared_name, _)| declared_name != name)
+            self.settings.environment.iter().all(|(declared_name, _)| declared_name != name)
         });
         let mut values = BTreeMap::from_iter(
             variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
@@ -153,10 +133,7 @@ impl Ensemble {
         // A library's `map` call may pass inputs that are not files, such as bytes in memory. Add
         // their digest, so that a change in them is detected like a change in a variable.
         if let Some(map) = self.map.as_ref().filter(|map| !map.other_inputs.is_empty()) {
-            values.insert(
-                "an input from the script".to_owned(),
-                map.other_inputs.clone().into(),
-            );
+            values.insert("an input from the script".to_owned(), map.other_inputs.clone().into());
         }
         // Search the bodies of the functions too, because they may call other functions.
         let mut pending_code = self.command.clone();
@@ -175,6 +152,5 @@ impl Ensemble {
     }
 }
 
-const INTERPRETERS: [&str; 11] = [
-    "sh", "bash", "zsh", "source", "python", "perl", "Rscript", "julia", "ruby", "lua", "octave",
-];
+const INTERPRETERS: [&str; 11] =
+    ["sh", "bash", "zsh", "source", "python", "perl", "Rscript", "julia", "ruby", "lua", "octave"];

@@ -13,12 +13,8 @@ impl Ensemble {
     /// Returns the destinations of the task at `position`. If they are invalid, returns an empty
     /// list; the error is reported when the task is submitted.
     pub(crate) fn destinations_at(&self, position: u64) -> Vec<SiteDestination> {
-        let row = self
-            .has_destinations()
-            .then(|| self.sandbox_row(position))
-            .flatten();
-        row.and_then(|row| self.destinations_of(&row).ok())
-            .unwrap_or_default()
+        let row = self.has_destinations().then(|| self.sandbox_row(position)).flatten();
+        row.and_then(|row| self.destinations_of(&row).ok()).unwrap_or_default()
     }
 
     /// Returns the destinations for `row`, the arguments of one task. Fails if all tasks would

@@ -62,13 +62,10 @@ impl Ensemble {
         };
         let mut candidates = files.standalone_files();
         candidates.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
-        let inputs = candidates
-            .iter()
-            .filter_map(|(name, path)| staging.add(name, path, bytes_max));
+        let inputs =
+            candidates.iter().filter_map(|(name, path)| staging.add(name, path, bytes_max));
         let inputs = Vec::from_iter(inputs);
-        inputs
-            .iter()
-            .for_each(|input| files.remove_file(&input.name));
+        inputs.iter().for_each(|input| files.remove_file(&input.name));
         inputs
     }
 }
@@ -152,14 +149,10 @@ impl DirectInputs {
             changed_ns: changed_ns(&metadata),
         };
         let copy_result = copy_input(path, &input, &DirectInput::path(&self.dir, input.number));
-        copy_result
-            .inspect_err(|error| self.discard_copies_if_full(error))
-            .ok()?;
+        copy_result.inspect_err(|error| self.discard_copies_if_full(error)).ok()?;
         self.next_number += 1;
-        self.waiting_copies.push_back(WaitingCopy {
-            number: input.number,
-            disk_bytes: disk_bytes(input.bytes),
-        });
+        self.waiting_copies
+            .push_back(WaitingCopy { number: input.number, disk_bytes: disk_bytes(input.bytes) });
         self.waiting_bytes += disk_bytes(input.bytes);
         Some(input)
     }
@@ -194,9 +187,7 @@ impl DirectInputs {
 }
 
 fn disk_bytes(bytes: u64) -> u64 {
-    bytes
-        .max(1)
-        .next_multiple_of(muster_proto::limits::DISK_BLOCK_BYTES)
+    bytes.max(1).next_multiple_of(muster_proto::limits::DISK_BLOCK_BYTES)
 }
 
 /// The free space below which all files go through the stores.

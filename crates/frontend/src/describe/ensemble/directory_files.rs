@@ -34,7 +34,10 @@ pub(crate) struct LocalFile {
 #[derive(Clone, Debug)]
 pub(crate) enum ArchiveEntry {
     /// A local regular file.
-    File { path: PathBuf, name: Vec<u8> },
+    File {
+        path: PathBuf,
+        name: Vec<u8>,
+    },
     Directory {
         name: Vec<u8>,
         attributes: FileAttributes,
@@ -119,11 +122,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
                 let target = fs::read_link(&path)?.as_os_str().as_bytes().to_vec();
                 if stays_inside(&name, &target) {
                     let attributes = attributes_of(&metadata);
-                    dirs_and_links.push(ArchiveEntry::Link {
-                        name,
-                        target,
-                        attributes,
-                    });
+                    dirs_and_links.push(ArchiveEntry::Link { name, target, attributes });
                     continue;
                 }
             }
@@ -132,10 +131,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
             };
             if metadata.is_dir() {
                 let attributes = attributes_of(&metadata);
-                dirs_and_links.push(ArchiveEntry::Directory {
-                    name: name.clone(),
-                    attributes,
-                });
+                dirs_and_links.push(ArchiveEntry::Directory { name: name.clone(), attributes });
                 pending.push((path, name));
             } else if metadata.is_file() {
                 let bytes = metadata.len();
@@ -154,10 +150,7 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
     let mut contents = if files.len() > SEPARATE_FILES_MAX {
         DirectoryFiles::split_by_size(files)
     } else {
-        DirectoryFiles {
-            separate: files,
-            archived: Vec::new(),
-        }
+        DirectoryFiles { separate: files, archived: Vec::new() }
     };
     contents.archived.push(dirs_and_links);
     Ok(contents)
@@ -210,9 +203,8 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
     // An archive ends after each name whose hash is a multiple of `mean_files`. That number is a
     // power of two, so that half of the boundaries stay when it doubles in a growing directory.
-    let mean_files = (entries.len() / ARCHIVES_MEAN_MAX)
-        .next_power_of_two()
-        .max(ARCHIVE_FILES_MEAN);
+    let mean_files =
+        (entries.len() / ARCHIVES_MEAN_MAX).next_power_of_two().max(ARCHIVE_FILES_MEAN);
     let is_boundary = |entry: &ArchiveEntry| {
         let [first, second, third, ..] = *blake3::hash(entry.name()).as_bytes();
         let hash = u32::from_le_bytes([first, second, third, 0]) as usize;

@@ -51,10 +51,7 @@ pub enum EnsembleError {
     },
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    File {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// A file name is not valid in a task's directory.
     #[error("{name:?} cannot be a file's name in a task's directory: {source}")]
     Name { name: String, source: InvalidPath },
@@ -131,10 +128,7 @@ pub enum EnsembleError {
 
 impl EnsembleError {
     pub(super) fn file(path: &Path, source: std::io::Error) -> EnsembleError {
-        EnsembleError::File {
-            path: path.to_owned(),
-            source,
-        }
+        EnsembleError::File { path: path.to_owned(), source }
     }
 }
 

@@ -30,11 +30,7 @@ impl GeneratedFiles {
             slot => {
                 let data_dir = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
                 fs::create_dir_all(&data_dir)?;
-                slot.insert(
-                    tempfile::Builder::new()
-                        .prefix("made-")
-                        .tempdir_in(data_dir)?,
-                )
+                slot.insert(tempfile::Builder::new().prefix("made-").tempdir_in(data_dir)?)
             }
         };
         Ok(dir.path())
@@ -100,17 +96,13 @@ pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<
             ArchiveEntry::Directory { name, attributes } => {
                 archive.add_directory(name, *attributes)?;
             }
-            ArchiveEntry::Link {
-                name,
-                target,
-                attributes,
-            } => archive.add_link(name, target, *attributes)?,
+            ArchiveEntry::Link { name, target, attributes } => {
+                archive.add_link(name, target, *attributes)?
+            }
         }
     }
     let out = archive.finish()?.into_inner();
-    out.map_err(io::IntoInnerError::into_error)?
-        .finish()
-        .map(drop)
+    out.map_err(io::IntoInnerError::into_error)?.finish().map(drop)
 }
 
 /// Prefixes an IO error with `path`.

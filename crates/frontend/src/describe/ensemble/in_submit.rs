@@ -43,11 +43,7 @@ impl Ensemble {
     /// command can trust it when reading it back from the master.
     pub fn store_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
         if dir.has_placeholders() {
-            self.per_task_output_dirs = Some(PerTaskOutputDirs {
-                dir: dir.clone(),
-                base,
-                signer,
-            });
+            self.per_task_output_dirs = Some(PerTaskOutputDirs { dir: dir.clone(), base, signer });
         } else {
             self.settings.output_dir = Some(signer.output_dir(&base, dir.fill(&Row::empty())));
         }
@@ -66,9 +62,7 @@ impl Ensemble {
     /// Returns the options of the task at `position` that can be changed after submission. The
     /// concurrency limit is included only if `--jobs` was given.
     pub(crate) fn changeable_options(&self, position: u64) -> TaskChanges {
-        let row_template = self
-            .request_of(position)
-            .map(|request| request.apply(&self.settings));
+        let row_template = self.request_of(position).map(|request| request.apply(&self.settings));
         TaskChanges {
             running_max: self.settings.running_max.map(Some),
             ..TaskChanges::of(row_template.as_ref().unwrap_or(&self.settings))
@@ -105,10 +99,7 @@ impl TaskDigests<'_> {
     pub fn of(template: &Template) -> TaskDigests<'_> {
         let variables = template.environment.iter();
         let variables = variables.filter(|(name, _)| !is_session_variable(name));
-        let directory = template
-            .in_place
-            .as_ref()
-            .map(|in_place| &in_place.directory);
+        let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
         let files = input_digests(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
@@ -134,28 +125,15 @@ impl TaskDigests<'_> {
 
     /// Returns the digest of a task, which is never 0.
     pub fn digest(&self, task: &TaskBody) -> u64 {
-        let template_argv = self
-            .template
-            .command
-            .argv()
-            .filter(|_| task.argv.is_empty());
+        let template_argv = self.template.command.argv().filter(|_| task.argv.is_empty());
         let files = input_digests(task.files(), &[&self.template.outputs, &task.outputs]);
         let mut bytes = Vec::new();
         tagged::append(
-            &(
-                template_argv.unwrap_or(&task.argv),
-                files,
-                &task.outputs,
-                &task.dependencies,
-            ),
+            &(template_argv.unwrap_or(&task.argv), files, &task.outputs, &task.dependencies),
             &mut bytes,
         );
         let mut digest = [0; 8];
-        self.shared
-            .clone()
-            .update(&bytes)
-            .finalize_xof()
-            .fill(&mut digest);
+        self.shared.clone().update(&bytes).finalize_xof().fill(&mut digest);
         u64::from_le_bytes(digest).max(1)
     }
 }
@@ -172,16 +150,10 @@ fn input_digests<'a>(
     let is_output_dir = |input: &InputFile| {
         input.kind == InputKind::Archive
             && input.file.bytes <= EMPTY_ARCHIVE_BYTES
-            && outputs
-                .iter()
-                .copied()
-                .flatten()
-                .any(|output| output.name == input.name)
+            && outputs.iter().copied().flatten().any(|output| output.name == input.name)
     };
     let relevant_inputs = inputs.filter(|input| !is_output_dir(input));
-    relevant_inputs
-        .map(|input| (input.name.as_str(), &input.file.digest.0[..]))
-        .collect()
+    relevant_inputs.map(|input| (input.name.as_str(), &input.file.digest.0[..])).collect()
 }
 
 /// Returns whether an environment variable differs between login sessions, as `SSH_TTY` does.

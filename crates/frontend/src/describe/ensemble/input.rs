@@ -61,12 +61,7 @@ impl InputOption {
     /// Creates the input for `--software PATH`.
     pub(super) fn of_software(path: &str) -> InputOption {
         let sources = ArgumentSources::default();
-        let splits = vec![SplitInput::new(
-            InputOptionKind::Software,
-            path,
-            None,
-            &sources,
-        )];
+        let splits = vec![SplitInput::new(InputOptionKind::Software, path, None, &sources)];
         InputOption { splits }
     }
 
@@ -84,12 +79,7 @@ impl InputOption {
 
     /// Creates an input called `name` that is fetched from `url`.
     pub(super) fn from_url(name: &str, url: &str, sources: &ArgumentSources) -> InputOption {
-        let splits = vec![SplitInput::new(
-            InputOptionKind::Url,
-            url,
-            Some(name),
-            sources,
-        )];
+        let splits = vec![SplitInput::new(InputOptionKind::Url, url, Some(name), sources)];
         InputOption { splits }
     }
 
@@ -150,8 +140,7 @@ impl InputOption {
         row: &Row,
         sandbox_row: &Row,
     ) -> Result<(), EnsembleError> {
-        self.choose_split(input_files, row)
-            .add_to(sandbox_files, input_files, row, sandbox_row)
+        self.choose_split(input_files, row).add_to(sandbox_files, input_files, row, sandbox_row)
     }
 
     /// Returns the sandbox names of the input's files. A pattern is not expanded, because it may
@@ -161,24 +150,17 @@ impl InputOption {
         if is_input_pattern(&pattern) {
             return vec![pattern];
         }
-        self.plan(row, sandbox_row)
-            .into_iter()
-            .map(|input| input.name)
-            .collect()
+        self.plan(row, sandbox_row).into_iter().map(|input| input.name).collect()
     }
 
     /// Returns the files that the input names, without reading them.
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
         // Find the first split that names local files. `matches` is `Some` if its path is a glob.
         let local_match = self.splits.iter().find_map(|split| {
-            let (source, pattern) = (
-                split.file_path(row)?,
-                split.path.fill_with(row, escape_pattern),
-            );
+            let (source, pattern) =
+                (split.file_path(row)?, split.path.fill_with(row, escape_pattern));
             let matches = is_input_pattern(&pattern).then(|| matching_paths(&pattern).ok());
-            let matches = matches
-                .flatten()
-                .filter(|_| split.kind == InputOptionKind::Path);
+            let matches = matches.flatten().filter(|_| split.kind == InputOptionKind::Path);
             (matches.is_some() || local_path(&source).exists()).then_some((split, source, matches))
         });
         // A URL or a file at a site does not exist locally. Use the split at the last `=`, which
@@ -203,10 +185,9 @@ impl InputOption {
             return vec![PlannedInput { name, source }];
         };
         let to_input = |(source, relative_path): (String, String)| PlannedInput {
-            name: explicit_name.as_ref().map_or_else(
-                || default_name(&source),
-                |dir| format!("{dir}/{relative_path}"),
-            ),
+            name: explicit_name
+                .as_ref()
+                .map_or_else(|| default_name(&source), |dir| format!("{dir}/{relative_path}")),
             source,
         };
         matches.into_iter().map(to_input).collect()
@@ -219,10 +200,7 @@ impl InputOption {
         if let [only] = &self.splits[..] {
             return only;
         }
-        let paths = self
-            .splits
-            .iter()
-            .filter_map(|split| Some((split, split.file_path(row)?)));
+        let paths = self.splits.iter().filter_map(|split| Some((split, split.file_path(row)?)));
         let paths: Vec<(&SplitInput, String)> = paths.collect();
         let local_split = paths.iter().find(|(_, path)| local_path(path).exists());
         // Skip the first split, which has no `=NAME`, because each missing path costs another
@@ -236,9 +214,7 @@ impl InputOption {
             })
         };
         let find_glob = || {
-            paths
-                .iter()
-                .find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
+            paths.iter().find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
         };
         local_split
             .or_else(find_glob)
@@ -298,10 +274,8 @@ impl SplitInput {
         if !is_input_pattern(&pattern) {
             return add_local(sandbox_files, input_files, &text, name.as_deref());
         }
-        let paths = matching_paths(&pattern).map_err(|source| EnsembleError::File {
-            path: PathBuf::from(&text),
-            source,
-        })?;
+        let paths = matching_paths(&pattern)
+            .map_err(|source| EnsembleError::File { path: PathBuf::from(&text), source })?;
         for (path, relative_path) in paths {
             if sandbox_files.excluded.covers(&path) {
                 continue;
@@ -325,10 +299,7 @@ impl SplitInput {
             Some(name) => parse_name(&name.fill(sandbox_row)),
             None => Ok(SandboxName::of(default)?.name),
         };
-        let file_error = |source| EnsembleError::File {
-            path: PathBuf::from(&text),
-            source,
-        };
+        let file_error = |source| EnsembleError::File { path: PathBuf::from(&text), source };
         match self.kind {
             InputOptionKind::Path => {
                 let path = &local_path(&text);
@@ -395,9 +366,8 @@ fn add_local(
     }
     sandbox_files.add_path(input_files, &SandboxName::of(text)?.name, path)?;
     // Let the task open `../a.txt` by that path too, not only as `a.txt`.
-    outside_relative_name(text).map_or(Ok(()), |name| {
-        sandbox_files.add_path(input_files, &name, path)
-    })
+    outside_relative_name(text)
+        .map_or(Ok(()), |name| sandbox_files.add_path(input_files, &name, path))
 }
 
 /// Returns the ways to split `PATH[=NAME]`, the longest path first.

@@ -71,19 +71,13 @@ struct HashedFile {
 impl InputFiles {
     /// Creates a collector that uses the user's on-disk hash cache.
     pub fn with_hash_cache() -> InputFiles {
-        InputFiles {
-            hash_cache: dirs::digests(),
-            ..InputFiles::default()
-        }
+        InputFiles { hash_cache: dirs::digests(), ..InputFiles::default() }
     }
 
     /// Enables looking up inputs in site storage.
     #[must_use]
     pub fn with_site_data(self, finder: DataFinder) -> InputFiles {
-        InputFiles {
-            finder: Some(finder),
-            ..self
-        }
+        InputFiles { finder: Some(finder), ..self }
     }
 
     /// Looks up `SITE:NAME/PATH` in site storage. Returns `None` if `text` has another form or
@@ -159,8 +153,7 @@ impl InputFiles {
         if self.added_files.len() >= HASHED_FILES_MAX {
             self.added_files.clear();
         }
-        self.added_files
-            .insert(path.to_owned(), HashedFile { stamp, file });
+        self.added_files.insert(path.to_owned(), HashedFile { stamp, file });
         Ok(file)
     }
 
@@ -190,8 +183,7 @@ impl InputFiles {
             self.directory_file_count = 0;
         }
         self.directory_file_count += packed.separate.len() + packed.archives.len();
-        self.directories
-            .insert(path.to_owned(), Arc::clone(&packed));
+        self.directories.insert(path.to_owned(), Arc::clone(&packed));
         Ok(packed)
     }
 

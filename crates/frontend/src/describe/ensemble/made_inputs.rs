@@ -41,11 +41,7 @@ impl TaskDependency {
                 let mut predecessor_ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
                 let task =
                     TaskId(predecessor_ids.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
-                Some(Dependency {
-                    first: task,
-                    last: task,
-                    kind: DependencyKind::Succeeded,
-                })
+                Some(Dependency { first: task, last: task, kind: DependencyKind::Succeeded })
             }
         }
     }
@@ -64,16 +60,11 @@ impl Ensemble {
         for dependency in &dependencies {
             match dependency {
                 TaskDependency::Each(ranges) => {
-                    let predecessors = ranges
-                        .iter()
-                        .map(|(first, last)| last.0 - first.0 + 1)
-                        .sum();
+                    let predecessors =
+                        ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
                     let tasks = self.task_count();
                     if predecessors < tasks {
-                        return Err(EnsembleError::FewPredecessors {
-                            tasks,
-                            predecessors,
-                        });
+                        return Err(EnsembleError::FewPredecessors { tasks, predecessors });
                     }
                 }
                 TaskDependency::Common(common)
@@ -108,13 +99,8 @@ impl Ensemble {
 
     /// Returns all predecessors that are required to succeed.
     pub fn predecessors(&self) -> TaskSet {
-        let ranges = self
-            .dependencies
-            .iter()
-            .flat_map(TaskDependency::required_predecessors);
-        ranges
-            .flat_map(|range| self.skipped_predecessors.absent_in(range))
-            .collect()
+        let ranges = self.dependencies.iter().flat_map(TaskDependency::required_predecessors);
+        ranges.flat_map(|range| self.skipped_predecessors.absent_in(range)).collect()
     }
 
     pub fn dependencies(&self) -> &[TaskDependency] {
@@ -123,24 +109,17 @@ impl Ensemble {
 
     /// Returns the dependencies of the task with this number, without the skipped predecessors.
     pub(crate) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
-        let dependencies = self
-            .dependencies
-            .iter()
-            .filter_map(move |dependency| dependency.of_task(number));
+        let dependencies =
+            self.dependencies.iter().filter_map(move |dependency| dependency.of_task(number));
         dependencies.flat_map(|dependency| {
             if dependency.kind != DependencyKind::Succeeded {
                 return vec![dependency];
             }
-            let remaining = self
-                .skipped_predecessors
-                .absent_in((dependency.first, dependency.last));
+            let remaining =
+                self.skipped_predecessors.absent_in((dependency.first, dependency.last));
             remaining
                 .into_iter()
-                .map(|(first, last)| Dependency {
-                    first,
-                    last,
-                    kind: DependencyKind::Succeeded,
-                })
+                .map(|(first, last)| Dependency { first, last, kind: DependencyKind::Succeeded })
                 .collect()
         })
     }
@@ -154,17 +133,13 @@ impl Ensemble {
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
         // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
-        let input_from_files: Vec<Dependency> = self
-            .dependencies_of(0)
-            .filter(|dependency| dependency.output().is_some())
-            .collect();
+        let input_from_files: Vec<Dependency> =
+            self.dependencies_of(0).filter(|dependency| dependency.output().is_some()).collect();
         if let Some(name) = find_name_conflict(&input_from_files, sandbox_files.explicit_names()) {
             return Err(EnsembleError::ConflictingInputName(name.clone()));
         }
-        for name in input_from_files
-            .iter()
-            .chain(predecessor_files)
-            .filter_map(Dependency::input_name)
+        for name in
+            input_from_files.iter().chain(predecessor_files).filter_map(Dependency::input_name)
         {
             sandbox_files.remove(name);
         }
@@ -182,9 +157,8 @@ pub(crate) fn find_name_conflict<'a>(
     input_names: &[RelPath],
 ) -> Option<&'a RelPath> {
     let mut outputs: BTreeMap<&str, (&RelPath, &Dependency)> = BTreeMap::new();
-    for (name, dependency) in dependencies
-        .iter()
-        .filter_map(|dependency| Some((dependency.input_name()?, dependency)))
+    for (name, dependency) in
+        dependencies.iter().filter_map(|dependency| Some((dependency.input_name()?, dependency)))
     {
         if outputs
             .insert(name.as_str(), (name, dependency))
@@ -195,8 +169,7 @@ pub(crate) fn find_name_conflict<'a>(
     }
     let find_ancestor = |name: &RelPath| {
         let name = name.as_str();
-        name.match_indices('/')
-            .find_map(|(offset, _)| outputs.get(&name[..offset]))
+        name.match_indices('/').find_map(|(offset, _)| outputs.get(&name[..offset]))
     };
     let input_conflict = input_names
         .iter()

@@ -61,20 +61,14 @@ impl MapSpec {
     pub(super) fn sources(&self) -> Result<ArgumentSources, EnsembleError> {
         let column = |(index, name): (usize, &String)| Column::Listed {
             name: Some(name.clone()),
-            values: self
-                .rows
-                .iter()
-                .filter_map(|row| row.get(index).cloned())
-                .collect(),
+            values: self.rows.iter().filter_map(|row| row.get(index).cloned()).collect(),
         };
         let columns = Vec::from_iter(self.names.iter().enumerate().map(column));
         let mut sources = ArgumentSources::new(Vec::from_iter(
             (!columns.is_empty()).then(|| Group::of(columns)),
         ))?;
-        let formatted = self
-            .rows
-            .iter()
-            .map(|row| row.iter().skip(self.names.len()).cloned().collect());
+        let formatted =
+            self.rows.iter().map(|row| row.iter().skip(self.names.len()).cloned().collect());
         sources.derive(self.formats.clone(), formatted.collect());
         Ok(sources)
     }
@@ -85,8 +79,6 @@ impl Ensemble {
     pub(crate) fn renamed_outputs(&self, position: u64) -> Vec<(String, String)> {
         let fill = |text: &str| self.fill(&self.parse_placeholders(text), position);
         let outputs = self.map.iter().flat_map(|map| &map.renamed_outputs);
-        outputs
-            .map(|(name, path)| (fill(name), fill(path)))
-            .collect()
+        outputs.map(|(name, path)| (fill(name), fill(path))).collect()
     }
 }

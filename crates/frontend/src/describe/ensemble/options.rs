@@ -26,21 +26,11 @@ pub(super) fn parse_variables(
 /// Returns the values of all options that name files.
 pub(super) fn file_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let options = &spec.options;
-    let inputs = [
-        &options.input,
-        &options.unpack,
-        &options.piece,
-        &spec.result_paths,
-    ];
+    let inputs = [&options.input, &options.unpack, &options.piece, &spec.result_paths];
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
-    let destinations = options
-        .output_to
-        .iter()
-        .map(|(_, destination)| destination.as_str());
-    inputs
-        .chain(options.outputs().map(|output| output.name))
-        .chain(destinations)
+    let destinations = options.output_to.iter().map(|(_, destination)| destination.as_str());
+    inputs.chain(options.outputs().map(|output| output.name)).chain(destinations)
 }
 
 /// Returns the values of the other options that may contain placeholders: `--env`, resources and
@@ -62,22 +52,15 @@ pub(super) fn check_placeholders(
     if let Some(text) = file_option_values(spec).find(|text| parse(text).has_slot()) {
         return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
     }
-    let texts = Vec::from_iter(
-        file_option_values(spec)
-            .chain(other_option_values(spec))
-            .map(parse),
-    );
+    let texts =
+        Vec::from_iter(file_option_values(spec).chain(other_option_values(spec)).map(parse));
     Ok(check_notation(command, &texts, sources)?)
 }
 
 pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {
     let parse = |kind| move |text: &String| InputOption::parse(kind, text, sources);
     let paths = spec.options.input.iter().map(parse(InputOptionKind::Path));
-    let archives = spec
-        .options
-        .unpack
-        .iter()
-        .map(parse(InputOptionKind::Archive));
+    let archives = spec.options.unpack.iter().map(parse(InputOptionKind::Archive));
     let pieces = spec.options.piece.iter().map(parse(InputOptionKind::Piece));
     let urls = spec.options.url.iter();
     let urls = urls.map(|(name, url)| InputOption::from_url(name, url, sources));

@@ -83,10 +83,7 @@ impl Ensemble {
         let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
-            let tasks = dependency
-                .required_predecessors()
-                .into_iter()
-                .flat_map(tasks_of);
+            let tasks = dependency.required_predecessors().into_iter().flat_map(tasks_of);
             for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
                 let Some(recorded_task) = records
                     .find(client, task)?
@@ -152,12 +149,9 @@ impl Ensemble {
         if self.dependencies.is_empty() {
             return BTreeSet::new();
         }
-        let passed = self
-            .first_rows()
-            .flat_map(|row| self.row_passed_files(&row, &row).unwrap_or_default());
-        passed
-            .filter_map(|dependency| Some(dependency.input_name()?.to_string()))
-            .collect()
+        let passed =
+            self.first_rows().flat_map(|row| self.row_passed_files(&row, &row).unwrap_or_default());
+        passed.filter_map(|dependency| Some(dependency.input_name()?.to_string())).collect()
     }
 
     /// Indexes the indirect predecessors' outputs that belong below `current_dir` but have not been
@@ -187,18 +181,14 @@ impl Ensemble {
                 && !recorded_task.run.start.is_in_place;
             // Ordinary outputs are downloaded when the task's `end` is recorded. Outputs that are
             // kept at a site are never downloaded.
-            let master_outputs = planned
-                .outputs
-                .iter()
-                .map(|name| (name, recorded_task.end.is_none()));
+            let master_outputs =
+                planned.outputs.iter().map(|name| (name, recorded_task.end.is_none()));
             let outputs =
                 master_outputs.chain(planned.site_outputs.iter().map(|name| (name, true)));
             for (name, is_not_downloaded) in outputs.filter(|(name, _)| !is_pattern(name)) {
                 let name = normalize(name);
                 if is_passed && is_not_downloaded {
-                    index
-                        .by_destination
-                        .insert(format!("{dir}{name}"), Output { task, name });
+                    index.by_destination.insert(format!("{dir}{name}"), Output { task, name });
                 } else {
                     index.by_destination.remove(&format!("{dir}{name}"));
                 }
@@ -229,10 +219,7 @@ impl Ensemble {
         let passed = &self.passed_files;
         let own_predecessor_indexes = self.dependencies_of(sandbox_row.number);
         let own_predecessor_indexes = own_predecessor_indexes.filter_map(|dependency| {
-            passed
-                .per_task
-                .get(&dependency.last)
-                .filter(|_| dependency.first == dependency.last)
+            passed.per_task.get(&dependency.last).filter(|_| dependency.first == dependency.last)
         });
         let collect_words = || -> Vec<CommandWord> {
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
@@ -246,11 +233,7 @@ impl Ensemble {
         // With `--after-each`, the two steps may have different argument lists. New task 1 may then
         // name a file that predecessor 2 writes, so also search every predecessor that writes a
         // named file.
-        let words = if passed.writers.is_empty() {
-            Vec::new()
-        } else {
-            collect_words()
-        };
+        let words = if passed.writers.is_empty() { Vec::new() } else { collect_words() };
         let paths = words
             .iter()
             .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
@@ -272,14 +255,9 @@ impl Ensemble {
     /// Warns if an input option renames, unpacks or takes a byte range of a predecessor's output.
     /// Such an input cannot be passed, so the task gets the stale local file.
     fn warn_of_stale_inputs(&self, indexes: &[&OutputIndex], row: &Row) {
-        for path in self
-            .inputs
-            .iter()
-            .filter_map(|input| input.converted_path(row))
-        {
-            if let Some(output) = indexes
-                .iter()
-                .find_map(|index| index.by_destination.get(&normalize(&path)))
+        for path in self.inputs.iter().filter_map(|input| input.converted_path(row)) {
+            if let Some(output) =
+                indexes.iter().find_map(|index| index.by_destination.get(&normalize(&path)))
             {
                 self.file_finder.warn(format!(
                     "the local {} is sent as it is now, although {} will write a new one: wait \
@@ -313,9 +291,8 @@ impl Ensemble {
                 let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
                 for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
                     let exact_matches = index.at_or_below(&path);
-                    let pattern_match = exact_matches
-                        .is_empty()
-                        .then(|| self.match_patterns(index, &path));
+                    let pattern_match =
+                        exact_matches.is_empty().then(|| self.match_patterns(index, &path));
                     outputs_by_path
                         .extend(exact_matches.into_iter().chain(pattern_match.flatten()));
                 }
@@ -339,19 +316,12 @@ impl Ensemble {
                 RelPath::new(&output.name).ok()?,
                 RelPath::new(path).ok()?,
             );
-            Some(Dependency {
-                first: output.task,
-                last: output.task,
-                kind,
-            })
+            Some(Dependency { first: output.task, last: output.task, kind })
         }));
         match dependencies.first() {
             Some(first) if self.in_place().is_some() => Err(EnsembleError::PassedInPlace {
                 task: first.last,
-                name: first
-                    .input_name()
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
+                name: first.input_name().map(ToString::to_string).unwrap_or_default(),
             }),
             _ if dependencies.len() >= PREDECESSORS_MAX => Err(EnsembleError::ManyPassedFiles),
             _ => Ok(dependencies),
@@ -363,9 +333,7 @@ impl Ensemble {
     fn match_patterns(&self, index: &OutputIndex, path: &str) -> Option<(String, Output)> {
         let mut matching = index.patterns.iter().filter_map(|((dir, pattern), tasks)| {
             let name = path.strip_prefix(dir.as_str())?;
-            PathPattern::new(pattern)
-                .covers(name)
-                .then_some((name, tasks))
+            PathPattern::new(pattern).covers(name).then_some((name, tasks))
         });
         let (name, tasks) = matching.next()?;
         if local_path(path).exists() && !self.passed_files.is_earlier_result(path) {
@@ -383,23 +351,14 @@ impl Ensemble {
             ));
             return None;
         }
-        Some((
-            path.to_owned(),
-            Output {
-                task: tasks[0],
-                name: name.to_owned(),
-            },
-        ))
+        Some((path.to_owned(), Output { task: tasks[0], name: name.to_owned() }))
     }
 }
 
 impl PassedFiles {
     /// Returns whether a recorded run has downloaded the file at this relative path.
     pub(super) fn is_earlier_result(&self, path: &str) -> bool {
-        !self
-            .earlier_downloads
-            .to(&self.current_dir.join(local_path(path)))
-            .is_empty()
+        !self.earlier_downloads.to(&self.current_dir.join(local_path(path))).is_empty()
     }
 
     fn index_writers(&mut self) {
@@ -421,20 +380,13 @@ impl OutputIndex {
             return;
         };
         let dir = relative_prefix(&start.locate(&planned.place), current_dir);
-        let delivered = recorded_task
-            .end
-            .filter(|end| end.failure.is_none())
-            .map(|end| &end.delivered);
-        let mut delivered_paths = delivered
-            .into_iter()
-            .flatten()
-            .map(|(path, _)| start.locate(path));
+        let delivered =
+            recorded_task.end.filter(|end| end.failure.is_none()).map(|end| &end.delivered);
+        let mut delivered_paths =
+            delivered.into_iter().flatten().map(|(path, _)| start.locate(path));
         if start.is_in_place || delivered_paths.any(|path| path.starts_with(current_dir)) {
             // Still add the outputs that are kept at a site, because they are never downloaded.
-            return planned
-                .site_outputs
-                .iter()
-                .for_each(|name| self.add_name(task, name, None));
+            return planned.site_outputs.iter().for_each(|name| self.add_name(task, name, None));
         }
         for name in planned.outputs.iter().chain(&planned.site_outputs) {
             self.add_name(task, name, dir.as_deref());
@@ -447,29 +399,17 @@ impl OutputIndex {
         if is_pattern(name) {
             // Ignore catch-all patterns, which would match every word of the command.
             let dirs = BTreeSet::from_iter(dir.into_iter().chain([""]));
-            for dir in dirs
-                .into_iter()
-                .filter(|_| !name.trim_matches(['*', '/']).is_empty())
-            {
-                self.patterns
-                    .entry((dir.to_owned(), name.to_owned()))
-                    .or_default()
-                    .push(task);
+            for dir in dirs.into_iter().filter(|_| !name.trim_matches(['*', '/']).is_empty()) {
+                self.patterns.entry((dir.to_owned(), name.to_owned())).or_default().push(task);
             }
             return;
         }
-        let output = Output {
-            task,
-            name: normalize(name),
-        };
+        let output = Output { task, name: normalize(name) };
         if let Some(dir) = dir {
-            self.by_destination
-                .insert(format!("{dir}{}", output.name), output.clone());
+            self.by_destination.insert(format!("{dir}{}", output.name), output.clone());
         }
         let entry = self.by_name.entry(output.name.clone());
-        entry
-            .and_modify(|existing| *existing = None)
-            .or_insert(Some(output));
+        entry.and_modify(|existing| *existing = None).or_insert(Some(output));
     }
 
     /// Returns the outputs whose paths start with `text`. Destination paths come last, so that they
@@ -479,17 +419,13 @@ impl OutputIndex {
         text: &'a str,
     ) -> impl Iterator<Item = (&'a String, &'a Output)> {
         let has_prefix = move |path: &String| path.starts_with(text);
-        let by_name = self
-            .by_name
-            .range(text.to_owned()..)
-            .take_while(move |entry| has_prefix(entry.0));
+        let by_name =
+            self.by_name.range(text.to_owned()..).take_while(move |entry| has_prefix(entry.0));
         let by_destination = self
             .by_destination
             .range(text.to_owned()..)
             .take_while(move |entry| has_prefix(entry.0));
-        by_name
-            .filter_map(|(path, output)| Some((path, output.as_ref()?)))
-            .chain(by_destination)
+        by_name.filter_map(|(path, output)| Some((path, output.as_ref()?))).chain(by_destination)
     }
 
     /// Returns the outputs that a wildcard of the command matches.
@@ -498,9 +434,7 @@ impl OutputIndex {
         let candidates =
             self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
         let candidates = candidates.filter(|(path, _)| pattern.covers(path));
-        candidates
-            .map(|(path, output)| (path.clone(), output.clone()))
-            .collect()
+        candidates.map(|(path, output)| (path.clone(), output.clone())).collect()
     }
 
     /// Returns the outputs at or below `path`. If `path` is `d/x` and a task declares the directory
@@ -515,25 +449,14 @@ impl OutputIndex {
             Some((path.to_owned(), Output { name, ..*output }))
         });
         let dir = format!("{path}/");
-        let nested = self
-            .beginning_with(&dir)
-            .map(|(path, output)| (path.clone(), output.clone()));
+        let nested = self.beginning_with(&dir).map(|(path, output)| (path.clone(), output.clone()));
         enclosing.into_iter().chain(nested).collect()
     }
 }
 
 /// Returns the path prefix for files in `destination`, or `None` if `destination` is outside `current_dir`.
 pub(super) fn relative_prefix(destination: &Path, current_dir: &Path) -> Option<String> {
-    let dir = os_text::encode(
-        destination
-            .strip_prefix(current_dir)
-            .ok()?
-            .as_os_str()
-            .as_encoded_bytes(),
-    );
-    Some(if dir.is_empty() {
-        String::new()
-    } else {
-        format!("{dir}/")
-    })
+    let dir =
+        os_text::encode(destination.strip_prefix(current_dir).ok()?.as_os_str().as_encoded_bytes());
+    Some(if dir.is_empty() { String::new() } else { format!("{dir}/") })
 }

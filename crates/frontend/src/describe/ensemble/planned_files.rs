@@ -44,12 +44,7 @@ impl Ensemble {
     /// Returns the inputs of the task at `position`, counted from 0, sorted by their names.
     pub fn planned_inputs(&self, position: u64) -> Vec<PlannedInput> {
         let mut inputs = self.shared_plan();
-        inputs.extend(
-            self.sources
-                .row(position)
-                .iter()
-                .flat_map(|row| self.row_plan(row)),
-        );
+        inputs.extend(self.sources.row(position).iter().flat_map(|row| self.row_plan(row)));
         inputs.sort();
         inputs.dedup_by(|next, input| next.name == input.name);
         inputs
@@ -89,11 +84,7 @@ impl Ensemble {
         };
         let notice = SandboxNotice {
             syntax: Syntax::CommandLine,
-            shared: self
-                .shared_plan()
-                .into_iter()
-                .map(|input| input.name)
-                .collect(),
+            shared: self.shared_plan().into_iter().map(|input| input.name).collect(),
             sent: &|| input_cache.get_or_init(collect_files),
             outputs: &|| self.declared_outputs(),
             excluded: &self.settings.excluded_paths,
@@ -114,9 +105,7 @@ impl Ensemble {
         let count = self.sources.len_before_selection();
         let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
         let sample = Vec::from_iter(
-            numbers
-                .filter_map(|number| self.sources.row_by_number(number))
-                .map(paths_of),
+            numbers.filter_map(|number| self.sources.row_by_number(number)).map(paths_of),
         );
         let words = self.command_pattern.shared_words();
         let inputs = self.shared_plan().into_iter().map(|input| input.source);
@@ -124,9 +113,7 @@ impl Ensemble {
         let input_cache = OnceCell::new();
         let is_declared = |path: &str| {
             self.declared_outputs().covers(path)
-                || input_cache
-                    .get_or_init(|| self.inputs_of_all_tasks())
-                    .covers(path)
+                || input_cache.get_or_init(|| self.inputs_of_all_tasks()).covers(path)
         };
         RelatedFiles::find(&shared, &sample, &is_declared)
     }
@@ -135,13 +122,9 @@ impl Ensemble {
     /// sequential checks before a submit then do not wait for a network file system.
     pub(super) fn prefetch_arguments(&self) {
         let arguments = Vec::from_iter(
-            self.first_rows()
-                .flat_map(|row| row.values)
-                .take(PREFETCHED_ARGUMENTS_MAX),
+            self.first_rows().flat_map(|row| row.values).take(PREFETCHED_ARGUMENTS_MAX),
         );
-        parallel_files::map(&arguments, |argument| {
-            self.file_finder.entries().find(argument)
-        });
+        parallel_files::map(&arguments, |argument| self.file_finder.entries().find(argument));
     }
 
     /// Returns the files that the command names without placeholders, and that all tasks therefore
@@ -162,8 +145,7 @@ impl Ensemble {
             outputs: &|| self.declared_outputs(),
             inputs: &|| self.declared_inputs(row),
         };
-        self.file_finder
-            .files_of_row(&self.command_pattern, row, sandbox_row, &declarations)
+        self.file_finder.files_of_row(&self.command_pattern, row, sandbox_row, &declarations)
     }
 
     /// Returns the inputs that all tasks share.
@@ -172,17 +154,12 @@ impl Ensemble {
         let option_inputs = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
         // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
         let predecessor_inputs = self.dependencies_of(0).filter_map(|dependency| {
-            let (name, source) = (
-                dependency.input_name()?.to_string(),
-                dependency.last.to_string(),
-            );
+            let (name, source) =
+                (dependency.input_name()?.to_string(), dependency.last.to_string());
             Some(PlannedInput { name, source })
         });
         let named_files = self.command_files.iter().cloned().map(PlannedInput::from);
-        predecessor_inputs
-            .chain(option_inputs)
-            .chain(named_files)
-            .collect()
+        predecessor_inputs.chain(option_inputs).chain(named_files).collect()
     }
 
     /// Returns the inputs that are specific to the task for `row`.
@@ -194,17 +171,13 @@ impl Ensemble {
         named_files.extend(self.find_row_files(row, &sandbox_row));
         let options = self.inputs.iter().filter(|input| input.has_placeholders());
         let option_inputs = options.flat_map(|input| input.plan(row, &sandbox_row));
-        option_inputs
-            .chain(named_files.into_iter().map(PlannedInput::from))
-            .collect()
+        option_inputs.chain(named_files.into_iter().map(PlannedInput::from)).collect()
     }
 
     /// Returns the inputs that options declare for `row`.
     fn declared_inputs(&self, row: &Row) -> SentFiles {
         let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
-        inputs
-            .flat_map(|input| [input.name, input.source])
-            .collect()
+        inputs.flat_map(|input| [input.name, input.source]).collect()
     }
 
     /// Returns the names and sources of the inputs. Covers at most `CHECKED_ROWS_MAX` tasks.
@@ -215,26 +188,15 @@ impl Ensemble {
         let row_inputs = batches
             .flat_map(|batch| parallel_files::map_rows(&batch, |row| self.row_plan(row)))
             .flatten();
-        row_inputs
-            .chain(self.shared_plan())
-            .flat_map(|input| [input.name, input.source])
-            .collect()
+        row_inputs.chain(self.shared_plan()).flat_map(|input| [input.name, input.source]).collect()
     }
 
     pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
         self.declared_outputs.get_or_init(|| {
             let mut declared = DeclaredOutputs::default();
-            let differs_per_row = self
-                .outputs
-                .iter()
-                .any(|output| output.name.has_placeholders());
-            for row in self
-                .first_rows()
-                .take(if differs_per_row { usize::MAX } else { 1 })
-            {
-                self.output_names(&row)
-                    .iter()
-                    .for_each(|name| declared.add(name));
+            let differs_per_row = self.outputs.iter().any(|output| output.name.has_placeholders());
+            for row in self.first_rows().take(if differs_per_row { usize::MAX } else { 1 }) {
+                self.output_names(&row).iter().for_each(|name| declared.add(name));
             }
             declared
         })
@@ -243,11 +205,7 @@ impl Ensemble {
     pub(super) fn output_names(&self, row: &Row) -> Vec<String> {
         let renamed = name_arguments(row, self.file_finder.entries());
         let row = renamed.as_ref().map_or(row, |(row, _)| row);
-        Vec::from_iter(
-            self.outputs
-                .iter()
-                .map(|output| output.name.fill_with(row, escape_pattern)),
-        )
+        Vec::from_iter(self.outputs.iter().map(|output| output.name.fill_with(row, escape_pattern)))
     }
 
     /// Iterates over the first `CHECKED_ROWS_MAX` rows, including rows that a resumed run skips.
@@ -258,10 +216,7 @@ impl Ensemble {
 
 impl From<NamedFile> for PlannedInput {
     fn from(file: NamedFile) -> PlannedInput {
-        PlannedInput {
-            name: file.name.as_str().to_owned(),
-            source: file.path,
-        }
+        PlannedInput { name: file.name.as_str().to_owned(), source: file.path }
     }
 }
 
@@ -271,11 +226,7 @@ impl TaskFacts for EnsembleTask<'_> {
     }
 
     fn program(&self) -> String {
-        self.ensemble
-            .given_command_of(self.position)
-            .into_iter()
-            .next()
-            .unwrap_or_default()
+        self.ensemble.given_command_of(self.position).into_iter().next().unwrap_or_default()
     }
 
     fn directory(&self) -> Option<&str> {
@@ -284,16 +235,12 @@ impl TaskFacts for EnsembleTask<'_> {
 
     fn outside_inputs(&self) -> Vec<String> {
         let inputs = self.ensemble.planned_inputs(self.position).into_iter();
-        SentFiles::from_iter(inputs.map(|input| input.source))
-            .outside()
-            .collect()
+        SentFiles::from_iter(inputs.map(|input| input.source)).outside().collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let inputs = self.ensemble.planned_inputs(self.position).into_iter();
-        let uploads: SentFiles = inputs
-            .flat_map(|input| [input.name, input.source])
-            .collect();
+        let uploads: SentFiles = inputs.flat_map(|input| [input.name, input.source]).collect();
         paths.retain(|path| {
             !uploads.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
         });

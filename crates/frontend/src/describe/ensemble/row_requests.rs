@@ -60,10 +60,7 @@ impl Ensemble {
     pub fn request_words(&self, position: u64) -> Vec<String> {
         let row = self.sources.row(position).unwrap_or_else(Row::empty);
         let to_arguments = |row_option: &PerRowOption| {
-            [
-                row_option.option.name().to_owned(),
-                row_option.text.fill(&row),
-            ]
+            [row_option.option.name().to_owned(), row_option.text.fill(&row)]
         };
         self.row_options.iter().flat_map(to_arguments).collect()
     }
@@ -72,11 +69,7 @@ impl Ensemble {
     /// stores another copy of the shared settings whenever a row's request differs from the
     /// previous row's.
     pub fn row_request_bytes(&self) -> u64 {
-        if self.has_row_requests() {
-            self.settings.weight() as u64
-        } else {
-            0
-        }
+        if self.has_row_requests() { self.settings.weight() as u64 } else { 0 }
     }
 
     /// Validates the values of all rows, so that no task runs if the table has an error.
@@ -106,9 +99,7 @@ impl Ensemble {
                 value: os_text::display(&value).into_owned(),
                 reason,
             };
-            request
-                .set(row_option.option, value.trim())
-                .map_err(invalid)?;
+            request.set(row_option.option, value.trim()).map_err(invalid)?;
         }
         Ok(request)
     }

@@ -84,13 +84,9 @@ impl SandboxFiles {
 
     /// Returns the sandbox name and local path of each local file.
     pub(super) fn local_files(&self) -> Vec<(RelPath, PathBuf)> {
-        let local_entries = self
-            .files
-            .iter()
-            .filter(|(_, file)| matches!(file.contents, Contents::Local));
-        local_entries
-            .map(|(name, file)| (name.clone(), file.path.clone()))
-            .collect()
+        let local_entries =
+            self.files.iter().filter(|(_, file)| matches!(file.contents, Contents::Local));
+        local_entries.map(|(name, file)| (name.clone(), file.path.clone())).collect()
     }
 
     /// Returns the names and paths of the local files that are not part of an input directory.
@@ -99,10 +95,8 @@ impl SandboxFiles {
         if self.files.len() > SEPARATE_FILES_MAX {
             return Vec::new();
         }
-        let stored = self
-            .files
-            .iter()
-            .filter(|(_, file)| matches!(file.contents, Contents::Stored(..)));
+        let stored =
+            self.files.iter().filter(|(_, file)| matches!(file.contents, Contents::Stored(..)));
         let directories = Vec::from_iter(stored.map(|(name, _)| name));
         let mut files = self.local_files();
         files.retain(|(name, _)| {
@@ -132,9 +126,7 @@ impl SandboxFiles {
             self.added_names.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
-        let packed = input_files
-            .add_directory(path, &self.excluded)
-            .map_err(to_error)?;
+        let packed = input_files.add_directory(path, &self.excluded).map_err(to_error)?;
         for file in &packed.separate {
             let relative_name = os_text::encode_except(&file.name, char::is_control);
             let text = format!("{name}/{relative_name}");
@@ -143,13 +135,7 @@ impl SandboxFiles {
             self.add_file(input_files, file_name, &file.path)?;
         }
         let archives = packed.archives.clone();
-        self.insert(
-            input_files,
-            name.clone(),
-            path,
-            archives,
-            InputKind::Archive,
-        )
+        self.insert(input_files, name.clone(), path, archives, InputKind::Archive)
     }
 
     fn add_file(
@@ -164,10 +150,7 @@ impl SandboxFiles {
         {
             return Err(self.name_conflict_error(name, path));
         }
-        let file = SandboxFile {
-            path: path.to_owned(),
-            contents: Contents::Local,
-        };
+        let file = SandboxFile { path: path.to_owned(), contents: Contents::Local };
         self.files.entry(name).or_insert(file);
         Ok(())
     }
@@ -210,13 +193,7 @@ impl SandboxFiles {
         let to_error = |source| EnsembleError::file(path, source);
         let root = [ArchiveEntry::root(path).map_err(to_error)?];
         let archive = input_files.add_archive(&root).map_err(to_error)?;
-        self.insert(
-            input_files,
-            name.clone(),
-            path,
-            vec![archive],
-            InputKind::Archive,
-        )
+        self.insert(input_files, name.clone(), path, vec![archive], InputKind::Archive)
     }
 
     /// Hashes the files and returns the task's inputs. If there are many, all but the largest are
@@ -235,11 +212,7 @@ impl SandboxFiles {
                     (vec![file], InputKind::File(attributes))
                 }
             };
-            let input = |file| InputFile {
-                name: name.clone(),
-                file,
-                kind,
-            };
+            let input = |file| InputFile { name: name.clone(), file, kind };
             inputs.extend(files.into_iter().map(input));
         }
         for group in archived {
@@ -269,8 +242,7 @@ impl SandboxFiles {
         let DirectoryFiles { archived, .. } =
             DirectoryFiles::split_by_size(local_entries.collect());
         let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
-        self.files
-            .retain(|name, _| !packed.contains(&*name.as_bytes()));
+        self.files.retain(|name, _| !packed.contains(&*name.as_bytes()));
         archived
     }
 

@@ -52,10 +52,8 @@ impl Ensemble {
         let mut handled_tasks = Vec::new();
         for (name, path) in sandbox_files.local_files() {
             let path = PathBuf::from_iter(current_dir.join(path).components());
-            let last_delivery = deliveries
-                .to(&path)
-                .last()
-                .filter(|delivery| delivery.sibling_files.len() > 1);
+            let last_delivery =
+                deliveries.to(&path).last().filter(|delivery| delivery.sibling_files.len() > 1);
             let Some(delivery) =
                 last_delivery.filter(|delivery| !handled_tasks.contains(&delivery.source))
             else {
@@ -65,10 +63,7 @@ impl Ensemble {
             if !is_intact(input_files, &path, delivery.digest) {
                 continue;
             }
-            let siblings = delivery
-                .sibling_files
-                .iter()
-                .filter(|(_, digest)| *digest != 0);
+            let siblings = delivery.sibling_files.iter().filter(|(_, digest)| *digest != 0);
             // If a complete result `out` already exists, the partial `out` of task 7 is downloaded
             // as `out.t7`. The local `out` then does not match the checkpoint, so the set is
             // unusable.
@@ -101,9 +96,7 @@ impl Ensemble {
 
 /// Returns whether the file at `path` still has the recorded `digest`.
 fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
-    input_files
-        .add_file(path)
-        .is_ok_and(|(file, _)| truncate_digest(file.digest) == digest)
+    input_files.add_file(path).is_ok_and(|(file, _)| truncate_digest(file.digest) == digest)
 }
 
 /// Returns the sandbox name and local path of each saved file, skipping directories. The names
@@ -114,20 +107,10 @@ fn sandbox_names_of<'a>(
     known_name: &RelPath,
     known_path: &Path,
 ) -> Vec<(RelPath, &'a Path)> {
-    let output_root = known_path
-        .ancestors()
-        .nth(known_name.parts().count())
-        .unwrap_or(known_path);
-    let files = delivery
-        .sibling_files
-        .iter()
-        .filter(|(_, digest)| *digest != 0);
+    let output_root = known_path.ancestors().nth(known_name.parts().count()).unwrap_or(known_path);
+    let files = delivery.sibling_files.iter().filter(|(_, digest)| *digest != 0);
     let entries = files.filter_map(|(path, _)| {
-        let name = path
-            .strip_prefix(output_root)
-            .ok()?
-            .as_os_str()
-            .as_encoded_bytes();
+        let name = path.strip_prefix(output_root).ok()?.as_os_str().as_encoded_bytes();
         Some((RelPath::of_bytes(name).ok()?, path.as_path()))
     });
     entries.collect()

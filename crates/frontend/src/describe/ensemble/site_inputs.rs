@@ -40,10 +40,8 @@ impl Ensemble {
         for text in (0..self.task_count()).flat_map(|position| self.site_inputs_of(position)) {
             if let Some(Err(error)) = files.find_at_site(&text) {
                 let reason = error.get_ref().and_then(|cause| cause.downcast_ref());
-                if !matches!(
-                    reason,
-                    Some(DataUnavailable::NoFile | DataUnavailable::BeingWritten)
-                ) {
+                if !matches!(reason, Some(DataUnavailable::NoFile | DataUnavailable::BeingWritten))
+                {
                     first_error.get_or_insert_with(|| FileError::new(Path::new(&text), error));
                 }
             }
@@ -59,17 +57,12 @@ impl Ensemble {
 
     /// Returns the known digests, keyed by `SITE:NAME/PATH`.
     pub(crate) fn site_digests(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
-        self.site_inputs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.site_inputs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn site_inputs_of(&self, position: u64) -> Vec<String> {
         let row = self.sources.row(position).unwrap_or_else(Row::empty);
-        let inputs = self
-            .inputs
-            .iter()
-            .flat_map(|option| option.plan(&row, &row));
+        let inputs = self.inputs.iter().flat_map(|option| option.plan(&row, &row));
         inputs
             .map(|input| input.source)
             .filter(|source| parse_site_path(source).is_some())

@@ -59,9 +59,8 @@ impl EnsembleSpec {
     pub(crate) fn argument_files(&self) -> impl Iterator<Item = &String> {
         // `:::` is followed by literal arguments, and `::::` by files that list arguments.
         let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
-        let lists = sources
-            .filter(|source| source[0].starts_with("::::"))
-            .flat_map(|source| &source[1..]);
+        let lists =
+            sources.filter(|source| source[0].starts_with("::::")).flat_map(|source| &source[1..]);
         lists.chain(&self.each_line).chain(&self.from_csv)
     }
 }

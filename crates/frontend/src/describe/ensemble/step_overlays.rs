@@ -61,26 +61,19 @@ impl StepGraph {
         predecessors: &TaskSet,
         current_dir: &Path,
     ) -> Result<StepGraph, FileError> {
-        let mut graph = StepGraph {
-            supports_overlays: client.supports_overlays(),
-            ..StepGraph::default()
-        };
+        let mut graph =
+            StepGraph { supports_overlays: client.supports_overlays(), ..StepGraph::default() };
         let (mut to_visit, mut seen) = (Vec::from_iter(predecessors.ranges()), TaskSet::default());
         while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
                 if let Some(recorded_task) = records.find(client, task)? {
                     let step_task = StepTask::new(recorded_task, current_dir);
                     to_visit.extend(&step_task.predecessors);
-                    graph
-                        .summary
-                        .commands
-                        .insert(recorded_task.run.start.command);
+                    graph.summary.commands.insert(recorded_task.run.start.command);
                     graph.summary.count = graph.summary.count.max(step_task.step + 1);
                     graph.has_pending_outputs |= !step_task.pending_outputs.is_empty();
-                    graph.has_pending_directory |= step_task
-                        .pending_outputs
-                        .iter()
-                        .any(|name| name == WHOLE_DIRECTORY);
+                    graph.has_pending_directory |=
+                        step_task.pending_outputs.iter().any(|name| name == WHOLE_DIRECTORY);
                     graph.tasks.insert(task, step_task);
                 }
             }
@@ -121,28 +114,20 @@ impl StepTask {
         // The outputs are local if the task runs in place, or if it succeeded and its files were
         // downloaded below `current_dir`.
         let is_local = start.is_in_place
-            || recorded_task
-                .run
-                .last_end(recorded_task.number)
-                .is_some_and(|end| {
-                    end.failure.is_none()
-                        && end
-                            .delivered
-                            .iter()
-                            .all(|(path, _)| start.locate(path).starts_with(current_dir))
-                });
-        let outputs = recorded_task.planned.and_then(|planned| {
-            let output_dir = normalize(&relative_prefix(
-                &start.locate(&planned.place),
-                current_dir,
-            )?);
-            let names = planned.outputs.iter().map(|name| {
-                if is_pattern(name) {
-                    name.clone()
-                } else {
-                    normalize(name)
-                }
+            || recorded_task.run.last_end(recorded_task.number).is_some_and(|end| {
+                end.failure.is_none()
+                    && end
+                        .delivered
+                        .iter()
+                        .all(|(path, _)| start.locate(path).starts_with(current_dir))
             });
+        let outputs = recorded_task.planned.and_then(|planned| {
+            let output_dir =
+                normalize(&relative_prefix(&start.locate(&planned.place), current_dir)?);
+            let names = planned
+                .outputs
+                .iter()
+                .map(|name| if is_pattern(name) { name.clone() } else { normalize(name) });
             (!is_local).then(|| (output_dir, names.collect()))
         });
         let (output_dir, pending) = outputs.unwrap_or_default();
@@ -156,11 +141,8 @@ impl StepTask {
 
     /// Returns whether the output `name` may put files in `directory`.
     fn may_write_to(&self, name: &str, directory: &str) -> bool {
-        let literal_prefix = if is_pattern(name) {
-            PathPattern::new(name).base()
-        } else {
-            name.to_owned()
-        };
+        let literal_prefix =
+            if is_pattern(name) { PathPattern::new(name).base() } else { name.to_owned() };
         let path = join(&self.output_dir, &literal_prefix);
         // For the directory `a/b`, the output `a/b/x` lies inside it. The outputs `a` and `a/**`
         // start above it, but may descend into it.
@@ -195,9 +177,7 @@ impl Ensemble {
 
     /// Returns whether every task gets the current directory as an input.
     pub(crate) fn sends_whole_directory(&self) -> bool {
-        self.shared_plan()
-            .iter()
-            .any(|input| normalize(&input.source).is_empty())
+        self.shared_plan().iter().any(|input| normalize(&input.source).is_empty())
     }
 
     /// Returns the dependencies that bring one task's input directories up to date. Leaves out the
@@ -213,20 +193,16 @@ impl Ensemble {
         }
         let (mut named_outputs, mut overlays, mut needs_overlays) =
             (BTreeMap::new(), Vec::new(), false);
-        for (id, task) in self
-            .steps
-            .find_pending(required_successes(self.dependencies_of(row.number)))
+        for (id, task) in
+            self.steps.find_pending(required_successes(self.dependencies_of(row.number)))
         {
             for directory in &directories {
                 let names = Vec::from_iter(
-                    task.pending_outputs
-                        .iter()
-                        .filter(|name| task.may_write_to(name, directory)),
+                    task.pending_outputs.iter().filter(|name| task.may_write_to(name, directory)),
                 );
                 if !names.is_empty() {
                     overlays.extend(
-                        task.overlay(directory, overlays.len())
-                            .map(|kind| dependency_on(id, kind)),
+                        task.overlay(directory, overlays.len()).map(|kind| dependency_on(id, kind)),
                     );
                 }
                 for name in names {
@@ -249,9 +225,7 @@ impl Ensemble {
         if needs_overlays {
             self.file_finder.warn("the master runs an earlier release, so the local files are sent as they are now, without the outputs of earlier steps; wait for those steps first, or upgrade the master".to_owned());
         }
-        for dependency in self
-            .dependencies_of(row.number)
-            .chain(predecessor_files.iter().cloned())
+        for dependency in self.dependencies_of(row.number).chain(predecessor_files.iter().cloned())
         {
             named_outputs.remove(dependency.input_name().map_or("", RelPath::as_str));
         }
@@ -294,17 +268,11 @@ impl Ensemble {
 /// Returns the tasks that must succeed according to `dependencies`.
 fn required_successes(dependencies: impl Iterator<Item = Dependency>) -> Vec<TaskRange> {
     let successes = dependencies.filter(|dependency| dependency.kind == DependencyKind::Succeeded);
-    successes
-        .map(|dependency| (dependency.first, dependency.last))
-        .collect()
+    successes.map(|dependency| (dependency.first, dependency.last)).collect()
 }
 
 fn dependency_on(task: TaskId, kind: DependencyKind) -> Dependency {
-    Dependency {
-        first: task,
-        last: task,
-        kind,
-    }
+    Dependency { first: task, last: task, kind }
 }
 
 /// Returns the rest of `path` if it is at or below `directory`.

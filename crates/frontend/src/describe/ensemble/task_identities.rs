@@ -43,11 +43,8 @@ impl TaskIdentities {
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
         let is_generated = spec.map.as_ref().is_some_and(|map| map.has_generated_dir);
-        let renamed_output_paths = spec
-            .map
-            .iter()
-            .flat_map(|map| &map.renamed_outputs)
-            .map(|(_, path)| path);
+        let renamed_output_paths =
+            spec.map.iter().flat_map(|map| &map.renamed_outputs).map(|(_, path)| path);
         // Skip the first path, the output directory, if it is unused or Muster generated its name.
         let result_paths = spec
             .result_paths
@@ -73,18 +70,14 @@ impl TaskIdentities {
         for next in self.identities.len() as u64 + 1..=number {
             let digest = self.digest_of_task(ensemble, next);
             let duplicates = self.duplicate_counts.entry(digest).or_default();
-            self.identities
-                .push(digest.wrapping_add(u64::from(*duplicates)));
+            self.identities.push(digest.wrapping_add(u64::from(*duplicates)));
             *duplicates += 1;
         }
         self.identities[number as usize - 1]
     }
 
     fn digest_of_task(&self, ensemble: &Ensemble, number: u64) -> u64 {
-        let row = ensemble
-            .sources
-            .row_by_number(number)
-            .unwrap_or_else(Row::empty);
+        let row = ensemble.sources.row_by_number(number).unwrap_or_else(Row::empty);
         let has_files = !(ensemble.inputs.is_empty()
             && ensemble.outputs.is_empty()
             && self.result_paths.is_empty());
@@ -93,31 +86,18 @@ impl TaskIdentities {
         let row_and_files =
             has_files.then(|| name_arguments(&row, ensemble.file_finder.entries()).ok());
         let row_and_files = row_and_files.flatten();
-        let sandbox_row = row_and_files
-            .as_ref()
-            .map_or(&row, |(sandbox_row, _)| sandbox_row);
-        let variables = self
-            .variables
-            .iter()
-            .map(|(name, value)| (name, value.fill(&row)));
-        let inputs = ensemble
-            .inputs
-            .iter()
-            .flat_map(|input| input.names(&row, sandbox_row));
+        let sandbox_row = row_and_files.as_ref().map_or(&row, |(sandbox_row, _)| sandbox_row);
+        let variables = self.variables.iter().map(|(name, value)| (name, value.fill(&row)));
+        let inputs = ensemble.inputs.iter().flat_map(|input| input.names(&row, sandbox_row));
         let outputs = ensemble.outputs.iter().map(|output| {
             let name = output.name.fill_with(sandbox_row, escape_pattern);
             (name, output.location == OutputLocation::Master)
         });
         let result_paths = self.result_paths.iter().map(|destination| {
-            let path = self
-                .current_dir
-                .join(local_path(&destination.fill_local(&row, sandbox_row)));
-            os_text::encode(
-                PathBuf::from_iter(path.components())
-                    .as_os_str()
-                    .as_encoded_bytes(),
-            )
-            .into_owned()
+            let path =
+                self.current_dir.join(local_path(&destination.fill_local(&row, sandbox_row)));
+            os_text::encode(PathBuf::from_iter(path.components()).as_os_str().as_encoded_bytes())
+                .into_owned()
         });
         let destinations = ensemble.destination_texts(sandbox_row);
         let result_paths = result_paths

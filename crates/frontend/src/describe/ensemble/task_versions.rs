@@ -65,14 +65,9 @@ impl Fingerprinter {
             // Environment variables and shell functions that the command uses are inputs too.
             for (name, value) in ensemble.exported_values() {
                 let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
-                file_set.inputs.insert(
-                    name,
-                    InputState {
-                        path,
-                        fingerprint,
-                        ..InputState::default()
-                    },
-                );
+                file_set
+                    .inputs
+                    .insert(name, InputState { path, fingerprint, ..InputState::default() });
             }
         }
         file_set
@@ -91,10 +86,8 @@ impl Fingerprinter {
         if self.cache.len() >= CACHED_FINGERPRINTS_MAX {
             self.cache.clear();
         }
-        let paths = file_sets
-            .iter()
-            .flat_map(|file_set| file_set.inputs.values())
-            .map(|input| &input.path);
+        let paths =
+            file_sets.iter().flat_map(|file_set| file_set.inputs.values()).map(|input| &input.path);
         let uncached_paths = Vec::from_iter(BTreeSet::from_iter(
             paths.filter(|path| !self.cache.contains_key(*path)),
         ));
@@ -107,9 +100,7 @@ impl Fingerprinter {
                 digests.insert(local_path(path), (stamp, digest));
             }
         }
-        file_sets
-            .iter_mut()
-            .for_each(|file_set| self.add_fingerprints(ensemble, file_set));
+        file_sets.iter_mut().for_each(|file_set| self.add_fingerprints(ensemble, file_set));
         file_sets
     }
 
@@ -125,24 +116,14 @@ impl Fingerprinter {
         let mut file_set = FileSet::default();
         let mut add = |name: String, path: &str, is_in_place, is_declared| {
             let path = self.start.recorded_text(path);
-            file_set.inputs.insert(
-                name,
-                InputState {
-                    path,
-                    fingerprint: 0,
-                    is_in_place,
-                    is_declared,
-                },
-            );
+            file_set
+                .inputs
+                .insert(name, InputState { path, fingerprint: 0, is_in_place, is_declared });
         };
         let after_cd = position
             .and_then(|position| ensemble.files_above_entered_directory(position))
             .unwrap_or_default();
-        for word in ensemble
-            .words_used_in_place(row.as_ref())
-            .into_iter()
-            .chain(after_cd)
-        {
+        for word in ensemble.words_used_in_place(row.as_ref()).into_iter().chain(after_cd) {
             // A missing path has no fingerprint, so record only its name.
             if !local_path(&word).exists() {
                 file_set.named.push(self.start.recorded_text(&word));
@@ -183,11 +164,7 @@ impl Fingerprinter {
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
         let task_positions = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
         let paths_of = |position: &Option<u64>| {
-            Vec::from_iter(
-                self.sources(ensemble, *position)
-                    .into_values()
-                    .map(|(path, _)| path),
-            )
+            Vec::from_iter(self.sources(ensemble, *position).into_values().map(|(path, _)| path))
         };
         let positions = Vec::from_iter(task_positions.chain([None]));
         positions
@@ -200,14 +177,10 @@ impl Fingerprinter {
     /// Returns the uploaded inputs, and the files that the command uses in place.
     pub(crate) fn sources(&self, ensemble: &Ensemble, position: Option<u64>) -> Sources {
         let (pattern, row) = (&ensemble.command_pattern, ensemble.row_at(position));
-        let declarations = Declarations {
-            outputs: &|| ensemble.declared_outputs(),
-            inputs: &SentFiles::default,
-        };
+        let declarations =
+            Declarations { outputs: &|| ensemble.declared_outputs(), inputs: &SentFiles::default };
         let as_uploaded = |inputs: Vec<PlannedInput>| {
-            inputs
-                .into_iter()
-                .map(|input| (input.name, (input.source, true)))
+            inputs.into_iter().map(|input| (input.name, (input.source, true)))
         };
         let as_in_place = |path: String| (path.clone(), (path, false));
         let is_file = |path: &String| local_path(path).is_file();
@@ -233,12 +206,7 @@ impl Fingerprinter {
                     .collect()
             }
         };
-        sources.extend(
-            ensemble
-                .absolute_words(row.as_ref())
-                .filter(is_file)
-                .map(as_in_place),
-        );
+        sources.extend(ensemble.absolute_words(row.as_ref()).filter(is_file).map(as_in_place));
         sources
     }
 
@@ -282,11 +250,7 @@ impl Fingerprinter {
         let is_only_named = input.is_in_place && !input.is_declared;
         let scan = fingerprint::files_below(
             &path,
-            if is_only_named {
-                fingerprint::NAMED_ENTRIES_MAX
-            } else {
-                usize::MAX
-            },
+            if is_only_named { fingerprint::NAMED_ENTRIES_MAX } else { usize::MAX },
             &|name| excluded.excludes_entry(&input.path, name),
         );
         if scan.is_truncated {
@@ -312,9 +276,8 @@ impl Ensemble {
     pub fn add_site_digests(&self, files: &mut FileSet) {
         let digests = self.site_digests();
         for input in files.inputs.values_mut().filter(|_| !digests.is_empty()) {
-            if let Some(digest) = digests
-                .get(&input.path)
-                .or_else(|| digests.get(&format!("{}/", input.path)))
+            if let Some(digest) =
+                digests.get(&input.path).or_else(|| digests.get(&format!("{}/", input.path)))
             {
                 input.fingerprint = short_digest(&digest.0);
             }
@@ -328,14 +291,11 @@ impl Ensemble {
 
     /// Returns whether a named output of the task at `position` is missing locally.
     pub fn lacks_output(&self, position: u64, output_dir: &PlaceholderText) -> bool {
-        self.results_of(position, OutputLocation::Master)
-            .into_iter()
-            .any(|name| {
-                let directory = self
-                    .in_place()
-                    .map_or_else(|| self.fill(output_dir, position), |_| ".".to_owned());
-                !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
-            })
+        self.results_of(position, OutputLocation::Master).into_iter().any(|name| {
+            let directory =
+                self.in_place().map_or_else(|| self.fill(output_dir, position), |_| ".".to_owned());
+            !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
+        })
     }
 
     fn row_at(&self, position: Option<u64>) -> Option<Row> {
@@ -353,8 +313,7 @@ impl Ensemble {
         let words = self.words_of(row).into_iter().map(|word| word.text);
         let words = words.filter(move |text| row.is_none_or(|row| !row.values.contains(text)));
         let paths = words.map(|text| {
-            text.split_once("=/")
-                .map_or_else(|| text.clone(), |(_, path)| format!("/{path}"))
+            text.split_once("=/").map_or_else(|| text.clone(), |(_, path)| format!("/{path}"))
         });
         paths.filter(|path| path.starts_with('/') && !is_kernel_path(path))
     }
@@ -369,14 +328,9 @@ impl Ensemble {
             let path = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
             (!path.is_dir()).then(|| text_of(path))
         };
-        let parent_paths = words
-            .iter()
-            .filter_map(|word| word.rsplit('=').next())
-            .filter(|word| {
-                word.starts_with("../")
-                    && !is_pattern(word)
-                    && !self.redirects(position, ">>", word)
-            });
+        let parent_paths = words.iter().filter_map(|word| word.rsplit('=').next()).filter(|word| {
+            word.starts_with("../") && !is_pattern(word) && !self.redirects(position, ">>", word)
+        });
         Some(parent_paths.filter_map(resolve).collect())
     }
 
@@ -386,11 +340,7 @@ impl Ensemble {
         if self.in_place().is_some() {
             words.extend(row.iter().flat_map(|row| row.values.clone()));
             for word in self.words_of(row) {
-                words.extend(
-                    parts_of(&word.text)
-                        .chain([word.text.as_str()])
-                        .map(str::to_owned),
-                );
+                words.extend(parts_of(&word.text).chain([word.text.as_str()]).map(str::to_owned));
             }
         }
         words.retain(|word| {
@@ -405,9 +355,7 @@ impl Ensemble {
 
 /// Whether a path is in a kernel file system, whose contents change constantly.
 fn is_kernel_path(path: &str) -> bool {
-    ["/proc", "/sys", "/dev"]
-        .iter()
-        .any(|mount_point| local_path(path).starts_with(mount_point))
+    ["/proc", "/sys", "/dev"].iter().any(|mount_point| local_path(path).starts_with(mount_point))
         && !path.starts_with("/dev/shm/")
 }
 

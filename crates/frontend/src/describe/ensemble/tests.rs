@@ -38,9 +38,7 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
 /// Returns each input's name and whether it is executable.
 fn inputs(task: &TaskBody) -> Vec<(&str, bool)> {
     let inputs = task.inputs.iter();
-    inputs
-        .map(|input| (input.name.as_str(), is_executable(input)))
-        .collect()
+    inputs.map(|input| (input.name.as_str(), is_executable(input))).collect()
 }
 
 fn is_executable(input: &InputFile) -> bool {
@@ -75,9 +73,7 @@ fn paths_inside_the_current_directory_are_not_renamed() {
     }
     let name_with_newline = SandboxName::of("a\nb").expect("a name").name;
     assert_eq!(&*name_with_newline.as_bytes(), b"a\nb");
-    let relative_path = SandboxName::of("../d/../y.txt")
-        .expect("a name")
-        .outside_name;
+    let relative_path = SandboxName::of("../d/../y.txt").expect("a name").outside_name;
     assert_eq!(&*relative_path.expect("a name").as_bytes(), b"../y.txt");
     for invalid in ["/", ".", ".."] {
         assert!(SandboxName::of(invalid).is_err(), "{invalid:?}");
@@ -91,39 +87,21 @@ fn paths_inside_the_current_directory_are_not_renamed() {
 fn file_argument_is_uploaded_under_its_sandbox_name() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("a.dat"), "alpha").expect("a file");
-    let line = [
-        "--output",
-        "{.}.sum",
-        "--",
-        "sum",
-        "<{}>",
-        ":::",
-        "@/a.dat",
-        "not a file",
-    ];
+    let line = ["--output", "{.}.sum", "--", "sum", "<{}>", ":::", "@/a.dat", "not a file"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let mut input_files = InputFiles::default();
     let prepared = ensemble.tasks(&mut input_files, 0..10).expect("two tasks");
-    let [file_task, text_task] = &prepared.value[..] else {
-        panic!("two tasks")
-    };
+    let [file_task, text_task] = &prepared.value[..] else { panic!("two tasks") };
     assert_eq!(inputs(file_task), [("a.dat", false)]);
-    assert_eq!(
-        file_task.argv.iter().collect::<Vec<_>>(),
-        ["sum", "<a.dat>"]
-    );
+    assert_eq!(file_task.argv.iter().collect::<Vec<_>>(), ["sum", "<a.dat>"]);
     assert_eq!(file_task.outputs[0].name.as_str(), "a.sum");
     assert_eq!(file_task.inputs[0].file.bytes, 5);
     assert_eq!(inputs(text_task), []);
-    assert_eq!(
-        text_task.argv.iter().collect::<Vec<_>>(),
-        ["sum", "<not a file>"]
-    );
+    assert_eq!(text_task.argv.iter().collect::<Vec<_>>(), ["sum", "<not a file>"]);
     let expected = Digest(*blake3::hash(b"alpha").as_bytes());
     assert_eq!(prepared.files, [(expected, dir.path().join("a.dat"))]);
-    let second_batch = ensemble
-        .tasks(&mut input_files, 0..1)
-        .expect("the first task is prepared again");
+    let second_batch =
+        ensemble.tasks(&mut input_files, 0..1).expect("the first task is prepared again");
     assert_eq!(
         second_batch.files, prepared.files,
         "each batch lists the files that its tasks need"
@@ -152,20 +130,10 @@ fn input_files_and_directories_can_be_renamed() {
     ];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let mut input_files = InputFiles::default();
-    let template = ensemble
-        .template(&mut input_files)
-        .expect("a template")
-        .value;
-    let names: Vec<&str> = template
-        .inputs
-        .iter()
-        .map(|input| input.name.as_str())
-        .collect();
+    let template = ensemble.template(&mut input_files).expect("a template").value;
+    let names: Vec<&str> = template.inputs.iter().map(|input| input.name.as_str()).collect();
     assert_eq!(names, ["a=b", "data", "data/deep/y", "data/x"]);
-    let tasks = ensemble
-        .tasks(&mut input_files, 0..1)
-        .expect("a task")
-        .value;
+    let tasks = ensemble.tasks(&mut input_files, 0..1).expect("a task").value;
     assert_eq!(inputs(&tasks[0]), [("cfg", false)]);
 }
 
@@ -197,9 +165,7 @@ fn files_with_the_same_base_name_do_not_collide() {
     let line = ["--input", "@/p/x=one", "--input", "@/q/x=one", "--", "true"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let error = ensemble.template(&mut InputFiles::default());
-    let error = error
-        .expect_err("two inputs cannot have the same name")
-        .to_string();
+    let error = error.expect_err("two inputs cannot have the same name").to_string();
     assert!(error.contains("as one"), "{error}");
 }
 
@@ -207,26 +173,13 @@ fn files_with_the_same_base_name_do_not_collide() {
 fn unpack_uses_the_given_or_default_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("data.tar.gz"), "packed").expect("a file");
-    let line = [
-        "--unpack",
-        "@/data.tar.gz",
-        "--unpack",
-        "@/data.tar.gz=else/where",
-        "--",
-        "true",
-    ];
+    let line = ["--unpack", "@/data.tar.gz", "--unpack", "@/data.tar.gz=else/where", "--", "true"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let template = ensemble.template(&mut InputFiles::default());
     let inputs = template.expect("a template").value.inputs;
     let names = inputs.iter().map(|input| (input.name.as_str(), input.kind));
     let names: Vec<_> = names.collect();
-    assert_eq!(
-        names,
-        [
-            ("data", InputKind::Archive),
-            ("else/where", InputKind::Archive)
-        ]
-    );
+    assert_eq!(names, [("data", InputKind::Archive), ("else/where", InputKind::Archive)]);
 }
 
 #[test]
@@ -248,12 +201,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
         let template = ensemble.template(&mut input_files).expect("a template");
         let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
         let inputs = &template.value.inputs;
-        assert!(
-            inputs
-                .iter()
-                .filter(is_archive)
-                .all(|input| input.name.as_str() == "many")
-        );
+        assert!(inputs.iter().filter(is_archive).all(|input| input.name.as_str() == "many"));
         let entries = template.files.iter().map(|(digest, path)| {
             let matching_input = inputs.iter().find(|input| input.file.digest == *digest);
             match matching_input.expect("an input").kind {
@@ -266,10 +214,7 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
             }
         });
         let uploads: BTreeMap<Digest, usize> = entries.collect();
-        let new_count = uploads
-            .keys()
-            .filter(|digest| !known_digests.contains(digest))
-            .count();
+        let new_count = uploads.keys().filter(|digest| !known_digests.contains(digest)).count();
         (uploads, new_count)
     };
     let digests_of = |uploads: &BTreeMap<Digest, usize>| uploads.keys().copied().collect();
@@ -280,25 +225,14 @@ fn changing_one_file_of_a_large_directory_changes_one_archive() {
         FILES + 2,
         "each small file is in exactly one archive"
     );
-    assert!(
-        (8..40).contains(&uploads.len()),
-        "{} archives",
-        uploads.len()
-    );
-    assert_eq!(
-        send(&digests_of(&uploads)).1,
-        0,
-        "unchanged files produce identical archives"
-    );
+    assert!((8..40).contains(&uploads.len()), "{} archives", uploads.len());
+    assert_eq!(send(&digests_of(&uploads)).1, 0, "unchanged files produce identical archives");
     fs::write(file(700), "changed").expect("a file");
     let (uploads, new_count) = send(&digests_of(&uploads));
     assert_eq!(new_count, 1, "one file has changed");
     fs::remove_file(file(300)).expect("a file");
     let (_, new_count) = send(&digests_of(&uploads));
-    assert!(
-        new_count <= 2,
-        "a deletion changes only the file's and the directory's archives"
-    );
+    assert!(new_count <= 2, "a deletion changes only the file's and the directory's archives");
 }
 
 #[test]
@@ -311,24 +245,11 @@ fn pieces_and_urls_become_input_files() {
     let url_option = format!("get=file://{}/data", dir.path().display());
     // A piece is an inclusive byte range of a file, written `PATH:FIRST-LAST=NAME`.
     let prepare = |piece| {
-        let line = [
-            "--piece",
-            piece,
-            "--url",
-            &url_option,
-            "--",
-            "true",
-            ":::",
-            "2",
-            "4",
-        ];
+        let line = ["--piece", piece, "--url", &url_option, "--", "true", ":::", "2", "4"];
         let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
         let mut input_files = InputFiles::default();
         let template = ensemble.template(&mut input_files)?;
-        Ok((
-            template.value.inputs,
-            ensemble.tasks(&mut input_files, 0..2)?.value,
-        ))
+        Ok((template.value.inputs, ensemble.tasks(&mut input_files, 0..2)?.value))
     };
     let digest = |text: &str| Digest(*blake3::hash(text.as_bytes()).as_bytes());
     let (shared, tasks) = prepare("@/data:{}-8=part").expect("pieces");
@@ -337,10 +258,9 @@ fn pieces_and_urls_become_input_files() {
         assert_eq!(inputs(task), [("part", false)]);
         assert_eq!(task.inputs[0].file.digest, digest(text));
     }
-    for (invalid, expected_message) in [
-        ("@/data:{}-10", "ends before byte 10"),
-        ("@/data:{}", "FIRST-LAST"),
-    ] {
+    for (invalid, expected_message) in
+        [("@/data:{}-10", "ends before byte 10"), ("@/data:{}", "FIRST-LAST")]
+    {
         let error: EnsembleError = prepare(invalid).expect_err("no such piece");
         assert!(error.to_string().contains(expected_message), "{error}");
     }
@@ -362,12 +282,9 @@ fn escaping_or_conflicting_outputs_are_rejected() {
     prepare("./{}.out", ".").expect("each task has its own output name");
     prepare("*.out", ".").expect("patterns are not checked for conflicts");
     prepare("out", "{}").expect("each task has its own output directory");
-    for (output, output_dir) in [
-        ("out", "."),
-        ("/tmp/{}", "."),
-        ("../{}", "."),
-        ("{}/../../x", "."),
-    ] {
+    for (output, output_dir) in
+        [("out", "."), ("/tmp/{}", "."), ("../{}", "."), ("{}/../../x", ".")]
+    {
         assert!(prepare(output, output_dir).is_err(), "{output}");
     }
 }
@@ -381,10 +298,7 @@ fn plain_command_is_one_task_with_program_name_as_category() {
     assert_eq!(template.category, "true");
     assert_eq!((ensemble.task_count(), template.inputs.len()), (1, 0));
     let tasks = ensemble.tasks(&mut files, 0..1).expect("one task").value;
-    assert!(
-        tasks[0].argv.is_empty(),
-        "the task uses the template's command"
-    );
+    assert!(tasks[0].argv.is_empty(), "the task uses the template's command");
 }
 
 #[test]
@@ -404,10 +318,7 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     let line = ["--", "sh", "-c", &script, &option, ":::", &reference, "x"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let mut input_files = InputFiles::default();
-    let template = ensemble
-        .template(&mut input_files)
-        .expect("the template is built")
-        .value;
+    let template = ensemble.template(&mut input_files).expect("the template is built").value;
     let names = |inputs: &[InputFile]| -> Vec<String> {
         let name = |input: &InputFile| os_text::display(input.name.as_str()).into_owned();
         inputs.iter().map(name).collect()
@@ -424,9 +335,7 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
 fn tasks_may_write_into_one_directory_but_not_one_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let check = |output: &str, script: &str| {
-        let line = [
-            "--output", output, "--", "sh", "-c", script, ":::", "1", "2",
-        ];
+        let line = ["--output", output, "--", "sh", "-c", script, ":::", "1", "2"];
         let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
         ensemble.check_outputs(&ensemble.parse_placeholders(""))
     };

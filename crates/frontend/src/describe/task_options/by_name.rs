@@ -45,22 +45,16 @@ impl TaskOptions {
             let name = name.to_owned();
             match error {
                 SetError::Unknown => InvalidOption::Unknown(name),
-                SetError::Type(expected_type) => InvalidOption::Type {
-                    name,
-                    wanted: expected_type,
-                },
+                SetError::Type(expected_type) => {
+                    InvalidOption::Type { name, wanted: expected_type }
+                }
                 SetError::Value(reason) => {
                     let value = value.to_string();
-                    InvalidOption::Value {
-                        name,
-                        value,
-                        reason,
-                    }
+                    InvalidOption::Value { name, value, reason }
                 }
             }
         };
-        self.set_field(&name.replace('-', "_"), value)
-            .map_err(to_error)
+        self.set_field(&name.replace('-', "_"), value).map_err(to_error)
     }
 
     fn set_field(&mut self, name: &str, value: &OptionValue) -> Result<(), SetError> {
@@ -75,9 +69,9 @@ impl TaskOptions {
             "output_on_success" => self.output_on_success.push(value.text()?),
             "output_on_failure" => self.output_on_failure.push(value.text()?),
             "output_at_site" => self.output_at_site.push(value.text()?),
-            "output_to" => self
-                .output_to
-                .push(super::split_output_to(&value.name_and_destination()?)?),
+            "output_to" => {
+                self.output_to.push(super::split_output_to(&value.name_and_destination()?)?)
+            }
             "checkpoint" => self.checkpoint.push(value.text()?),
             "checkpoint_every" => self.checkpoint_every = Some(value.time(parse_time)?),
             "allow_unchanged" => self.allow_unchanged = value.flag()?,

@@ -13,14 +13,9 @@ use crate::describe::sandbox_path::is_pattern;
 /// # Errors
 /// Fails if the text has another form.
 pub fn split_output_to(text: &str) -> Result<(String, String), String> {
-    let splits = text
-        .match_indices('=')
-        .map(|(offset, _)| (&text[..offset], &text[offset + 1..]));
+    let splits = text.match_indices('=').map(|(offset, _)| (&text[..offset], &text[offset + 1..]));
     let mut splits = splits.filter(|(name, destination)| {
-        !name.is_empty()
-            && destination
-                .split_once(':')
-                .is_some_and(|(site, _)| !site.contains('='))
+        !name.is_empty() && destination.split_once(':').is_some_and(|(site, _)| !site.contains('='))
     });
     match splits.next() {
         Some((name, _)) if is_pattern(name) => {
@@ -50,20 +45,15 @@ pub(crate) fn parse_destinations(
             let file_name = os_text::decode(name.parts().last().unwrap_or_default());
             destination += &*os_text::encode_except(&file_name, char::is_control);
         }
-        let parts = Vec::from_iter(
-            destination
-                .split('/')
-                .filter(|part| !matches!(*part, "" | ".")),
-        );
+        let parts =
+            Vec::from_iter(destination.split('/').filter(|part| !matches!(*part, "" | ".")));
         let place = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(SYNTAX_HINT))?;
         let is_downloaded = |output: &&OutputFile| {
             output.location == OutputLocation::Master
                 && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
         };
-        if let Some(other) = outputs
-            .iter()
-            .filter(is_downloaded)
-            .find(|output| output.overlaps(&name))
+        if let Some(other) =
+            outputs.iter().filter(is_downloaded).find(|output| output.overlaps(&name))
         {
             return Err(invalid(&format!(
                 "the output {} returns the same files; name each file once",
@@ -71,9 +61,7 @@ pub(crate) fn parse_destinations(
             )));
         }
         if destinations.iter().any(|other| other.place == place) {
-            return Err(invalid(
-                "another output of the task has the same destination",
-            ));
+            return Err(invalid("another output of the task has the same destination"));
         }
         destinations.push(SiteDestination { name, place });
     }

@@ -38,11 +38,8 @@ fn select(
         InheritedVariables::AllButOwn => !is_process_specific(name),
         InheritedVariables::All => true,
     };
-    let mut selected: Vec<(String, String)> = environment
-        .iter()
-        .filter(|(name, _)| is_inherited(name))
-        .cloned()
-        .collect();
+    let mut selected: Vec<(String, String)> =
+        environment.iter().filter(|(name, _)| is_inherited(name)).cloned().collect();
     let mut set = |name: &str, value: &str| {
         selected.retain(|(existing, _)| existing != name);
         selected.push((name.to_owned(), value.to_owned()));

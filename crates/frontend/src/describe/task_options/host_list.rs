@@ -64,12 +64,7 @@ pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option
     // Suggest a host within two edits, allowing at most one edit for every three characters.
     let nearest = candidates
         .map(|host| host.split('.').next().unwrap_or(host))
-        .map(|host| {
-            (
-                strsim::osa_distance(&host.to_lowercase(), &first.to_lowercase()),
-                host,
-            )
-        })
+        .map(|host| (strsim::osa_distance(&host.to_lowercase(), &first.to_lowercase()), host))
         .filter(|(distance, _)| *distance <= 2 && distance * 3 <= first.len())
         .min();
     let hint = nearest.map(|(_, name)| format!("; did you mean {name}?"));
@@ -87,15 +82,11 @@ pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
     let (mut hosts, mut partial_names, mut rest) = (Vec::new(), vec![String::new()], list);
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
-        partial_names
-            .iter_mut()
-            .for_each(|name| name.push_str(text));
+        partial_names.iter_mut().for_each(|name| name.push_str(text));
         rest = after.get(1..).unwrap_or_default();
         if after.starts_with('[') {
             let ranges;
-            (ranges, rest) = rest
-                .split_once(']')
-                .ok_or("the host list lacks a closing ]")?;
+            (ranges, rest) = rest.split_once(']').ok_or("the host list lacks a closing ]")?;
             let numbers = expand_numbers(ranges)?;
             if hosts.len() + partial_names.len() * numbers.len() > HOSTS_MAX {
                 return Err(format!("a host list can have at most {HOSTS_MAX} hosts"));

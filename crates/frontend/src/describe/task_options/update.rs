@@ -26,9 +26,7 @@ pub fn parse_update(settings: &[(String, OptionValue)]) -> Result<UpdateTasks, S
         // For `none`, leave the option at its default. `cores` cannot be removed, so its value is
         // always parsed, which rejects `none`.
         if name == "cores" || !matches!(value, OptionValue::Text(text) if text == "none") {
-            options
-                .set(&name, value)
-                .map_err(|error| error.to_string())?;
+            options.set(&name, value).map_err(|error| error.to_string())?;
         }
         match name.as_str() {
             "cores" => changes.cores_milli = options.cores_milli,
@@ -42,17 +40,11 @@ pub fn parse_update(settings: &[(String, OptionValue)]) -> Result<UpdateTasks, S
             "exclude" => changes.excluded = Some(options.exclude.clone()),
             "jobs" => changes.running_max = Some(options.jobs),
             _ => {
-                return Err(format!(
-                    "{name} cannot be changed after a task is submitted"
-                ));
+                return Err(format!("{name} cannot be changed after a task is submitted"));
             }
         }
     }
     check_counted(&options.resource)?;
     check_excluded(&options.exclude).map_err(|error| error.to_string())?;
-    Ok(UpdateTasks {
-        changes,
-        hold,
-        ..UpdateTasks::default()
-    })
+    Ok(UpdateTasks { changes, hold, ..UpdateTasks::default() })
 }

@@ -51,10 +51,7 @@ pub fn parse_jobs(text: &str) -> Result<u32, String> {
         }
         None => text.parse().ok(),
     };
-    match jobs
-        .filter(|jobs| *jobs <= JOBS_MAX)
-        .ok_or_else(syntax_error)?
-    {
+    match jobs.filter(|jobs| *jobs <= JOBS_MAX).ok_or_else(syntax_error)? {
         0 => Ok(cores),
         jobs => Ok(jobs),
     }
@@ -87,16 +84,10 @@ pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
         Ok(share) if (0.001..=0.999).contains(&share) => {
             // Round down, so that three tasks with a third each fit on one device. Adding `1e-6`
             // keeps a floating-point error from costing a whole thousandth.
-            Ok(GpuAmount {
-                devices: 1,
-                share_milli: (share * 1e3 + 1e-6) as u32,
-            })
+            Ok(GpuAmount { devices: 1, share_milli: (share * 1e3 + 1e-6) as u32 })
         }
         Ok(count) if count.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(&count) => {
-            Ok(GpuAmount {
-                devices: count as u32,
-                share_milli: 0,
-            })
+            Ok(GpuAmount { devices: count as u32, share_milli: 0 })
         }
         Ok(_) | Err(_) => {
             Err("expected a whole number, or a fraction of one GPU from 0.001 to 0.999".to_owned())
@@ -146,9 +137,7 @@ pub fn parse_multiple(text: &str) -> Result<u32, String> {
 
 /// Parses `NAME=URL`. Both may contain `=`; the last one before the URL's scheme separates them.
 pub fn parse_named_url(text: &str) -> Result<(String, String), String> {
-    let before_scheme = text
-        .split_once("://")
-        .and_then(|(start, _)| start.rfind('='));
+    let before_scheme = text.split_once("://").and_then(|(start, _)| start.rfind('='));
     let equals = before_scheme.or_else(|| text.find('='));
     let equals = equals.filter(|offset| *offset > 0);
     let pair = equals.map(|offset| (text[..offset].to_owned(), text[offset + 1..].to_owned()));

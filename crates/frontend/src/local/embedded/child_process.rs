@@ -73,10 +73,7 @@ impl ProcessSpec {
     }
 
     fn spawn(&self) -> io::Result<Process> {
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path())?;
+        let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(&self.args)
@@ -108,20 +105,13 @@ impl ProcessSpec {
     }
 
     fn start_process(&self) -> Result<Process, EmbeddedError> {
-        self.spawn().map_err(|source| EmbeddedError::Spawn {
-            name: self.name.clone(),
-            source,
-        })
+        self.spawn().map_err(|source| EmbeddedError::Spawn { name: self.name.clone(), source })
     }
 
     fn not_ready_error(&self) -> EmbeddedError {
         let log = self.log_path();
         let log_end = read_log_end(&log).unwrap_or_default();
-        EmbeddedError::NotReady {
-            name: self.name.clone(),
-            log,
-            log_end,
-        }
+        EmbeddedError::NotReady { name: self.name.clone(), log, log_end }
     }
 }
 
@@ -137,11 +127,7 @@ pub(super) struct ChildProcess {
 impl ChildProcess {
     pub(super) fn start(spec: ProcessSpec) -> Result<ChildProcess, EmbeddedError> {
         let process = spec.start_process()?;
-        Ok(ChildProcess {
-            spec,
-            process,
-            kill_signal: Arc::default(),
-        })
+        Ok(ChildProcess { spec, process, kill_signal: Arc::default() })
     }
 
     /// Returns a handle for simulating a crash. Notifying it kills the child, which is then
@@ -161,9 +147,7 @@ impl ChildProcess {
                 self.spec.port = Some(port);
                 return Ok(port);
             }
-            let has_exited = timeout(PORT_FILE_POLL, self.process.wait_for_exit())
-                .await
-                .is_ok();
+            let has_exited = timeout(PORT_FILE_POLL, self.process.wait_for_exit()).await.is_ok();
             if has_exited || clock.now() > deadline {
                 return Err(self.spec.not_ready_error());
             }
@@ -173,11 +157,7 @@ impl ChildProcess {
     /// Restarts the child whenever it ends, until `stop` is true. Then asks it to exit, and kills
     /// it if it does not.
     pub(super) async fn supervise(self, mut stop: watch::Receiver<bool>) {
-        let ChildProcess {
-            spec,
-            mut process,
-            kill_signal,
-        } = self;
+        let ChildProcess { spec, mut process, kill_signal } = self;
         let clock = Clock::start();
         let mut delay = RESTART_DELAY_MIN;
         loop {

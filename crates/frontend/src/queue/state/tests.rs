@@ -12,10 +12,8 @@ fn state_with_watched_tasks(count: u64) -> QueueState {
     let state = QueueState::default();
     for number in 1..=count {
         state.lock().tasks.insert(number, OpenQueueTask::default());
-        let output = WatchedOutput {
-            source: OutputSource::Stdout,
-            receiver: OutputReceiver::Program,
-        };
+        let output =
+            WatchedOutput { source: OutputSource::Stdout, receiver: OutputReceiver::Program };
         state.watch_outputs(number, vec![output]);
     }
     let numbers: Vec<u64> = (1..=count).collect();
@@ -40,11 +38,7 @@ fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
     });
     let rounds: Vec<Vec<u64>> = rounds.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
     // Every round starts with the running tasks (1, 500) and the first waiting tasks (2, 3).
-    assert!(
-        rounds
-            .iter()
-            .all(|round| round.starts_with(&[1, 500, 2, 3]))
-    );
+    assert!(rounds.iter().all(|round| round.starts_with(&[1, 500, 2, 3])));
     let mut polled: Vec<u64> = rounds.concat();
     polled.sort_unstable();
     polled.dedup();

@@ -40,9 +40,7 @@ pub fn warn_of_discarded(
     arguments: &[String],
 ) -> Option<String> {
     let names = Vec::from_iter(
-        run_result
-            .dropped_names(DropReason::Unnamed)
-            .map(|name| name.as_str().to_owned()),
+        run_result.dropped_names(DropReason::Unnamed).map(|name| name.as_str().to_owned()),
     );
     let top_level_name = names.first()?.split('/').next()?.to_owned();
     let remedy = match syntax {
@@ -85,11 +83,8 @@ impl DiscardedFiles {
     /// patterns match other tasks too.
     fn generalize(&mut self, arguments: &[String]) {
         let is_separator = |letter: char| !letter.is_alphanumeric();
-        let argument_tokens = Vec::from_iter(
-            arguments
-                .iter()
-                .flat_map(|argument| argument.split(is_separator)),
-        );
+        let argument_tokens =
+            Vec::from_iter(arguments.iter().flat_map(|argument| argument.split(is_separator)));
         let varies = |name: &str| {
             name.contains(char::is_numeric)
                 || name
@@ -99,11 +94,7 @@ impl DiscardedFiles {
         // If no file name seems to depend on the arguments, other tasks will write the same names.
         self.has_same_name =
             !arguments.is_empty() && !self.files.names.iter().any(|name| varies(name));
-        for directory in self
-            .patterns
-            .values_mut()
-            .flatten()
-            .filter(|directory| varies(directory))
+        for directory in self.patterns.values_mut().flatten().filter(|directory| varies(directory))
         {
             "*".clone_into(directory);
         }
@@ -112,8 +103,7 @@ impl DiscardedFiles {
     /// Makes the patterns match `name` too, by adding a pattern or replacing directories with `*`.
     fn widen_patterns(&mut self, name: &str) {
         let is_plain = |text: &str| {
-            text.chars()
-                .all(|character| character.is_alphanumeric() || " _-.".contains(character))
+            text.chars().all(|character| character.is_alphanumeric() || " _-.".contains(character))
         };
         let (directory, base) = name.rsplit_once('/').unwrap_or(("", name));
         let extension = base.rsplit_once('.').map(|(_, extension)| extension);
@@ -122,18 +112,15 @@ impl DiscardedFiles {
             .filter(|extension| is_plain(extension) && extension.starts_with(char::is_alphabetic));
         let file_pattern = extension.map_or("*".to_owned(), |extension| format!("*.{extension}"));
         let directories = directory.split('/').filter(|part| !part.is_empty());
-        let mut parts: Vec<String> = directories
-            .map(|part| if is_plain(part) { part } else { "*" }.to_owned())
-            .collect();
+        let mut parts: Vec<String> =
+            directories.map(|part| if is_plain(part) { part } else { "*" }.to_owned()).collect();
         let mut key = (parts.len(), file_pattern);
         if self.patterns.len() >= PATTERNS_MAX && !self.patterns.contains_key(&key) {
             (key, parts) = ((0, "*".to_owned()), Vec::new());
         }
         let existing = self.patterns.entry(key).or_insert_with(|| parts.clone());
-        for (existing, _) in existing
-            .iter_mut()
-            .zip(&parts)
-            .filter(|(existing, part)| existing != part)
+        for (existing, _) in
+            existing.iter_mut().zip(&parts).filter(|(existing, part)| existing != part)
         {
             "*".clone_into(existing);
         }
@@ -164,11 +151,7 @@ impl DiscardedFiles {
         // Suggest separate output directories only for the CLI, because Python's `map` already
         // creates one per task.
         let needs_separate_dirs = self.has_same_name && syntax == Syntax::CommandLine;
-        let directories = if needs_separate_dirs {
-            " --output-dir 'run{#}'"
-        } else {
-            ""
-        };
+        let directories = if needs_separate_dirs { " --output-dir 'run{#}'" } else { "" };
         format!("add {}{directories}", syntax.option("output", &patterns))
     }
 }

@@ -26,11 +26,7 @@ impl ExpectedEnvironment {
             return ExpectedEnvironment::default();
         }
         ExpectedEnvironment(values().map(|value| {
-            if command.iter().any(|word| word.contains(&value)) {
-                String::new()
-            } else {
-                value
-            }
+            if command.iter().any(|word| word.contains(&value)) { String::new() } else { value }
         }))
     }
 

@@ -26,17 +26,12 @@ impl MissingProgram {
     ) -> Option<MissingProgram> {
         if run_result.result == Err(Failure::NotFound) {
             let (name, is_whole_failure) = (task.program(), true);
-            return (!name.is_empty()).then_some(MissingProgram {
-                name,
-                is_whole_failure,
-            });
+            return (!name.is_empty()).then_some(MissingProgram { name, is_whole_failure });
         }
         // Otherwise parse stderr, because a shell or `env` reports a missing program only with a
         // message and exit status 127.
         let exited_with_127 = run_result.result == Err(Failure::Exit(127));
-        let name = stderr
-            .lines()
-            .find_map(|line| name_in_message(line, exited_with_127))?;
+        let name = stderr.lines().find_map(|line| name_in_message(line, exited_with_127))?;
         Some(MissingProgram {
             name: name.to_owned(),
             is_whole_failure: exited_with_127 && stderr.lines().count() == 1,
@@ -48,10 +43,7 @@ impl MissingProgram {
 fn name_in_message(line: &str, exited_with_127: bool) -> Option<&str> {
     let (prefix, message) = line.rsplit_once(": ")?;
     let (reporter, name) = prefix.rsplit_once(": ")?;
-    let is_shell = matches!(
-        reporter.split(':').next(),
-        Some("sh" | "/bin/sh" | "bash" | "env")
-    );
+    let is_shell = matches!(reporter.split(':').next(), Some("sh" | "/bin/sh" | "bash" | "env"));
     let is_missing = match message {
         "command not found" => true,
         "not found" => is_shell || exited_with_127,
@@ -72,18 +64,13 @@ pub(super) fn advice(name: &str) -> String {
     };
     let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
     let search_path = env::var("PATH").unwrap_or_default();
-    let search_dirs = search_path
-        .split(':')
-        .map(|dir| format!("{dir}/"))
-        .chain(["./".to_owned()]);
+    let search_dirs = search_path.split(':').map(|dir| format!("{dir}/")).chain(["./".to_owned()]);
     let directories = match directory {
         "" => search_dirs.collect(),
         directory => vec![directory.to_owned()],
     };
     let listings = Listings::below(".");
-    let paths = directories
-        .iter()
-        .flat_map(|dir| listings.starting_with(dir));
+    let paths = directories.iter().flat_map(|dir| listings.starting_with(dir));
     let distance = |path: &str| strsim::osa_distance(base, path.rsplit('/').next().unwrap_or(path));
     // Allow one typing error, or two in a name of six or more characters.
     let close_matches =

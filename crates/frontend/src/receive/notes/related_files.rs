@@ -32,9 +32,7 @@ impl RelatedFiles {
         is_declared: &dyn Fn(&str) -> bool,
     ) -> RelatedFiles {
         let (listings, mut related) = (Listings::below("."), RelatedFiles::default());
-        let sampled_paths = sample
-            .iter()
-            .flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
+        let sampled_paths = sample.iter().flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
         // Treat a path as shared if every sampled task has it, as happens with a one-element
         // argument list.
         let is_common = |path| sample.len() > 1 && sample.iter().all(|paths| paths.contains(path));
@@ -52,16 +50,14 @@ impl RelatedFiles {
             if word.is_empty() || stat.as_ref().is_some_and(|metadata| metadata.is_dir()) {
                 continue;
             }
-            let is_program = stat
-                .as_ref()
-                .is_some_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
+            let is_program =
+                stat.as_ref().is_some_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
             // Also search without the file's extension, to find `a.bai` for `a.bam`.
             let stem = word
                 .rsplit_once('.')
                 .filter(|(_, extension)| stat.is_some() && !extension.contains('/'));
-            let stem = stem
-                .map(|(stem, _)| stem)
-                .filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
+            let stem =
+                stem.map(|(stem, _)| stem).filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
             for (prefix, path) in [word].into_iter().chain(stem).flat_map(|prefix| {
                 let paths = listings.starting_with(&format!("{prefix}."));
                 paths.into_iter().map(move |path| (prefix, path))
@@ -91,10 +87,7 @@ impl RelatedFiles {
 
     /// Forgets the files that a task has written itself.
     pub(super) fn remove_written(&mut self, run_result: &RunResult) {
-        for files in self
-            .always_reported
-            .values_mut()
-            .chain(self.reported_on_failure.values_mut())
+        for files in self.always_reported.values_mut().chain(self.reported_on_failure.values_mut())
         {
             for name in run_result.file_names() {
                 files.remove(name.as_str());
@@ -106,16 +99,8 @@ impl RelatedFiles {
     /// note for the first entry of `reported_on_failure`.
     pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
         let has_files = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
-        let shared = self
-            .always_reported
-            .iter()
-            .filter(has_files)
-            .take(super::NAMES_SHOWN_MAX);
-        let other = self
-            .reported_on_failure
-            .iter()
-            .find(has_files)
-            .filter(|_| has_failure);
+        let shared = self.always_reported.iter().filter(has_files).take(super::NAMES_SHOWN_MAX);
+        let other = self.reported_on_failure.iter().find(has_files).filter(|_| has_failure);
         let describe = |(pattern, files): (&String, &BTreeSet<String>)| {
             format!(
                 "not sent: {}; if the program reads such files beside its input, add {}",
@@ -129,10 +114,7 @@ impl RelatedFiles {
 
 /// Returns the arguments of a command, except absolute paths, which refer to files on the worker.
 pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
-    words
-        .into_iter()
-        .map(|word| word.text)
-        .filter(|text| !text.starts_with('/'))
+    words.into_iter().map(|word| word.text).filter(|text| !text.starts_with('/'))
 }
 
 /// Returns whether an extension marks a leftover: a backup, a batch job's log (`o1234`), or a
@@ -152,6 +134,5 @@ const INDEX_EXTENSIONS: [&str; 24] = [
     "sa", "0123", "bt2", "ht2", "mmi", "nhr", "nin", "nsq", "phr", "pin", "psq",
 ];
 /// Extensions of source files, which a compiled program of the same name does not need.
-const SOURCE_EXTENSIONS: [&str; 13] = [
-    "c", "cc", "cpp", "cxx", "cu", "h", "hpp", "f", "f90", "F90", "rs", "go", "o",
-];
+const SOURCE_EXTENSIONS: [&str; 13] =
+    ["c", "cc", "cpp", "cxx", "cu", "h", "hpp", "f", "f90", "F90", "rs", "go", "o"];

@@ -31,9 +31,7 @@ pub struct SandboxNotice<'a> {
 
 impl std::fmt::Debug for SandboxNotice<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SandboxNotice")
-            .field("shared", &self.shared)
-            .finish_non_exhaustive()
+        f.debug_struct("SandboxNotice").field("shared", &self.shared).finish_non_exhaustive()
     }
 }
 
@@ -123,32 +121,21 @@ impl SandboxNotice<'_> {
             let (count, size) = reader.measure(&path, &mut notable_entries);
             // `measure` has already listed the private entries below `path`, such as a `.venv`.
             // List `path` itself only if the rest of it is large.
-            if size
-                - notable_entries[len_before..]
-                    .iter()
-                    .map(|(_, size)| size)
-                    .sum::<u64>()
+            if size - notable_entries[len_before..].iter().map(|(_, size)| size).sum::<u64>()
                 >= LARGE_BYTES
             {
                 notable_entries.push((path, size));
             }
             (files, bytes) = (files + count, bytes + size);
         }
-        let text = format!(
-            "Sending this directory: {}, {}.",
-            counted(files, "file"),
-            format_size(bytes)
-        );
+        let text =
+            format!("Sending this directory: {}, {}.", counted(files, "file"), format_size(bytes));
         if notable_entries.is_empty() {
             return text;
         }
         notable_entries
             .sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
-        let rest = if notable_entries.len() > NAMES_MAX {
-            ", ..."
-        } else {
-            ""
-        };
+        let rest = if notable_entries.len() > NAMES_MAX { ", ..." } else { "" };
         notable_entries.truncate(NAMES_MAX);
         let names = Vec::from_iter(
             notable_entries
@@ -177,15 +164,10 @@ impl DirectoryReader {
     /// Returns the paths in a directory that are not excluded. `prefix` is empty or ends in a
     /// slash.
     fn list(&mut self, prefix: &str) -> Vec<String> {
-        let entries = fs::read_dir(local_path(&format!("./{prefix}")))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries =
+            fs::read_dir(local_path(&format!("./{prefix}"))).into_iter().flatten().flatten();
         let mut paths = Vec::from_iter(entries.take(self.entries_left).map(|entry| {
-            format!(
-                "{prefix}{}",
-                os_text::encode(entry.file_name().as_encoded_bytes())
-            )
+            format!("{prefix}{}", os_text::encode(entry.file_name().as_encoded_bytes()))
         }));
         self.entries_left -= paths.len();
         paths.retain(|path| !self.excluded.covers(path));
@@ -205,11 +187,7 @@ impl DirectoryReader {
         let Some(metadata) = local.metadata().ok().filter(|_| !is_inner_link) else {
             return (0, 0);
         };
-        let (mut files, mut bytes) = if metadata.is_file() {
-            (1, metadata.len())
-        } else {
-            (0, 0)
-        };
+        let (mut files, mut bytes) = if metadata.is_file() { (1, metadata.len()) } else { (0, 0) };
         if metadata.is_dir() {
             for child in self.list(&format!("{path}/")) {
                 let (count, size) = self.measure(&child, private);
@@ -218,9 +196,7 @@ impl DirectoryReader {
         }
         let name = path.rsplit('/').next().unwrap_or(path);
         let is_environment = metadata.is_dir()
-            && ["pyvenv.cfg", "conda-meta"]
-                .iter()
-                .any(|marker| local.join(marker).exists());
+            && ["pyvenv.cfg", "conda-meta"].iter().any(|marker| local.join(marker).exists());
         if is_environment || PRIVATE_NAMES.contains(&name) || name.starts_with(".env.") {
             private.truncate(len_before);
             private.push((path.to_owned(), bytes));
@@ -234,11 +210,8 @@ impl DirectoryReader {
 fn abbreviate(paths: Vec<String>) -> Vec<String> {
     let mut kinds = BTreeMap::<String, Vec<String>>::new();
     for path in paths {
-        let (directory, name) = path.split_at(
-            path.trim_end_matches('/')
-                .rfind('/')
-                .map_or(0, |offset| offset + 1),
-        );
+        let (directory, name) =
+            path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |offset| offset + 1));
         let kind = match name
             .rsplit_once('.')
             .filter(|(stem, _)| !stem.is_empty() && !name.ends_with('/'))
@@ -246,39 +219,21 @@ fn abbreviate(paths: Vec<String>) -> Vec<String> {
             Some((_, extension)) => format!("*.{extension}"),
             None => format!(
                 "{}*",
-                name.split(|letter: char| letter.is_ascii_digit())
-                    .next()
-                    .unwrap_or(name)
+                name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or(name)
             ),
         };
-        kinds
-            .entry(format!("{directory}{kind}"))
-            .or_default()
-            .push(path);
+        kinds.entry(format!("{directory}{kind}")).or_default().push(path);
     }
     let mut names = Vec::from_iter(kinds.into_iter().flat_map(|(kind, paths)| {
-        if paths.len() > SAME_KIND_MAX {
-            vec![format!("{kind} ({})", paths.len())]
-        } else {
-            paths
-        }
+        if paths.len() > SAME_KIND_MAX { vec![format!("{kind} ({})", paths.len())] } else { paths }
     }));
-    names.sort_by_key(|name| {
-        (
-            name.matches('/').count(),
-            name.starts_with('.'),
-            name.clone(),
-        )
-    });
+    names.sort_by_key(|name| (name.matches('/').count(), name.starts_with('.'), name.clone()));
     names
 }
 
 /// Returns whether this process's stdout or stderr is redirected to `file`.
 fn is_stdout_or_stderr(file: &Metadata) -> bool {
-    let streams = [
-        rustix::fs::fstat(std::io::stdout()),
-        rustix::fs::fstat(std::io::stderr()),
-    ];
+    let streams = [rustix::fs::fstat(std::io::stdout()), rustix::fs::fstat(std::io::stderr())];
     streams
         .iter()
         .flatten()
@@ -286,26 +241,16 @@ fn is_stdout_or_stderr(file: &Metadata) -> bool {
 }
 
 fn format_size(bytes: u64) -> String {
-    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")]
-        .into_iter()
-        .find(|(shift, _)| bytes >> shift > 0);
+    let unit =
+        [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(shift, _)| bytes >> shift > 0);
     unit.map_or_else(
         || counted(bytes, "byte"),
         |(shift, name)| format!("{:.1} {name}", bytes as f64 / (1_u64 << shift) as f64),
     )
 }
 
-const PRIVATE_NAMES: [&str; 9] = [
-    ".git",
-    ".env",
-    ".envrc",
-    ".venv",
-    "venv",
-    ".Renviron",
-    ".ssh",
-    ".aws",
-    ".netrc",
-];
+const PRIVATE_NAMES: [&str; 9] =
+    [".git", ".env", ".envrc", ".venv", "venv", ".Renviron", ".ssh", ".aws", ".netrc"];
 /// Entries of at least this size are mentioned as large.
 const LARGE_BYTES: u64 = 50 << 20;
 const LISTED_ENTRIES_MAX: usize = 100_000;

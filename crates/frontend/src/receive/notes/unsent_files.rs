@@ -28,9 +28,7 @@ impl UnsentFiles {
         let listings = self.listings.entry(directory.to_owned());
         let listings = listings.or_insert_with(|| Listings::below(directory));
         let mentions: BTreeSet<Mention<'_>> = stderr.lines().flat_map(mentions).collect();
-        let found = mentions
-            .iter()
-            .flat_map(|mention| mention.local_paths(listings));
+        let found = mentions.iter().flat_map(|mention| mention.local_paths(listings));
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
         let locally_absent = mentions
             .iter()
@@ -40,36 +38,25 @@ impl UnsentFiles {
         let locally_absent =
             Vec::from_iter(locally_absent.map(|mention| mention.text.trim_start_matches("./")));
         if !locally_absent.is_empty() {
-            paths.extend(find_next_to_inputs(
-                &task.outside_inputs(),
-                &locally_absent,
-                listings,
-            ));
+            paths.extend(find_next_to_inputs(&task.outside_inputs(), &locally_absent, listings));
         }
         // If no local file was found, look for local parent directories of the missing paths.
-        let parents = locally_absent
-            .iter()
-            .filter_map(|path| Some(path.rsplit_once('/')?.0));
+        let parents = locally_absent.iter().filter_map(|path| Some(path.rsplit_once('/')?.0));
         let parents =
             parents.filter(|parent| !parent.starts_with(['/', '.']) && !parent.is_empty());
-        let parents = parents.filter(|parent| {
-            listings
-                .metadata(parent)
-                .is_some_and(|found| found.is_dir())
-        });
+        let parents =
+            parents.filter(|parent| listings.metadata(parent).is_some_and(|found| found.is_dir()));
         let mut parents = Vec::from_iter(parents.map(str::to_owned).filter(|_| paths.is_empty()));
         // Ignore files that the task wrote itself.
         let is_written = |path: &str| {
             let mut names = run_result.file_names().map(|name| name.as_str());
             names.any(|name| {
-                name.strip_prefix(path)
-                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+                name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             })
         };
-        for (occurrences, paths) in [
-            (&mut self.files, &mut paths),
-            (&mut self.directories, &mut parents),
-        ] {
+        for (occurrences, paths) in
+            [(&mut self.files, &mut paths), (&mut self.directories, &mut parents)]
+        {
             paths.retain(|path| !is_written(path));
             if !paths.is_empty() {
                 task.retain_unsent(paths);
@@ -81,11 +68,7 @@ impl UnsentFiles {
     }
 
     pub(super) fn describe(&self, syntax: Syntax) -> Vec<String> {
-        let patterns = self
-            .directories
-            .names
-            .iter()
-            .map(|name| format!("{name}/*"));
+        let patterns = self.directories.names.iter().map(|name| format!("{name}/*"));
         let directories = (self.directories.tasks > 0).then(|| {
             format!(
                 "the sandbox of {} has no directory {}; if the task writes there, add {} or {}",
@@ -95,10 +78,7 @@ impl UnsentFiles {
                 syntax.in_place()
             )
         });
-        self.describe_files(syntax)
-            .into_iter()
-            .chain(directories)
-            .collect()
+        self.describe_files(syntax).into_iter().chain(directories).collect()
     }
 
     fn describe_files(&self, syntax: Syntax) -> Option<String> {
@@ -123,17 +103,11 @@ impl UnsentFiles {
 /// Looks for `names` next to inputs from outside the current directory. A task sees those inputs
 /// under their base names, so its messages lack the directory.
 fn find_next_to_inputs(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
-    let directories = inputs
-        .iter()
-        .filter_map(|input| Some(input.rsplit_once('/')?.0));
+    let directories = inputs.iter().filter_map(|input| Some(input.rsplit_once('/')?.0));
     let directories = BTreeSet::from_iter(directories).into_iter();
     let paths = directories.flat_map(|dir| names.iter().map(move |name| format!("{dir}/{name}")));
     paths
-        .filter(|path| {
-            listings
-                .metadata(path)
-                .is_some_and(|metadata| metadata.is_file())
-        })
+        .filter(|path| listings.metadata(path).is_some_and(|metadata| metadata.is_file()))
         .collect()
 }
 
@@ -143,9 +117,7 @@ fn generalize_to_patterns(names: &[String]) -> Vec<String> {
     let pattern = |name: &String| {
         let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
         let extension = base.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
-        extension.map_or(name.clone(), |(_, extension)| {
-            format!("{directory}*.{extension}")
-        })
+        extension.map_or(name.clone(), |(_, extension)| format!("{directory}*.{extension}"))
     };
     Vec::from_iter(names.iter().map(pattern).collect::<BTreeSet<String>>())
 }
@@ -178,9 +150,7 @@ impl Mention<'_> {
             // A sandbox's path ends in `box` or `box/here`, so convert `/tmp/x/box/a.txt` to
             // `a.txt`. Ignore an absolute path that exists locally. It cannot be in the task's
             // sandbox, which is on another host or has been deleted.
-            let name = text
-                .split_once("/box/")
-                .map(|(_, rest)| rest.trim_start_matches("here/"));
+            let name = text.split_once("/box/").map(|(_, rest)| rest.trim_start_matches("here/"));
             let found = name.filter(|name| exists(name) && !local_path(text).exists());
             return Vec::from_iter(found.map(str::to_owned));
         }
@@ -201,10 +171,8 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
     let is_delimiter = |character: char| {
         character.is_whitespace() || QUOTES.contains(&character) || ":;,=()[]<>".contains(character)
     };
-    let words: Vec<&str> = line
-        .split(is_delimiter)
-        .map(|word| word.trim_end_matches(['.', '!']))
-        .collect();
+    let words: Vec<&str> =
+        line.split(is_delimiter).map(|word| word.trim_end_matches(['.', '!'])).collect();
     let mention = |is_delimited| move |text| Mention { text, is_delimited };
     let mut candidates: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
     if reports_missing_file(line) {
@@ -214,14 +182,8 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
         // has only one colon, keep the first part.
         let between_colons = between_colons.skip(usize::from(line.matches(": ").count() > 1));
         let last = words.iter().rfind(|word| !word.is_empty()).copied();
-        let before_colons = line
-            .split(": ")
-            .skip(1)
-            .filter_map(|part| part.rsplit(' ').next());
-        let delimited = quoted
-            .chain(between_colons)
-            .chain(before_colons)
-            .chain(last);
+        let before_colons = line.split(": ").skip(1).filter_map(|part| part.rsplit(' ').next());
+        let delimited = quoted.chain(between_colons).chain(before_colons).chain(last);
         candidates.extend(delimited.map(mention(true)));
     }
     candidates
@@ -230,10 +192,7 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
 /// Returns the lines that report something missing.
 pub(super) fn missing_file_lines(bytes: &[u8]) -> String {
     let text = muster_proto::os_text::encode(bytes);
-    text.lines()
-        .filter(|line| reports_missing_file(line))
-        .flat_map(|line| [line, "\n"])
-        .collect()
+    text.lines().filter(|line| reports_missing_file(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Returns whether a line contains one of the usual phrases for a missing file.

@@ -38,16 +38,9 @@ impl SpooledStream {
         let mut source = File::open(path)?;
         let bytes = source.metadata()?.len();
         let spool = Spool::open(path.parent().unwrap_or(Path::new(".")))?;
-        let offset = spool
-            .end
-            .fetch_add(bytes.next_multiple_of(BLOCK_BYTES), Ordering::Relaxed);
+        let offset = spool.end.fetch_add(bytes.next_multiple_of(BLOCK_BYTES), Ordering::Relaxed);
         let forks = FORKS.load(Ordering::SeqCst);
-        let stream = SpooledStream {
-            spool,
-            offset,
-            bytes,
-            forks,
-        };
+        let stream = SpooledStream { spool, offset, bytes, forks };
         stream.for_each_chunk(|chunk, offset| {
             source.read_exact(chunk)?;
             stream.spool.file.write_all_at(chunk, offset)
@@ -116,11 +109,8 @@ impl Spool {
         {
             return Ok(spool);
         }
-        let spool = Arc::new(Spool {
-            file: tempfile::tempfile_in(dir)?,
-            end: AtomicU64::new(0),
-            pid,
-        });
+        let spool =
+            Arc::new(Spool { file: tempfile::tempfile_in(dir)?, end: AtomicU64::new(0), pid });
         if let Some(mut current) = current {
             *current = Arc::downgrade(&spool);
         }

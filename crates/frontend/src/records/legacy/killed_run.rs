@@ -40,49 +40,32 @@ pub(crate) async fn find_open_tasks(
     let Some(key) = submit_key(job_log) else {
         return Ok(KilledRunTasks::default());
     };
-    let resume_file_tasks = ResumeFile::open(master_name, job_log)?
-        .find(client, ensemble)
-        .await?;
-    let mut matched = BTreeMap::from_iter(
-        resume_file_tasks
-            .into_iter()
-            .map(|(task, position)| (position, task)),
-    );
-    let row_ranges = client
-        .submit_by_key(key)
-        .await?
-        .map(|submit| submit.runs)
-        .unwrap_or_default();
-    let mut unmatched = client
-        .pending(&row_ranges.iter().map(RowRun::range).collect())
-        .await?
-        .unwrap_or_default();
+    let resume_file_tasks = ResumeFile::open(master_name, job_log)?.find(client, ensemble).await?;
+    let mut matched =
+        BTreeMap::from_iter(resume_file_tasks.into_iter().map(|(task, position)| (position, task)));
+    let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs).unwrap_or_default();
+    let mut unmatched =
+        client.pending(&row_ranges.iter().map(RowRun::range).collect()).await?.unwrap_or_default();
     if unmatched.is_empty() {
         return Ok(KilledRunTasks { matched, unmatched });
     }
-    let (mut files, ensemble) = (
-        InputFiles::with_hash_cache().with_site_data(client.data_finder()),
-        Arc::clone(ensemble),
-    );
+    let (mut files, ensemble) =
+        (InputFiles::with_hash_cache().with_site_data(client.data_finder()), Arc::clone(ensemble));
     let compare = move || {
         let template = ensemble.template(&mut files)?.value;
         let shared_digests = TaskDigests::of(&template);
         // A row is a task's index in the argument list, counted from 0. Task numbers start at 1.
         for rows in row_ranges {
-            let Some(position) = ensemble
-                .position_of(rows.row + 1)
-                .filter(|_| unmatched.contains(rows.first))
+            let Some(position) =
+                ensemble.position_of(rows.row + 1).filter(|_| unmatched.contains(rows.first))
             else {
                 continue;
             };
-            let current_tasks = ensemble
-                .readable_tasks(&mut files, position..position + 1)?
-                .value
-                .tasks;
+            let current_tasks =
+                ensemble.readable_tasks(&mut files, position..position + 1)?.value.tasks;
             // A row may override the shared resources and time limits.
-            let row_template = ensemble
-                .request_of(position)
-                .map(|request| request.apply(&template));
+            let row_template =
+                ensemble.request_of(position).map(|request| request.apply(&template));
             let row_digests = row_template.as_ref().map(TaskDigests::of);
             if current_tasks.iter().any(|(_, task)| {
                 row_digests.as_ref().unwrap_or(&shared_digests).digest(task) == rows.digest
@@ -98,20 +81,11 @@ pub(crate) async fn find_open_tasks(
 /// Derives the submit key from the job log's path, inode and creation time. Returns `None` if a
 /// running command still has the file locked.
 fn submit_key(job_log: &Path) -> Option<SubmitKey> {
-    let metadata = job_log
-        .metadata()
-        .ok()
-        .filter(|metadata| metadata.is_file())?;
-    if matches!(
-        File::open(job_log).ok()?.try_lock_shared(),
-        Err(TryLockError::WouldBlock)
-    ) {
+    let metadata = job_log.metadata().ok().filter(|metadata| metadata.is_file())?;
+    if matches!(File::open(job_log).ok()?.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return None;
     }
-    let created = metadata
-        .created()
-        .ok()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let (mut hasher, mut key) = (blake3::Hasher::new(), [0; 16]);
     hasher.update(job_log.as_os_str().as_encoded_bytes());
     hasher.update(&metadata.ino().to_le_bytes());

@@ -20,10 +20,8 @@ pub(crate) fn upgrade_task_entry(start: &RunStart, entry: &mut TaskEntry) {
     }
     (entry.ended_ms, entry.is_converted) = (entry.delivered_ms, true);
     for (position, (path, digest)) in entry.delivered.iter().enumerate() {
-        let is_small = entry
-            .delivered_bytes
-            .get(position)
-            .is_some_and(|bytes| *bytes <= CONTENTS_BYTES_MAX);
+        let is_small =
+            entry.delivered_bytes.get(position).is_some_and(|bytes| *bytes <= CONTENTS_BYTES_MAX);
         let fingerprint = if is_small { *digest } else { UNCOMPARED };
         entry.touched.push(TouchedFile {
             path: start.recorded_text(path),
@@ -69,13 +67,8 @@ impl OldVersions {
             let sum = shared.values().copied().fold(0, u64::wrapping_add);
             (shared, sum)
         });
-        let written_paths = BTreeSet::from_iter(
-            entry
-                .delivered
-                .iter()
-                .map(|(path, _)| path)
-                .chain(&entry.logs),
-        );
+        let written_paths =
+            BTreeSet::from_iter(entry.delivered.iter().map(|(path, _)| path).chain(&entry.logs));
         let sum = written_paths
             .iter()
             .filter_map(|name| shared.get(*name).copied())
@@ -99,10 +92,7 @@ fn digest_of(ensemble: &Ensemble, source: &str) -> u64 {
     let entries = entries_below(directory, |path| !ensemble.is_declared_output(path));
     let files = entries.iter().filter(|(_, metadata)| !metadata.is_dir());
     let digests = files.filter_map(|(path, _)| {
-        Some((
-            &path[directory.len()..],
-            file_digest(path, &local_path(path).metadata().ok()?),
-        ))
+        Some((&path[directory.len()..], file_digest(path, &local_path(path).metadata().ok()?)))
     });
     short_digest(&BTreeSet::from_iter(digests))
 }

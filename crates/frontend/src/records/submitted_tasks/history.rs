@@ -40,17 +40,12 @@ impl<'a> SubmitHistory<'a> {
     /// Fails if a file exists and cannot be read.
     pub fn read(name: &str, numbering: &'a Numbering) -> Result<SubmitHistory<'a>, CommandError> {
         let mut replaced_masters = SubmittedTasks::of_name(name)?;
-        let running_master = replaced_masters
-            .extract_if(.., |index| index.master == numbering.master)
-            .next();
+        let running_master =
+            replaced_masters.extract_if(.., |index| index.master == numbering.master).next();
         let running_master =
             running_master.map_or_else(|| SubmittedTasks::read(numbering.master), Ok)?;
         replaced_masters.retain(|index| !index.submit_ranges.is_empty());
-        Ok(SubmitHistory {
-            numbering,
-            running_master,
-            replaced_masters,
-        })
+        Ok(SubmitHistory { numbering, running_master, replaced_masters })
     }
 
     /// Returns the ids of the lost tasks, except ids that a newer submit from this computer has
@@ -61,37 +56,24 @@ impl<'a> SubmitHistory<'a> {
     pub fn lost(&self) -> TaskSet {
         let (latest, earlier) = self.latest_and_earlier();
         let submit_ranges = self.running_master.submit_ranges.values();
-        let surviving: TaskSet = submit_ranges
-            .flat_map(|submit_range| submit_range.surviving(self.numbering))
-            .collect();
+        let surviving: TaskSet =
+            submit_ranges.flat_map(|submit_range| submit_range.surviving(self.numbering)).collect();
         let unreported = earlier.iter().flat_map(|index| {
             let submit_ranges = index.submit_ranges.values();
             submit_ranges
                 .flat_map(|submit_range| index.unreported_losses(submit_range, self.numbering))
         });
-        let submitted = latest
-            .submit_ranges
-            .values()
-            .map(|submit_range| submit_range.range);
-        submitted
-            .chain(unreported)
-            .flat_map(|range| surviving.absent_in(range))
-            .collect()
+        let submitted = latest.submit_ranges.values().map(|submit_range| submit_range.range);
+        submitted.chain(unreported).flat_map(|range| surviving.absent_in(range)).collect()
     }
 
     /// Returns the lost tasks of `category` in the latest index.
     pub fn lost_of_category(&self, category: &str) -> TaskSet {
         let is_in_category =
             |submit_range: &&SubmitRange| submit_range.description.category == category;
-        let submit_ranges = self
-            .latest_and_earlier()
-            .0
-            .submit_ranges
-            .values()
-            .filter(is_in_category);
-        submit_ranges
-            .flat_map(|submit_range| submit_range.lost(self.numbering))
-            .collect()
+        let submit_ranges =
+            self.latest_and_earlier().0.submit_ranges.values().filter(is_in_category);
+        submit_ranges.flat_map(|submit_range| submit_range.lost(self.numbering)).collect()
     }
 
     /// Returns the lost tasks that no command has reported yet, and marks them as reported.
@@ -116,9 +98,7 @@ impl<'a> SubmitHistory<'a> {
     pub fn mark_loss_reported(&self, task_ids: &TaskSet) {
         for index in self.replaced_masters.iter().chain([&self.running_master]) {
             for submit_range in index.submit_ranges.values() {
-                let lost = index
-                    .unreported_losses(submit_range, self.numbering)
-                    .into_iter();
+                let lost = index.unreported_losses(submit_range, self.numbering).into_iter();
                 let reported = lost.flat_map(|range| task_ids.present_in(range));
                 index.append_reported(submit_range.incarnation, reported.collect());
             }

@@ -29,10 +29,7 @@ pub async fn redirect(
         }
     }
     while !to_look_up.is_empty() {
-        for record in list_tasks(client, &std::mem::take(&mut to_look_up))
-            .await?
-            .values()
-        {
+        for record in list_tasks(client, &std::mem::take(&mut to_look_up)).await?.values() {
             if let Some(new) = record.retried_as.filter(|new| *new > record.task) {
                 retries.entry(record.task).or_insert(new);
                 to_look_up.insert(new);
@@ -40,9 +37,8 @@ pub async fn redirect(
         }
     }
     let latest_retry = |mut task: TaskId| {
-        while let Some(new) = retries
-            .get(&task)
-            .filter(|new| **new > task && !skipped.contains(task))
+        while let Some(new) =
+            retries.get(&task).filter(|new| **new > task && !skipped.contains(task))
         {
             task = *new;
         }
@@ -59,11 +55,7 @@ pub async fn redirect(
                 let tasks = tasks_of((common.first, common.last)).map(latest_retry);
                 let tasks: TaskSet = tasks.map(|task| (task, task)).collect();
                 redirected.extend(tasks.ranges().map(|(first, last)| {
-                    TaskDependency::Common(Dependency {
-                        first,
-                        last,
-                        kind: common.kind.clone(),
-                    })
+                    TaskDependency::Common(Dependency { first, last, kind: common.kind.clone() })
                 }));
             }
             TaskDependency::Each(ranges) => {

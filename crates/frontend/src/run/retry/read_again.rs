@@ -99,23 +99,15 @@ impl Retry<'_> {
             .place_in_run(self.client, selected_tasks[0])
             .map(|(run, _)| self.retry_part(run));
         let is_amendment = matches!(reading, Reading::Files);
-        plan.repeat = Some(Repeat {
-            run,
-            tasks: selected_tasks.clone(),
-            is_amendment,
-        });
-        let sent = self
-            .runtime
-            .block_on(self.send(plan, &selected_tasks, is_amendment))?;
+        plan.repeat = Some(Repeat { run, tasks: selected_tasks.clone(), is_amendment });
+        let sent = self.runtime.block_on(self.send(plan, &selected_tasks, is_amendment))?;
         if let Some(warning) =
             run.and_then(|part| warn_of_mixed_inputs(records.state(), part, selected_tasks.len()))
         {
             self.command.warn(warning);
         }
         if !self.client.stores_submits() {
-            records
-                .submitted
-                .note_retried(self.client, &selected_tasks)?;
+            records.submitted.note_retried(self.client, &selected_tasks)?;
         }
         Ok(sent)
     }
@@ -128,13 +120,9 @@ impl Retry<'_> {
         tasks: &[TaskId],
         is_amendment: bool,
     ) -> Result<NewNumbers, CommandError> {
-        let mut run = Run::begin(
-            self.client,
-            RunPolicy::default(),
-            ResultPlaces::default(),
-            PathBuf::new(),
-        )
-        .await?;
+        let mut run =
+            Run::begin(self.client, RunPolicy::default(), ResultPlaces::default(), PathBuf::new())
+                .await?;
         let mut readable = ReadableTasks {
             command: self.command,
             tasks,
@@ -145,22 +133,13 @@ impl Retry<'_> {
         if is_amendment {
             return sent.map(|()| readable.read);
         }
-        let old_and_new_id = |new: TaskId| {
-            Some((
-                *tasks.get(usize::try_from(run.rows()?.row(new)?).ok()?)?,
-                new,
-            ))
-        };
+        let old_and_new_id =
+            |new: TaskId| Some((*tasks.get(usize::try_from(run.rows()?.row(new)?).ok()?)?, new));
         let pairs = NewNumbers::from_iter(
-            run.open_tasks()
-                .into_iter()
-                .flat_map(tasks_of)
-                .filter_map(old_and_new_id),
+            run.open_tasks().into_iter().flat_map(tasks_of).filter_map(old_and_new_id),
         );
         // Report the error only if no task was submitted.
-        sent.err()
-            .filter(|_| pairs.is_empty())
-            .map_or(Ok(pairs), Err)
+        sent.err().filter(|_| pairs.is_empty()).map_or(Ok(pairs), Err)
     }
 }
 
@@ -170,10 +149,7 @@ fn warn_of_appended_outputs(ensemble: &Ensemble) -> Option<String> {
     ensemble.in_place()?;
     let positions = 0..ensemble.task_count();
     let paths = positions.flat_map(|position| ensemble.appended_outputs(position));
-    let notes = ResumeNotes {
-        appended: paths.collect(),
-        ..ResumeNotes::default()
-    };
+    let notes = ResumeNotes { appended: paths.collect(), ..ResumeNotes::default() };
     notes.warnings().pop()
 }
 
@@ -192,10 +168,7 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Op
     let (_, changed) = original.inputs.iter().find(|(name, old)| {
         // Ignore directories, which the tasks' own results may have changed.
         !run.directories.contains_key(&old.fingerprint)
-            && current
-                .inputs
-                .get(*name)
-                .is_some_and(|new| new.fingerprint != old.fingerprint)
+            && current.inputs.get(*name).is_some_and(|new| new.fingerprint != old.fingerprint)
     })?;
     Some(format!(
         "{:?} has changed since run {} was submitted, and only the retried tasks run again; if the change \
@@ -218,8 +191,7 @@ impl RunObserver for ReadableTasks<'_> {
         if let RunEvent::Unreadable(_, rows) = event {
             for (row, error) in rows {
                 let task = self.tasks[*row as usize];
-                self.command
-                    .note(&format!("{task}: {}", escape_control(error)));
+                self.command.note(&format!("{task}: {}", escape_control(error)));
                 self.read.remove(&task);
             }
         } else if let RunEvent::Warning(warning) = event {
@@ -264,14 +236,9 @@ fn select_rows(
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
             record.has_command(&ensemble.command_of(*row))
                 && (!arguments_changed
-                    || ensemble
-                        .fill(&values, *row)
-                        .split_whitespace()
-                        .all(is_in_command))
+                    || ensemble.fill(&values, *row).split_whitespace().all(is_in_command))
         };
-        let row = submit
-            .row(record.task)
-            .filter(|row| *row < ensemble.task_count());
+        let row = submit.row(record.task).filter(|row| *row < ensemble.task_count());
         let Some(row) = row.filter(|row| submit.map.is_some() || matches_task(row)) else {
             continue;
         };
@@ -306,27 +273,16 @@ fn find_missing_input<'a>(
     let is_missing = |name: &&String| {
         let first_component = name.split('/').next().unwrap_or(name);
         let is_named = |path: &str| record.command.iter().any(|word| word.contains(path));
-        [first_component, name]
-            .iter()
-            .any(|path| is_named(path) && !local_path(path).exists())
+        [first_component, name].iter().any(|path| is_named(path) && !local_path(path).exists())
     };
     let mut missing = record.inputs.iter().filter(is_missing).peekable();
     missing.peek()?;
     // An option may supply another file under the same name, so an input is not missing if the
     // rebuilt task or its `template` has it. Read errors are ignored here, because submitting the
     // task reports them.
-    let (template, tasks) = (
-        ensemble.template(files).ok()?,
-        ensemble.tasks(files, row..row + 1).ok()?,
-    );
-    let rebuilt_inputs = tasks
-        .value
-        .iter()
-        .flat_map(|task| &task.inputs)
-        .chain(&template.value.inputs);
-    missing.find(|name| {
-        !rebuilt_inputs
-            .clone()
-            .any(|input| input.name.to_string() == **name)
-    })
+    let (template, tasks) =
+        (ensemble.template(files).ok()?, ensemble.tasks(files, row..row + 1).ok()?);
+    let rebuilt_inputs =
+        tasks.value.iter().flat_map(|task| &task.inputs).chain(&template.value.inputs);
+    missing.find(|name| !rebuilt_inputs.clone().any(|input| input.name.to_string() == **name))
 }

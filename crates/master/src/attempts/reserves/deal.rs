@@ -29,9 +29,7 @@ impl Attempts {
         pools: &PoolTracker,
         out: &mut Vec<Effect>,
     ) {
-        let Leases {
-            reserves, sched, ..
-        } = &mut self.leases;
+        let Leases { reserves, sched, .. } = &mut self.leases;
         for key in sched.take_unreserved() {
             reserves.withdraw(journal.state(), key.task);
         }
@@ -43,9 +41,7 @@ impl Attempts {
         {
             reserves.update_enabled_sites(journal, &sched.drained_names(), out);
         }
-        reserves
-            .timer
-            .note_changes(reserves.entries_to_remove.len(), sched.counts().ready);
+        reserves.timer.note_changes(reserves.entries_to_remove.len(), sched.counts().ready);
         self.leases.send_withdrawals(journal, out);
 
         // Do not plan while recovering from a restart. The queue is incomplete then, so the plan
@@ -97,36 +93,24 @@ impl Attempts {
             let assigned = leases.build_assigned(variants, attempt, state.open.get(&task)?);
             // Find the task's template (the settings that it shares with other tasks). It is either
             // in the journal, or a variant: a copy that the master has adjusted.
-            let journaled_template = state
-                .templates
-                .get(&assigned.template)
-                .map(|shared| &shared.template);
+            let journaled_template =
+                state.templates.get(&assigned.template).map(|shared| &shared.template);
             let template =
                 Arc::clone(journaled_template.or_else(|| variants.get(assigned.template))?);
             Some((assigned, template))
         });
         for added in ReserveBatch::cut(entries) {
-            let attempts = added
-                .tasks
-                .iter()
-                .map(|task| (task.task, task.attempt_no))
-                .collect();
+            let attempts = added.tasks.iter().map(|task| (task.task, task.attempt_no)).collect();
             journal.record(MasterEvent::Reserved(foreman.clone(), attempts), out);
             send_update(
                 journal,
                 link,
-                Reserve {
-                    is_enabled: true,
-                    added,
-                    ..Reserve::default()
-                },
+                Reserve { is_enabled: true, added, ..Reserve::default() },
                 out,
             );
         }
         for task in tasks {
-            leases
-                .reserves
-                .set_placement_hint(journal.state(), &mut leases.sched, *task);
+            leases.reserves.set_placement_hint(journal.state(), &mut leases.sched, *task);
         }
     }
 }
@@ -138,8 +122,7 @@ impl Leases {
         // Skip finished tasks, because recording an outcome already removes the entry.
         removed.retain(|task| journal.state().reserves.get(*task).is_some());
         for task in &removed {
-            self.sched
-                .set_reserve_hint(journal.state().key(*task), None);
+            self.sched.set_reserve_hint(journal.state().key(*task), None);
         }
         for tasks in removed.chunks(BATCH_MAX) {
             journal.record(MasterEvent::Unreserved(tasks.to_vec()), out);
@@ -165,9 +148,7 @@ impl Leases {
                         out,
                     );
                 }
-                for tasks in withdrawn
-                    .chunks(BATCH_MAX)
-                    .chain(needs_empty_frame.then_some(&[][..]))
+                for tasks in withdrawn.chunks(BATCH_MAX).chain(needs_empty_frame.then_some(&[][..]))
                 {
                     send_update(
                         journal,
@@ -206,13 +187,8 @@ impl Reserves {
                 && (site.has_reported_empty || self.suspended_until.is_none())
             {
                 site.is_withdrawing = false;
-                self.entries_to_remove.extend(
-                    journal
-                        .state()
-                        .reserves
-                        .held_by(foreman)
-                        .map(|(task, _)| task),
-                );
+                self.entries_to_remove
+                    .extend(journal.state().reserves.held_by(foreman).map(|(task, _)| task));
             }
             // Skip a foreman that has never asked for a reserve, because its release may not know
             // this frame.
@@ -232,23 +208,14 @@ impl Reserves {
                 );
                 // Resend the drain windows (periods in which hosts take no tasks), because the
                 // site's stored copy may be outdated.
-                out.push(send_after(
-                    journal.last(),
-                    link,
-                    all_drains(journal.state()),
-                ));
+                out.push(send_after(journal.last(), link, all_drains(journal.state())));
                 // A stopping master keeps the entries until the site confirms (see above). If the
                 // reserve is disabled for another reason, its entries are removed at once.
                 (site.is_withdrawing, site.has_reported_empty) =
                     (self.suspended_until.is_some(), false);
                 if !is_enabled && !site.is_withdrawing {
-                    self.entries_to_remove.extend(
-                        journal
-                            .state()
-                            .reserves
-                            .held_by(foreman)
-                            .map(|(task, _)| task),
-                    );
+                    self.entries_to_remove
+                        .extend(journal.state().reserves.held_by(foreman).map(|(task, _)| task));
                 }
                 self.timer.request();
             }
@@ -275,10 +242,6 @@ fn send_update(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut
     out.push(send_after(
         journal.position().assign_after(),
         link,
-        Reserve {
-            master,
-            epoch,
-            ..change
-        },
+        Reserve { master, epoch, ..change },
     ));
 }

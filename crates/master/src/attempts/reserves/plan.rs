@@ -99,11 +99,7 @@ struct ClassAtSite {
 
 impl<'a> Planner<'a> {
     pub fn new(state: &'a DurableState, leases: &'a Leases, pools: &'a PoolTracker) -> Self {
-        let sites = leases
-            .reserves
-            .sites
-            .iter()
-            .filter(|(_, site)| site.takes_tasks());
+        let sites = leases.reserves.sites.iter().filter(|(_, site)| site.takes_tasks());
         let sites = sites.filter_map(|(foreman, site)| {
             let (child, link) = site.connection?;
             Some(SitePlan {
@@ -124,22 +120,14 @@ impl<'a> Planner<'a> {
                 added: Vec::new(),
             })
         });
-        Planner {
-            state,
-            leases,
-            pools,
-            sites: sites.collect(),
-            template_sizes: BTreeMap::new(),
-        }
+        Planner { state, leases, pools, sites: sites.collect(), template_sizes: BTreeMap::new() }
     }
 
     /// Plans all reserves. Costs O(reserved tasks x sites).
     pub fn plan(mut self) -> Plan {
         let entries = &self.state.reserves;
-        let at_unplanned_sites = entries
-            .iter()
-            .filter(|(_, entry)| self.index_of(&entry.holder).is_none())
-            .count();
+        let at_unplanned_sites =
+            entries.iter().filter(|(_, entry)| self.index_of(&entry.holder).is_none()).count();
         let (mut plan, mut kept, mut added_count) = (Plan::default(), HashSet::new(), 0);
         let mut sites_by_class = BTreeMap::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
@@ -156,18 +144,14 @@ impl<'a> Planner<'a> {
                 break;
             }
             plan.examined_count += 1;
-            let holder = match entries
-                .get(key.task)
-                .map(|entry| self.index_of(&entry.holder))
-            {
+            let holder = match entries.get(key.task).map(|entry| self.index_of(&entry.holder)) {
                 // The holder is not being planned, for example while disconnected. It keeps the
                 // task.
                 Some(None) => continue,
                 holder => holder.flatten(),
             };
-            let eligible: &Vec<ClassAtSite> = sites_by_class
-                .entry(class)
-                .or_insert_with(|| self.eligible_sites(class));
+            let eligible: &Vec<ClassAtSite> =
+                sites_by_class.entry(class).or_insert_with(|| self.eligible_sites(class));
             match self.choose_site(key.task, holder, eligible) {
                 Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
                 Some(site) => {
@@ -176,9 +160,7 @@ impl<'a> Planner<'a> {
                     self.sites[site].added.push(key.task);
                 }
                 None if holder.is_none()
-                    && eligible
-                        .iter()
-                        .all(|at_site| self.sites[at_site.site].is_full(at_site)) =>
+                    && eligible.iter().all(|at_site| self.sites[at_site.site].is_full(at_site)) =>
                 {
                     walk.skip_class(class)
                 }
@@ -201,16 +183,12 @@ impl<'a> Planner<'a> {
     }
 
     fn index_of(&self, foreman: &Peer) -> Option<usize> {
-        self.sites
-            .binary_search_by(|site| site.foreman.cmp(foreman))
-            .ok()
+        self.sites.binary_search_by(|site| site.foreman.cmp(foreman)).ok()
     }
 
     /// Returns the sites that may run the tasks of `class` while the master is unreachable.
     fn eligible_sites(&self, class: ClassId) -> Vec<ClassAtSite> {
-        let Leases {
-            sched, children, ..
-        } = self.leases;
+        let Leases { sched, children, .. } = self.leases;
         let Some(needs) = sched.describe_reservable(class) else {
             return Vec::new();
         };
@@ -226,11 +204,7 @@ impl<'a> Planner<'a> {
             let site_slots = sched.reserve_slots(class, site.child, site.offer);
             let slots = u64::max(
                 if has_features { site_slots.workers } else { 0 },
-                if self.pools.refuses(site.link, &needs) {
-                    0
-                } else {
-                    site_slots.pools
-                },
+                if self.pools.refuses(site.link, &needs) { 0 } else { site_slots.pools },
             );
             let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
             (slots > 0 && site.offer.people.allow_person(needs.submitter.as_deref())).then(|| {
@@ -239,20 +213,16 @@ impl<'a> Planner<'a> {
                     work_index: (needs.resources.gpus > 0).into(),
                     // Cap the run time at the reserve's duration, so that each slot gets one task
                     // even if the task runs longer.
-                    run_time: measured.map_or(
-                        Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
-                        |time| time.min(span),
-                    ),
+                    run_time: measured
+                        .map_or(Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)), |time| {
+                            time.min(span)
+                        }),
                     is_measured: measured.is_some(),
                     slots,
                 }
             })
         };
-        self.sites
-            .iter()
-            .enumerate()
-            .filter_map(describe_site)
-            .collect()
+        self.sites.iter().enumerate().filter_map(describe_site).collect()
     }
 
     /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
@@ -263,10 +233,8 @@ impl<'a> Planner<'a> {
         eligible: &[ClassAtSite],
     ) -> Option<usize> {
         let (template, open_task) = self.state.task_with_template(task)?;
-        let template_bytes = *self
-            .template_sizes
-            .entry(open_task.template)
-            .or_insert_with(|| template.weight());
+        let template_bytes =
+            *self.template_sizes.entry(open_task.template).or_insert_with(|| template.weight());
         if !template.suits_reserve()
             || template_bytes + open_task.body.weight() > RESERVED_TASK_BYTES_MAX
             || self.needs_master(task, open_task)
@@ -276,11 +244,7 @@ impl<'a> Planner<'a> {
         // Let the current holder keep tasks even if its reserve exceeds the requested duration,
         // because run time estimates fluctuate. The margin is larger for a task with inputs, which
         // would have to be sent again.
-        let keep_limit_percent = if task_inputs(open_task).next().is_some() {
-            300
-        } else {
-            150
-        };
+        let keep_limit_percent = if task_inputs(open_task).next().is_some() { 300 } else { 150 };
         let mut candidates = Vec::new();
         for at_site in eligible {
             let site = &mut self.sites[at_site.site];
@@ -322,11 +286,7 @@ impl<'a> Planner<'a> {
     fn needs_master(&self, task: TaskId, open_task: &OpenTask) -> bool {
         self.leases.tasks.variant_of(task).is_some()
             || !self.state.recomputed.is_empty()
-                && !self
-                    .state
-                    .recomputed
-                    .new_input_versions(&open_task.body)
-                    .is_empty()
+                && !self.state.recomputed.new_input_versions(&open_task.body).is_empty()
     }
 }
 
@@ -346,8 +306,7 @@ impl<'a> SitePlan<'a> {
         if !self.templates.contains(&open_task.template) && missing <= bytes_left {
             missing = missing
                 .saturating_add(self.missing_bytes(template.files().map(|input| input.file)));
-            self.oversized_templates
-                .extend((missing > bytes_left).then_some(open_task.template));
+            self.oversized_templates.extend((missing > bytes_left).then_some(open_task.template));
         }
         self.lacks_space |= missing > bytes_left;
         missing <= bytes_left
@@ -360,14 +319,8 @@ impl<'a> SitePlan<'a> {
     }
 
     fn add(&mut self, at_site: &ClassAtSite, template: &'a Template, open_task: &OpenTask) {
-        let new_template = self
-            .templates
-            .insert(open_task.template)
-            .then_some(template);
-        let shared = new_template
-            .into_iter()
-            .flat_map(Template::files)
-            .map(|input| input.file);
+        let new_template = self.templates.insert(open_task.template).then_some(template);
+        let shared = new_template.into_iter().flat_map(Template::files).map(|input| input.file);
         for file in shared.chain(task_inputs(open_task)) {
             if self.inputs.insert(file.digest) {
                 self.input_bytes += file.bytes;
@@ -377,10 +330,7 @@ impl<'a> SitePlan<'a> {
             open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(at_site.run_time.0.div_ceil(at_site.slots).max(1));
         self.planned_work[at_site.work_index] += time;
-        *self
-            .work_by_submitter
-            .entry(template.submitter.as_deref())
-            .or_default() += time;
+        *self.work_by_submitter.entry(template.submitter.as_deref()).or_default() += time;
         self.has_unmeasured |= !at_site.is_measured;
         self.tasks += 1;
     }
@@ -435,9 +385,7 @@ impl PlanTimer {
     }
 
     pub fn note_changes(&mut self, removed_entries: usize, queue_length: u64) {
-        self.changes += queue_length
-            .abs_diff(self.queue_length)
-            .max(removed_entries as u64);
+        self.changes += queue_length.abs_diff(self.queue_length).max(removed_entries as u64);
         self.has_grown |= queue_length > self.queue_length;
         self.queue_length = queue_length;
     }
@@ -460,13 +408,8 @@ impl PlanTimer {
         if self.is_requested || self.changes > 0 {
             let is_urgent =
                 self.is_requested || self.changes * URGENT_CHANGES_DIVISOR >= reserved as u64;
-            let due = (now
-                + if is_urgent {
-                    PLAN_DELAY
-                } else {
-                    PLAN_DELAY_MAX
-                })
-            .max(self.not_before);
+            let due =
+                (now + if is_urgent { PLAN_DELAY } else { PLAN_DELAY_MAX }).max(self.not_before);
             self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
         self.due.take_if(|due| *due <= now).is_some()

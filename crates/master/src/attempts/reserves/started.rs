@@ -33,11 +33,7 @@ impl Leases {
     ) -> AttemptNo {
         if let Some(entry) = state.reserves.get(task)
             && let Some(task_state) = self.tasks.get(task)
-            && entry.attempt_no
-                == (AttemptNo {
-                    epoch: state.epoch,
-                    n: task_state.attempts,
-                })
+            && entry.attempt_no == (AttemptNo { epoch: state.epoch, n: task_state.attempts })
             && self.remove_started_entry(state, state.attempt(task, entry.attempt_no), child)
         {
             return entry.attempt_no;
@@ -82,15 +78,8 @@ impl Leases {
         task_state.site_runs = task_state.site_runs.saturating_add(1);
         self.counts.add_lease();
         self.counts.add_loss(loss);
-        self.history
-            .add(now, task, TaskEvent::Lost(attempt.attempt_no, loss));
-        journal.log(
-            LogEvent::Repeated {
-                task,
-                cause: loss.as_str(),
-            },
-            out,
-        );
+        self.history.add(now, task, TaskEvent::Lost(attempt.attempt_no, loss));
+        journal.log(LogEvent::Repeated { task, cause: loss.as_str() }, out);
     }
 
     /// Removes the attempt's entry from the reserve of `child`. Returns whether there was one.
@@ -133,10 +122,7 @@ impl Attempts {
         run: &ReportedRun,
         out: &mut Vec<Effect>,
     ) {
-        if !self
-            .leases
-            .note_reserve_start(journal, run.attempt, run.child, out)
-        {
+        if !self.leases.note_reserve_start(journal, run.attempt, run.child, out) {
             return;
         }
         self.leases.reserves.last_result_at = Some(now);

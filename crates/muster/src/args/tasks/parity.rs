@@ -27,20 +27,13 @@ const EXEMPT: [(&str, &str); 12] = [
     ("link", MULTI_TASK_REASON),
     ("plus", MULTI_TASK_REASON),
     ("max-args", MULTI_TASK_REASON),
-    (
-        "after-each",
-        "for one task it is `after`; Python's `map` has it",
-    ),
+    ("after-each", "for one task it is `after`; Python's `map` has it"),
 ];
 
 #[test]
 fn each_option_exists_in_each_language() {
     let signature = between(PYTHON_SOURCE, "def __init__(", ") -> None:");
-    let c_header_options = between(
-        C_HEADER,
-        "Sets the option that",
-        "int muster_task_set_option",
-    );
+    let c_header_options = between(C_HEADER, "Sets the option that", "int muster_task_set_option");
     let mut missing = Vec::new();
     for option in options() {
         if EXEMPT.iter().any(|(exempt, _)| *exempt == option) {
@@ -61,50 +54,31 @@ fn each_option_exists_in_each_language() {
             ("Rust", RUST_SOURCE.contains(&format!("pub fn {method}("))),
             ("Python", signature.contains(&format!(" {name}: "))),
             ("C", is_known_to_c),
-            (
-                "muster.h",
-                c_header_options
-                    .split_whitespace()
-                    .any(|word| word == option),
-            ),
+            ("muster.h", c_header_options.split_whitespace().any(|word| word == option)),
         ];
-        let lacking = languages
-            .into_iter()
-            .filter(|(_, is_supported)| !is_supported);
+        let lacking = languages.into_iter().filter(|(_, is_supported)| !is_supported);
         missing.extend(lacking.map(|(language, _)| format!("--{option} in {language}")));
     }
-    assert!(
-        missing.is_empty(),
-        "add these, or a reason to EXEMPT: {missing:?}"
-    );
+    assert!(missing.is_empty(), "add these, or a reason to EXEMPT: {missing:?}");
 }
 
 #[test]
 fn each_exempt_option_exists() {
     let options = options();
     for (name, reason) in EXEMPT {
-        assert!(
-            options.iter().any(|option| option == name),
-            "{name}: {reason}"
-        );
+        assert!(options.iter().any(|option| option == name), "{name}: {reason}");
     }
 }
 
 /// Returns the long names of the options that describe tasks.
 fn options() -> Vec<String> {
     let command = AfterArgs::augment_args(TaskArgs::augment_args(Command::new("submit")));
-    let names = command
-        .get_arguments()
-        .filter_map(|option| option.get_long());
+    let names = command.get_arguments().filter_map(|option| option.get_long());
     // Add `--output-dir` by hand, because it is declared in `ReceiveArgs`.
     names.chain(["output-dir"]).map(str::to_owned).collect()
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    let (_, rest) = text
-        .split_once(start)
-        .expect("the source contains the start marker");
-    rest.split_once(end)
-        .expect("the source contains the end marker")
-        .0
+    let (_, rest) = text.split_once(start).expect("the source contains the start marker");
+    rest.split_once(end).expect("the source contains the end marker").0
 }

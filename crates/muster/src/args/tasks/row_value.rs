@@ -21,9 +21,7 @@ impl<T: Copy> RowValue<T> {
             if text.contains('{') {
                 return Ok(RowValue::Template(text.to_owned()));
             }
-            parse(text)
-                .map(RowValue::Fixed)
-                .map_err(|error| error.to_string())
+            parse(text).map(RowValue::Fixed).map_err(|error| error.to_string())
         }
     }
 

@@ -27,13 +27,9 @@ pub struct ListArgs {
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
     let (items, revision) =
-        args.read
-            .client
-            .with_client(async |client: &CatalogClient, time_limit| {
-                Ok(client
-                    .list(&filter, args.read.freshness(), time_limit)
-                    .await?)
-            })?;
+        args.read.client.with_client(async |client: &CatalogClient, time_limit| {
+            Ok(client.list(&filter, args.read.freshness(), time_limit).await?)
+        })?;
     if args.read.json {
         let items: Vec<Json> = items
             .iter()

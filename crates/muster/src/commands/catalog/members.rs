@@ -68,20 +68,13 @@ pub async fn list_members(
     client: &CatalogClient,
     time_limit: Duration,
 ) -> Result<Vec<Member>, CatalogError> {
-    let filter = Filter {
-        kind: KeyKind::Member,
-        names: Pattern::All,
-    };
+    let filter = Filter { kind: KeyKind::Member, names: Pattern::All };
     let (items, _) = client.list(&filter, Freshness::Stale, time_limit).await?;
     Ok(items.into_iter().filter_map(member).collect())
 }
 
 fn member(entry: NamedItem) -> Option<Member> {
-    if let Value::Member(member) = entry.item.value {
-        Some(member)
-    } else {
-        None
-    }
+    if let Value::Member(member) = entry.item.value { Some(member) } else { None }
 }
 
 pub fn member_json(member: &Member) -> Json {
@@ -99,11 +92,9 @@ pub fn format_id(node: NodeId) -> String {
 
 /// Prints the replicas.
 pub fn members(args: &MembersArgs) -> Result<ExitCode, CommandError> {
-    let members = args
-        .client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            Ok(list_members(client, time_limit).await?)
-        })?;
+    let members = args.client.with_client(async |client: &CatalogClient, time_limit| {
+        Ok(list_members(client, time_limit).await?)
+    })?;
     if args.json {
         let members: Vec<Json> = members.iter().map(member_json).collect();
         let text = json!({ "schema": "muster.catalog.members/1", "members": members });
@@ -120,40 +111,31 @@ pub fn members(args: &MembersArgs) -> Result<ExitCode, CommandError> {
 /// Adds a waiting replica: first as a learner, then, once it has caught up, as a voter.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let credentials = std::sync::Arc::new(user_credentials(args.client.keys.clone())?);
-    args.client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            let new_member =
-                CatalogClient::identify_replica(&args.address, &credentials, time_limit).await?;
-            let node = new_member.node;
-            match client
-                .change_membership(MembershipChange::AddLearner(new_member), time_limit)
-                .await
-            {
-                // Tolerate these errors, because an earlier attempt may have added the learner
-                // already.
-                Ok(()) | Err(CatalogError::InvalidChange | CatalogError::OutcomeUnknown) => {}
+    args.client.with_client(async |client: &CatalogClient, time_limit| {
+        let new_member =
+            CatalogClient::identify_replica(&args.address, &credentials, time_limit).await?;
+        let node = new_member.node;
+        match client.change_membership(MembershipChange::AddLearner(new_member), time_limit).await {
+            // Tolerate these errors, because an earlier attempt may have added the learner
+            // already.
+            Ok(()) | Err(CatalogError::InvalidChange | CatalogError::OutcomeUnknown) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let mut time_left = time_limit;
+        loop {
+            match client.change_membership(MembershipChange::Promote(node), time_limit).await {
+                Ok(()) => return Ok(()),
+                Err(_) if is_voter(client, node).await => return Ok(()),
+                Err(
+                    CatalogError::InvalidChange | CatalogError::Busy | CatalogError::OutcomeUnknown,
+                ) if !time_left.is_zero() => {
+                    time_left = time_left.saturating_sub(PROMOTE_RETRY_INTERVAL);
+                    sleep(PROMOTE_RETRY_INTERVAL).await;
+                }
                 Err(error) => return Err(error.into()),
             }
-            let mut time_left = time_limit;
-            loop {
-                match client
-                    .change_membership(MembershipChange::Promote(node), time_limit)
-                    .await
-                {
-                    Ok(()) => return Ok(()),
-                    Err(_) if is_voter(client, node).await => return Ok(()),
-                    Err(
-                        CatalogError::InvalidChange
-                        | CatalogError::Busy
-                        | CatalogError::OutcomeUnknown,
-                    ) if !time_left.is_zero() => {
-                        time_left = time_left.saturating_sub(PROMOTE_RETRY_INTERVAL);
-                        sleep(PROMOTE_RETRY_INTERVAL).await;
-                    }
-                    Err(error) => return Err(error.into()),
-                }
-            }
-        })?;
+        }
+    })?;
     Ok(ExitCode::Success)
 }
 
@@ -163,26 +145,20 @@ async fn is_voter(client: &CatalogClient, node: NodeId) -> bool {
 }
 
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
-    args.client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            let members = list_members(client, time_limit).await?;
-            let is_match = |member: &&Member| {
-                member.peer.name == args.member
-                    || format_id(member.node) == args.member
-                    || member.addresses.contains(&args.member)
-            };
-            let mut matching = members.iter().filter(is_match);
-            let (Some(member), None) = (matching.next(), matching.next()) else {
-                return Err(UnknownMember {
-                    text: args.member.clone(),
-                }
-                .into());
-            };
-            client
-                .change_membership(MembershipChange::Remove(member.node), time_limit)
-                .await?;
-            Ok(ExitCode::Success)
-        })
+    args.client.with_client(async |client: &CatalogClient, time_limit| {
+        let members = list_members(client, time_limit).await?;
+        let is_match = |member: &&Member| {
+            member.peer.name == args.member
+                || format_id(member.node) == args.member
+                || member.addresses.contains(&args.member)
+        };
+        let mut matching = members.iter().filter(is_match);
+        let (Some(member), None) = (matching.next(), matching.next()) else {
+            return Err(UnknownMember { text: args.member.clone() }.into());
+        };
+        client.change_membership(MembershipChange::Remove(member.node), time_limit).await?;
+        Ok(ExitCode::Success)
+    })
 }
 
 /// Timeout for a request to a single replica.

@@ -132,21 +132,16 @@ impl WritableKind {
 }
 
 fn setting_key(name: &str) -> Key {
-    Key {
-        kind: KeyKind::Setting,
-        name: name.to_owned(),
-    }
+    Key { kind: KeyKind::Setting, name: name.to_owned() }
 }
 
 /// Prints a setting. The exit code is 1 if it does not exist.
 pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
     let key = setting_key(&args.key);
     let (item, read_info) =
-        args.read
-            .client
-            .with_client(async |client: &CatalogClient, time_limit| {
-                Ok(client.get(key, args.read.freshness(), time_limit).await?)
-            })?;
+        args.read.client.with_client(async |client: &CatalogClient, time_limit| {
+            Ok(client.get(key, args.read.freshness(), time_limit).await?)
+        })?;
     if args.read.json {
         let mut line = Map::new();
         line.insert("schema".to_owned(), json!("muster.catalog.get/1"));
@@ -170,44 +165,34 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
     } else {
         eprintln!("muster: there is no setting {}", escape_control(&args.key));
     }
-    Ok(if item.is_some() {
-        ExitCode::Success
-    } else {
-        ExitCode::Failed
-    })
+    Ok(if item.is_some() { ExitCode::Success } else { ExitCode::Failed })
 }
 
 /// Writes a value, whatever its current version.
 pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
     let value = args.kind.value(&args.value)?;
-    send_command(args.kind.key(&args.key), &args.write, |key| {
-        CatalogCommand::Put {
-            key,
-            value,
-            expect: Precondition::Any,
-        }
+    send_command(args.kind.key(&args.key), &args.write, |key| CatalogCommand::Put {
+        key,
+        value,
+        expect: Precondition::Any,
     })
 }
 
 /// Writes a setting only if it has the expected version. Otherwise the exit code is 1.
 pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
     let value = Value::Setting(args.value.clone().into_bytes());
-    send_command(setting_key(&args.key), &args.write, |key| {
-        CatalogCommand::Put {
-            key,
-            value,
-            expect: version_precondition(args.version),
-        }
+    send_command(setting_key(&args.key), &args.write, |key| CatalogCommand::Put {
+        key,
+        value,
+        expect: version_precondition(args.version),
     })
 }
 
 /// Deletes an item. The exit code is 1 if it does not exist.
 pub fn del(args: &DelArgs) -> Result<ExitCode, CommandError> {
-    send_command(args.kind.key(&args.key), &args.write, |key| {
-        CatalogCommand::Delete {
-            key,
-            expect: args.version.map_or(Precondition::Any, version_precondition),
-        }
+    send_command(args.kind.key(&args.key), &args.write, |key| CatalogCommand::Delete {
+        key,
+        expect: args.version.map_or(Precondition::Any, version_precondition),
     })
 }
 
@@ -226,11 +211,9 @@ fn send_command(
 ) -> Result<ExitCode, CommandError> {
     let name = key.name.clone();
     let command = command(key);
-    let reply = write
-        .client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            Ok(client.command(command, time_limit).await)
-        })?;
+    let reply = write.client.with_client(async |client: &CatalogClient, time_limit| {
+        Ok(client.command(command, time_limit).await)
+    })?;
     let mut line = Map::new();
     line.insert("schema".to_owned(), json!("muster.catalog.write/1"));
     line.insert("key".to_owned(), json!(name));
@@ -251,10 +234,7 @@ fn send_command(
     if let Some(error) = &error {
         line.insert("ok".to_owned(), json!(false));
         line.insert("error".to_owned(), json!(error.to_string()));
-        line.insert(
-            "unknown".to_owned(),
-            json!(*error == CatalogError::OutcomeUnknown),
-        );
+        line.insert("unknown".to_owned(), json!(*error == CatalogError::OutcomeUnknown));
         if let CatalogError::Refused(Refusal::VersionMismatch { version }) = error {
             line.insert("version".to_owned(), json!(version));
         }

@@ -70,36 +70,21 @@ impl Diagnostic for BadSnapshot {
 /// Writes a snapshot. Each kind of item is read with its own request, so different kinds may come
 /// from different revisions of the catalog.
 pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
-    let snapshot = args
-        .client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            let (mut items, mut latest_revision) = (Vec::new(), 0);
-            for kind in [
-                KeyKind::Setting,
-                KeyKind::Weight,
-                KeyKind::Revocation,
-                KeyKind::Token,
-            ] {
-                let filter = Filter {
-                    kind,
-                    names: Pattern::All,
-                };
-                let (entries, revision) = client
-                    .list(&filter, Freshness::Linearizable, time_limit)
-                    .await?;
-                latest_revision = latest_revision.max(revision.0);
-                items.extend(entries.into_iter().map(|entry| SavedItem {
-                    key: entry.key,
-                    value: entry.item.value,
-                    lease: entry.item.lease,
-                }));
-            }
-            Ok(Snapshot {
-                schema: SCHEMA.to_owned(),
-                revision: latest_revision,
-                items,
-            })
-        })?;
+    let snapshot = args.client.with_client(async |client: &CatalogClient, time_limit| {
+        let (mut items, mut latest_revision) = (Vec::new(), 0);
+        for kind in [KeyKind::Setting, KeyKind::Weight, KeyKind::Revocation, KeyKind::Token] {
+            let filter = Filter { kind, names: Pattern::All };
+            let (entries, revision) =
+                client.list(&filter, Freshness::Linearizable, time_limit).await?;
+            latest_revision = latest_revision.max(revision.0);
+            items.extend(entries.into_iter().map(|entry| SavedItem {
+                key: entry.key,
+                value: entry.item.value,
+                lease: entry.item.lease,
+            }));
+        }
+        Ok(Snapshot { schema: SCHEMA.to_owned(), revision: latest_revision, items })
+    })?;
     let text = serde_json::to_string(&snapshot).map_err(JsonError)?;
     let temporary = args.file.with_extension("new");
     fs::write(&temporary, text + "\n")
@@ -120,29 +105,22 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let snapshot: Snapshot = serde_json::from_str(&text)
         .ok()
         .filter(|snapshot: &Snapshot| snapshot.schema == SCHEMA)
-        .ok_or_else(|| BadSnapshot {
-            path: args.file.clone(),
-        })?;
+        .ok_or_else(|| BadSnapshot { path: args.file.clone() })?;
     let count = snapshot.items.len();
-    args.client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            for SavedItem { key, value, lease } in snapshot.items {
-                let command = match (invitation_hash(&key), value) {
-                    (Some(hash), Value::Token(grant)) => CatalogCommand::Invite {
-                        hash,
-                        grant,
-                        lease: lease.unwrap_or(Span::secs(3_600)),
-                    },
-                    (_, value) => CatalogCommand::Put {
-                        key,
-                        value,
-                        expect: Precondition::Any,
-                    },
-                };
-                client.command(command, time_limit).await?;
-            }
-            Ok(())
-        })?;
+    args.client.with_client(async |client: &CatalogClient, time_limit| {
+        for SavedItem { key, value, lease } in snapshot.items {
+            let command = match (invitation_hash(&key), value) {
+                (Some(hash), Value::Token(grant)) => CatalogCommand::Invite {
+                    hash,
+                    grant,
+                    lease: lease.unwrap_or(Span::secs(3_600)),
+                },
+                (_, value) => CatalogCommand::Put { key, value, expect: Precondition::Any },
+            };
+            client.command(command, time_limit).await?;
+        }
+        Ok(())
+    })?;
     eprintln!("muster: restored {items}", items = counted(count, "item"));
     Ok(ExitCode::Success)
 }

@@ -72,9 +72,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
 /// saved.
 fn known_replicas(keys: &Path) -> Vec<String> {
     let addresses = Some(catalog_addresses(None)).filter(|addresses| !addresses.is_empty());
-    addresses
-        .or_else(|| joined::catalog(Some(keys)))
-        .unwrap_or_default()
+    addresses.or_else(|| joined::catalog(Some(keys))).unwrap_or_default()
 }
 
 /// Returns the replica's site. If `--site` has its default, `home`, and `muster join` has given

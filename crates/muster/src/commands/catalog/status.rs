@@ -28,43 +28,28 @@ pub struct StatusArgs {
 /// Queries each replica and prints the results.
 pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let credentials = Arc::new(user_credentials(args.client.keys.clone())?);
-    let rows = args
-        .client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            let members = list_members(client, time_limit).await?;
-            let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
-            for member in members {
-                let replica_client =
-                    CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
-                let replica = replica_client
-                    .status(REPLICA_TIMEOUT.min(time_limit))
-                    .await
-                    .ok();
-                replica_client.close().await;
-                // Check the node ID, because another replica may have taken over the address.
-                let replica = replica.filter(|replica| replica.node == member.node);
-                rows.push((member, replica));
-            }
-            Ok(rows)
-        })?;
+    let rows = args.client.with_client(async |client: &CatalogClient, time_limit| {
+        let members = list_members(client, time_limit).await?;
+        let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
+        for member in members {
+            let replica_client =
+                CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
+            let replica = replica_client.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
+            replica_client.close().await;
+            // Check the node ID, because another replica may have taken over the address.
+            let replica = replica.filter(|replica| replica.node == member.node);
+            rows.push((member, replica));
+        }
+        Ok(rows)
+    })?;
     if args.json {
-        let replicas: Vec<Json> = rows
-            .iter()
-            .map(|(m, state)| replica_json(m, state.as_ref()))
-            .collect();
+        let replicas: Vec<Json> =
+            rows.iter().map(|(m, state)| replica_json(m, state.as_ref())).collect();
         let text = json!({ "schema": "muster.catalog.status/1", "replicas": replicas });
         return print(&format!("{text}\n"));
     }
     let mut table = TextTable::new([Left, Left, Left, Right, Right, Right, Left]);
-    table.row([
-        &"replica",
-        &"address",
-        &"role",
-        &"term",
-        &"applied",
-        &"revision",
-        &"state",
-    ]);
+    table.row([&"replica", &"address", &"role", &"term", &"applied", &"revision", &"state"]);
     for (member, replica) in &rows {
         let name = &member.peer.name;
         let address = member.addresses.first().map_or("", String::as_str);
@@ -95,22 +80,9 @@ fn replica_json(member: &Member, replica: Option<&ReplicaStatus>) -> Json {
         json["applied"] = json!(replica.applied);
         json["revision"] = json!(replica.revision.0);
         json["hash"] = json!(format!("{:016x}", replica.hash));
-        json["voters"] = json!(
-            replica
-                .voters
-                .iter()
-                .copied()
-                .map(format_id)
-                .collect::<Vec<_>>()
-        );
-        json["learners"] = json!(
-            replica
-                .learners
-                .iter()
-                .copied()
-                .map(format_id)
-                .collect::<Vec<_>>()
-        );
+        json["voters"] = json!(replica.voters.iter().copied().map(format_id).collect::<Vec<_>>());
+        json["learners"] =
+            json!(replica.learners.iter().copied().map(format_id).collect::<Vec<_>>());
     }
     json
 }

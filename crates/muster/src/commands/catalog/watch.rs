@@ -39,42 +39,31 @@ pub struct WatchArgs {
 /// Prints changes until `--count` is reached or a permanent error occurs.
 pub fn watch(args: &WatchArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
-    args.client
-        .with_client(async |client: &CatalogClient, time_limit| {
-            // Without `--since`, list the items only to learn the catalog's current revision.
-            let mut since = match args.since {
-                Some(since) => Revision(since),
-                None => {
-                    client
-                        .list(&filter, Freshness::Linearizable, time_limit)
-                        .await?
-                        .1
+    args.client.with_client(async |client: &CatalogClient, time_limit| {
+        // Without `--since`, list the items only to learn the catalog's current revision.
+        let mut since = match args.since {
+            Some(since) => Revision(since),
+            None => client.list(&filter, Freshness::Linearizable, time_limit).await?.1,
+        };
+        let mut remaining = args.count.unwrap_or(u64::MAX);
+        while remaining > 0 {
+            let (changes, next) = match client.watch(since, &filter, REQUEST_TIMEOUT).await {
+                // Retry after a temporary error. The watch resumes from `since`, so no change
+                // is missed.
+                Err(CatalogError::Unreachable(_) | CatalogError::NoQuorum | CatalogError::Busy) => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
                 }
+                result => result?,
             };
-            let mut remaining = args.count.unwrap_or(u64::MAX);
-            while remaining > 0 {
-                let (changes, next) = match client.watch(since, &filter, REQUEST_TIMEOUT).await {
-                    // Retry after a temporary error. The watch resumes from `since`, so no change
-                    // is missed.
-                    Err(
-                        CatalogError::Unreachable(_) | CatalogError::NoQuorum | CatalogError::Busy,
-                    ) => {
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                        continue;
-                    }
-                    result => result?,
-                };
-                since = next;
-                for change in changes
-                    .iter()
-                    .take(usize::try_from(remaining).unwrap_or(usize::MAX))
-                {
-                    remaining -= 1;
-                    print(&format_change(change, args.json))?;
-                }
+            since = next;
+            for change in changes.iter().take(usize::try_from(remaining).unwrap_or(usize::MAX)) {
+                remaining -= 1;
+                print(&format_change(change, args.json))?;
             }
-            Ok(ExitCode::Success)
-        })
+        }
+        Ok(ExitCode::Success)
+    })
 }
 
 fn format_change(change: &Change, json: bool) -> String {

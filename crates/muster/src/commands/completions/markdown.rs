@@ -21,9 +21,7 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
         for (name, summary) in commands.iter().filter(|(name, _)| *name != "help") {
             writeln!(index, "| [{name}]({name}.md) | {summary} |")
                 .expect("writing to a `String` cannot fail");
-            let page = command
-                .find_subcommand(name)
-                .map(|subcommand| section(subcommand, "#"));
+            let page = command.find_subcommand(name).map(|subcommand| section(subcommand, "#"));
             pages.insert(format!("{name}.md"), page.unwrap_or_default());
         }
     }
@@ -42,9 +40,8 @@ fn section(command: &Command, level: &str) -> String {
     let subcommands = command.get_subcommands();
     let subcommands = subcommands
         .filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
-    subcommands.fold(command_help, |page, subcommand| {
-        format!("{page}\n{}", section(subcommand, "##"))
-    })
+    subcommands
+        .fold(command_help, |page, subcommand| format!("{page}\n{}", section(subcommand, "##")))
 }
 
 #[cfg(test)]
@@ -59,9 +56,7 @@ mod tests {
         let pages = super::pages(crate::command_line());
 
         let advice = "run `cargo run -- man --markdown docs/commands`";
-        let stored = fs::read_dir(&directory)
-            .expect("docs/commands is readable")
-            .count();
+        let stored = fs::read_dir(&directory).expect("docs/commands is readable").count();
         assert_eq!(stored, pages.len(), "{advice}, and delete other pages");
         for (name, page) in pages {
             let stored = fs::read_to_string(directory.join(&name)).unwrap_or_default();

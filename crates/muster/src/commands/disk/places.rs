@@ -73,27 +73,16 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     );
     // Muster creates one subdirectory per user in a scratch directory. If a custom directory is
     // such a subdirectory, its parent was used as a scratch directory and must be searched too.
-    let is_scratch = |dir: &&PathBuf| {
-        dir.parent()
-            .is_some_and(|base| dirs::user_subdirectory(base) == **dir)
-    };
+    let is_scratch =
+        |dir: &&PathBuf| dir.parent().is_some_and(|base| dirs::user_subdirectory(base) == **dir);
     let mut scratch_dirs = Vec::from_iter(
-        custom_dirs
-            .iter()
-            .filter(is_scratch)
-            .filter_map(|dir| Some(dir.parent()?.to_owned())),
+        custom_dirs.iter().filter(is_scratch).filter_map(|dir| Some(dir.parent()?.to_owned())),
     );
     scratch_dirs.extend(dirs::scratch_from_env());
     custom_dirs.iter().for_each(|dir| places.add_daemon(dir));
     places.add_root(&state_dir);
-    scratch_dirs
-        .iter()
-        .for_each(|base| places.add_root(&dirs::user_subdirectory(base)));
-    for base in scratch_dirs
-        .into_iter()
-        .chain(host::temporary_dirs())
-        .chain([state_dir])
-    {
+    scratch_dirs.iter().for_each(|base| places.add_root(&dirs::user_subdirectory(base)));
+    for base in scratch_dirs.into_iter().chain(host::temporary_dirs()).chain([state_dir]) {
         let jobs = batch_job_state_dir(&base);
         // Check that the directory is private to this user, because other users may be able to
         // write to `base`.
@@ -143,11 +132,7 @@ impl Places {
                 .is_some_and(|credentials| credentials.peer().role == Role::Foreman);
             self.add(DiskPurpose::Journal, dir);
             self.add(
-                if is_foreman {
-                    DiskPurpose::SiteFiles
-                } else {
-                    DiskPurpose::MasterFiles
-                },
+                if is_foreman { DiskPurpose::SiteFiles } else { DiskPurpose::MasterFiles },
                 &store,
             );
         } else if dir.join("slots").exists() {
@@ -160,20 +145,12 @@ impl Places {
     fn add(&mut self, purpose: DiskPurpose, dir: &Path) {
         if let Ok(path) = dir.canonicalize() {
             let parent_dir = dir.parent().unwrap_or(dir).to_owned();
-            self.0.entry(path.clone()).or_insert(DiskPlace {
-                purpose,
-                path,
-                parent_dir,
-            });
+            self.0.entry(path.clone()).or_insert(DiskPlace { purpose, path, parent_dir });
         }
     }
 }
 
 /// Lists a directory's entries. A missing directory counts as empty.
 pub fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }

@@ -57,16 +57,7 @@ impl PlaceArgs {
         if let Some(dir) = self.foreman_dir()? {
             // The ID is a placeholder, because a site-wide drain belongs to no master.
             let master = MasterId(0);
-            return self
-                .change_at_foreman(
-                    &dir,
-                    &Drains {
-                        master,
-                        change,
-                        windows,
-                    },
-                )
-                .map(Some);
+            return self.change_at_foreman(&dir, &Drains { master, change, windows }).map(Some);
         }
         // The master of an active `muster run` can be selected too.
         let master = self.master.with_runs();
@@ -97,16 +88,12 @@ impl PlaceArgs {
         }
         let is_foreman_only = joined::host(self.master.keys.as_deref()).is_some_and(|host| {
             let has_role = |role| {
-                host.roles()
-                    .iter()
-                    .any(|joined_role| joined_role.credentials.peer().role == role)
+                host.roles().iter().any(|joined_role| joined_role.credentials.peer().role == role)
             };
             has_role(Role::Foreman) && !has_role(Role::User)
         });
         let names_master = self.master.project.is_some() || self.master.master.is_some();
-        (is_foreman_only && !names_master)
-            .then(|| foreman_dir(None))
-            .transpose()
+        (is_foreman_only && !names_master).then(|| foreman_dir(None)).transpose()
     }
 
     /// Edits the drain file in the foreman's state directory `dir`. If the foreman is running,
@@ -123,11 +110,7 @@ impl PlaceArgs {
         let windows = windows.map_err(|source| FileError::new(dir, source))?;
         let keys = self.master.keys.clone().map_or_else(dirs::keys, Ok)?;
         let query_foreman = async {
-            let port = fs::read_to_string(dir.join("port"))
-                .ok()?
-                .trim()
-                .parse()
-                .ok()?;
+            let port = fs::read_to_string(dir.join("port")).ok()?.trim().parse().ok()?;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             let client = connect(address, Role::Foreman, &keys).await.ok()?;
             wait_until_applied(&client, &windows).await;
@@ -146,11 +129,7 @@ impl PlaceArgs {
 }
 
 async fn drained_by_sites(client: &Client) -> Vec<(String, String)> {
-    let notes = client
-        .status()
-        .await
-        .map(|status| status.notes)
-        .unwrap_or_default();
+    let notes = client.status().await.map(|status| status.notes).unwrap_or_default();
     let drained = notes.iter().filter_map(|note| {
         let note = note.typed()?;
         let NoteKind::Drained { name } = &note.kind else {
@@ -166,13 +145,8 @@ async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
     let mut names = BTreeSet::from_iter(
         workers.flat_map(|worker| [worker.host, worker.key.name, worker.key.site]),
     );
-    let sites = client
-        .status()
-        .await
-        .ok()?
-        .activity
-        .into_iter()
-        .flat_map(|activity| activity.sites);
+    let sites =
+        client.status().await.ok()?.activity.into_iter().flat_map(|activity| activity.sites);
     names.extend(sites.map(|site| site.site));
     Some(names)
 }
@@ -191,15 +165,9 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
             .iter()
             .filter_map(|status_note| status_note.typed().filter(|note| note.origin.is_none()));
         let applied = foreman_notes.filter_map(|note| {
-            if let NoteKind::Drained { name } = &note.kind {
-                Some(name)
-            } else {
-                None
-            }
+            if let NoteKind::Drained { name } = &note.kind { Some(name) } else { None }
         });
-        let active_windows = windows
-            .iter()
-            .filter(|window| window.begins_ms <= wall_ms());
+        let active_windows = windows.iter().filter(|window| window.begins_ms <= wall_ms());
         if BTreeSet::from_iter(applied)
             == BTreeSet::from_iter(active_windows.map(|window| &window.name))
         {

@@ -63,12 +63,7 @@ impl StreamPaths {
             };
             paths.push(path);
         }
-        Ok(StreamPaths {
-            paths,
-            input: None,
-            relays,
-            _stdin: pipe,
-        })
+        Ok(StreamPaths { paths, input: None, relays, _stdin: pipe })
     }
 
     /// Waits until the relays have copied all output.
@@ -86,12 +81,8 @@ impl StreamPaths {
     /// The file goes into `shared_dir`, a directory that the other host can access. Without
     /// `shared_dir`, the file is uploaded.
     pub fn spool(scratch: &Path, shared_dir: Option<String>) -> Result<StreamPaths, CommandError> {
-        let no_streams = StreamPaths {
-            paths: Vec::new(),
-            input: None,
-            relays: Vec::new(),
-            _stdin: None,
-        };
+        let no_streams =
+            StreamPaths { paths: Vec::new(), input: None, relays: Vec::new(), _stdin: None };
         if io::stdin().is_terminal() {
             return Ok(no_streams);
         }
@@ -103,10 +94,7 @@ impl StreamPaths {
         let text = os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
         Ok(match shared_dir {
             _ if bytes == 0 => no_streams,
-            Some(_) => StreamPaths {
-                paths: vec![text],
-                ..no_streams
-            },
+            Some(_) => StreamPaths { paths: vec![text], ..no_streams },
             None => StreamPaths {
                 paths: vec![SPOOLED_NAME.to_owned()],
                 input: Some(format!("{text}={SPOOLED_NAME}")),

@@ -58,14 +58,11 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
     } else {
         Deployment::default()
     };
-    let summary = args.keys.authority()?.write_backup(
-        &args.file,
-        &serde_json::to_string(&deployment).map_err(JsonError)?,
-    )?;
-    print(&format!(
-        "Saved {}. Keep the file as secret as a password.\n",
-        describe(&summary)
-    ))
+    let summary = args
+        .keys
+        .authority()?
+        .write_backup(&args.file, &serde_json::to_string(&deployment).map_err(JsonError)?)?;
+    print(&format!("Saved {}. Keep the file as secret as a password.\n", describe(&summary)))
 }
 
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {

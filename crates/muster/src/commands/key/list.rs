@@ -71,10 +71,7 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
             0 => "expired".to_owned(),
             remaining_ms => format!("open for {}", format_minutes(remaining_ms)),
         };
-        text += &format!(
-            "invitation for {}: {state}, {uses} left\n",
-            describe_invitee(invitation)
-        );
+        text += &format!("invitation for {}: {state}, {uses} left\n", describe_invitee(invitation));
     }
     let dir = args.keys.dir()?;
     text += &format!(
@@ -104,10 +101,7 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
                 format_minutes(remaining_ms)
             ),
             (None, remaining_ms) if is_rotating && member.predates_rotation => {
-                format!(
-                    "signed by the old key, valid for {}",
-                    format_minutes(remaining_ms)
-                )
+                format!("signed by the old key, valid for {}", format_minutes(remaining_ms))
             }
             (None, remaining_ms) => {
                 format!("valid for {}, then renewed", format_minutes(remaining_ms))

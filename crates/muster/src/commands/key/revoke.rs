@@ -55,18 +55,12 @@ fn matches_member(name: &str, member: &JoinedMember) -> bool {
 }
 
 pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
-    let authority = KeysArgs {
-        keys: args.master.keys.clone(),
-    }
-    .authority()?;
+    let authority = KeysArgs { keys: args.master.keys.clone() }.authority()?;
     let members = authority.members()?;
     let mut targets = Vec::new();
     for name in &args.names {
-        let matching: Vec<JoinedMember> = members
-            .iter()
-            .filter(|member| matches_member(name, member))
-            .cloned()
-            .collect();
+        let matching: Vec<JoinedMember> =
+            members.iter().filter(|member| matches_member(name, member)).cloned().collect();
         if matching.is_empty() {
             let text = format!(
                 "{} has not joined by an invitation, so it has no key of its own to revoke. If \
@@ -79,44 +73,26 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     }
     authority.revoke(&targets, &args.reason)?;
     let exit_code = print(
-        &targets
-            .iter()
-            .map(|member| format!("revoked {}\n", member.peer))
-            .collect::<String>(),
+        &targets.iter().map(|member| format!("revoked {}\n", member.peer)).collect::<String>(),
     )?;
-    let people: Vec<&str> = targets
-        .iter()
-        .filter_map(|member| person_of(&member.peer))
-        .collect();
+    let people: Vec<&str> = targets.iter().filter_map(|member| person_of(&member.peer)).collect();
     runtime()?.block_on(async {
         // Send the revocation to the daemons. This also finds the masters that may have tasks.
         let distribution = KeyDistribution::run(&authority, &args.master.location()).await?;
         let mut exit_code = exit_code;
-        for host in distribution
-            .unreached_master_hosts
-            .iter()
-            .filter(|_| !people.is_empty())
-        {
+        for host in distribution.unreached_master_hosts.iter().filter(|_| !people.is_empty()) {
             eprintln!(
                 "muster: cannot list the revoked person's tasks on the host {host}: give \
                  --catalog or --master"
             );
-            exit_code = if args.cancel_tasks {
-                ExitCode::Failed
-            } else {
-                exit_code
-            };
+            exit_code = if args.cancel_tasks { ExitCode::Failed } else { exit_code };
         }
         for (project, address) in distribution.masters().filter(|_| !people.is_empty()) {
             if let Err(error) = offer_to_cancel(project, address, &people, args).await {
                 eprintln!(
                     "muster: cannot list the revoked person's tasks in project {project}: {error}"
                 );
-                exit_code = if args.cancel_tasks {
-                    ExitCode::Failed
-                } else {
-                    exit_code
-                };
+                exit_code = if args.cancel_tasks { ExitCode::Failed } else { exit_code };
             }
         }
         Ok(exit_code)
@@ -155,20 +131,14 @@ async fn offer_to_cancel(
         cancelled += client.cancel(ranges.to_vec()).await?;
     }
     client.close().await;
-    print(&format!(
-        "cancelled {tasks} in project {project}\n",
-        tasks = counted(cancelled, "task")
-    ))
-    .map(drop)
+    print(&format!("cancelled {tasks} in project {project}\n", tasks = counted(cancelled, "task")))
+        .map(drop)
 }
 
 /// Returns the unfinished tasks that `people` have submitted.
 async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange>, CommandError> {
     let last = client.numbering().await?.last_used;
-    let all: TaskSet = (last.0 > 0)
-        .then_some((TaskId(1), last))
-        .into_iter()
-        .collect();
+    let all: TaskSet = (last.0 > 0).then_some((TaskId(1), last)).into_iter().collect();
     let states = client.task_states(&all).await?;
     // Skip the tasks of the user who runs this command (`is_own`).
     let open = states
@@ -177,16 +147,10 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
     let mut tasks = Vec::new();
     let collect_task = |record: &TaskRecord| {
         tasks.extend(
-            record
-                .submitter
-                .as_deref()
-                .filter(|name| people.contains(name))
-                .map(|_| record.task),
+            record.submitter.as_deref().filter(|name| people.contains(name)).map(|_| record.task),
         );
         Ok(())
     };
-    TaskFilter::of(open.map(|entry| entry.range).collect())
-        .for_each(client, collect_task)
-        .await?;
+    TaskFilter::of(open.map(|entry| entry.range).collect()).for_each(client, collect_task).await?;
     Ok(to_ranges(tasks))
 }

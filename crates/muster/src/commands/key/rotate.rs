@@ -27,10 +27,7 @@ pub struct RotateArgs {
 }
 
 pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
-    let authority = KeysArgs {
-        keys: args.master.keys.clone(),
-    }
-    .authority()?;
+    let authority = KeysArgs { keys: args.master.keys.clone() }.authority()?;
     if !args.finish {
         authority.rotate()?;
     } else if confirm_finish(&authority, args.yes)? {
@@ -66,8 +63,6 @@ fn confirm_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, Com
         "These members have no certificate of the new key. Finishing the rotation revokes them, \
          and they then need a new invitation:"
     );
-    unrenewed_members
-        .iter()
-        .for_each(|member| eprintln!("  {}", member.peer));
+    unrenewed_members.iter().for_each(|member| eprintln!("  {}", member.peer));
     Ok(is_confirmed || confirm("Finish the rotation?").unwrap_or(true))
 }

@@ -44,11 +44,8 @@ pub struct AnalyzeArgs {
 }
 
 pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(
-        &args.file,
-        &args.language.language(),
-        &default_log(&args.file),
-    )?;
+    let (makeflow, graph) =
+        read_workflow(&args.file, &args.language.language(), &default_log(&args.file))?;
     if args.syntax_check {
         return print(&format!("{}: the syntax is valid\n", args.file.display()));
     }
@@ -72,10 +69,7 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
             let file = local_path(name);
             copy_into_bundle(&file, directory).map_err(|source| FileError::new(file, source))?;
         }
-        return print(&format!(
-            "{} holds the workflow and its files\n",
-            directory.display()
-        ));
+        return print(&format!("{} holds the workflow and its files\n", directory.display()));
     }
     if args.analyze_exec {
         let shape = Shape::of(&graph);
@@ -100,10 +94,7 @@ fn copy_into_bundle(file: &Path, bundle: &Path) -> io::Result<()> {
         }
     }
     let destination = bundle.join(file.strip_prefix("/").unwrap_or(file));
-    let inode = |path: &Path| {
-        path.metadata()
-            .map(|metadata| (metadata.dev(), metadata.ino()))
-    };
+    let inode = |path: &Path| path.metadata().map(|metadata| (metadata.dev(), metadata.ino()));
     fs::create_dir_all(destination.parent().unwrap_or(bundle))?;
     // Copying a file onto itself would empty it.
     if inode(&destination).ok() != Some(inode(file)?) {

@@ -26,12 +26,7 @@ pub struct MakeflowArgs {
     #[command(flatten)]
     pub place: PlaceArgs,
     /// Retry failed rules up to this many times
-    #[arg(
-        short = 'r',
-        long = "retry-count",
-        value_name = "N",
-        default_value_t = 0
-    )]
+    #[arg(short = 'r', long = "retry-count", value_name = "N", default_value_t = 0)]
     retry_count: u16,
     /// Retry failed rules up to 5 times
     #[arg(short = 'R', long)]
@@ -197,13 +192,8 @@ impl MakeflowArgs {
                 .next()
                 .is_some_and(|path| Path::new(&path).ends_with("makeflow")),
             refuses_empty_outputs: self.zero_length_error,
-            local_cores: self
-                .place
-                .local_cores
-                .map_or(host::cores().into(), |cores| cores as u64),
-            local_memory: self
-                .local_memory
-                .unwrap_or_else(|| host::memory_bytes() >> 20),
+            local_cores: self.place.local_cores.map_or(host::cores().into(), |cores| cores as u64),
+            local_memory: self.local_memory.unwrap_or_else(|| host::memory_bytes() >> 20),
         })
     }
 
@@ -216,11 +206,7 @@ impl MakeflowArgs {
 
     /// The number of times that a failed rule is tried again.
     fn retries(&self) -> u16 {
-        if self.retry {
-            self.retry_count.max(5)
-        } else {
-            self.retry_count
-        }
+        if self.retry { self.retry_count.max(5) } else { self.retry_count }
     }
 
     /// Returns the commands that wrap each rule's command, innermost first. `[]` is the placeholder
@@ -239,13 +225,7 @@ impl MakeflowArgs {
             )
         });
         let images = docker.into_iter().chain(singularity);
-        let shell = self
-            .shell
-            .iter()
-            .map(|shell| format!("{} []", quote_line(&shell.words())));
-        shell
-            .chain(self.wrapper.iter().cloned())
-            .chain(images)
-            .collect()
+        let shell = self.shell.iter().map(|shell| format!("{} []", quote_line(&shell.words())));
+        shell.chain(self.wrapper.iter().cloned()).chain(images).collect()
     }
 }

@@ -13,9 +13,7 @@ pub struct OtherOptions {
 impl OtherOptions {
     /// Rejects the options that cannot be ignored without changing results.
     pub fn check(&self) -> Result<(), Unsupported> {
-        self.rejected
-            .first()
-            .map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
+        self.rejected.first().map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
     }
 
     /// Warns about each ignored option.
@@ -47,23 +45,15 @@ impl FromArgMatches for OtherOptions {
 
 impl Args for OtherOptions {
     fn augment_args(command: Command) -> Command {
-        let options = IGNORED_OPTIONS
-            .split_whitespace()
-            .chain(REJECTED_OPTIONS.split_whitespace());
+        let options = IGNORED_OPTIONS.split_whitespace().chain(REJECTED_OPTIONS.split_whitespace());
         command.args(options.map(|spec| {
-            let short = spec
-                .split_once(',')
-                .and_then(|(short, _)| short.chars().next());
+            let short = spec.split_once(',').and_then(|(short, _)| short.chars().next());
             let option = Arg::new(long_name(spec))
                 .long(long_name(spec))
                 .short(short)
                 .hide(true)
                 .action(ArgAction::Append);
-            if spec.ends_with('=') {
-                option
-            } else {
-                option.num_args(0).default_missing_value("")
-            }
+            if spec.ends_with('=') { option } else { option.num_args(0).default_missing_value("") }
         }))
     }
 
@@ -73,10 +63,7 @@ impl Args for OtherOptions {
 }
 
 fn long_name(spec: &'static str) -> &'static str {
-    spec.rsplit(',')
-        .next()
-        .unwrap_or(spec)
-        .trim_end_matches('=')
+    spec.rsplit(',').next().unwrap_or(spec).trim_end_matches('=')
 }
 
 /// The ignored options, each written as `[SHORT,]LONG` with a trailing `=` if it takes a value.

@@ -27,11 +27,8 @@ pub struct VizArgs {
 }
 
 pub fn viz(args: &VizArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, _) = read_workflow(
-        &args.file,
-        &args.language.language(),
-        &default_log(&args.file),
-    )?;
+    let (makeflow, _) =
+        read_workflow(&args.file, &args.language.language(), &default_log(&args.file))?;
     match args.display.as_str() {
         "json" => print(&format!("{:#}\n", to_json(&makeflow))),
         _ => print(&to_dot(&makeflow)),

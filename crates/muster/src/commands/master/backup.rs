@@ -52,58 +52,32 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
     let contents = args.master.with_address(async |address, credentials| {
         Ok(backup::write(address, credentials, &args.file).await?)
     })?;
-    let exit_code = print(&if args.json {
-        as_json(&contents, None)?
-    } else {
-        describe(&contents)
-    })?;
-    Ok(if contents.missing_files > 0 {
-        ExitCode::Failed
-    } else {
-        exit_code
-    })
+    let exit_code =
+        print(&if args.json { as_json(&contents, None)? } else { describe(&contents) })?;
+    Ok(if contents.missing_files > 0 { ExitCode::Failed } else { exit_code })
 }
 
 /// Restores a backup, and prints the command that starts the master from it.
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let contents = backup::inspect(&args.file)?;
-    if args
-        .project
-        .as_ref()
-        .is_some_and(|project| *project != contents.project)
-    {
+    if args.project.as_ref().is_some_and(|project| *project != contents.project) {
         return Err(backup::BackupError::OtherProject(contents.project).into());
     }
     if args.dry_run {
-        return print(&if args.json {
-            as_json(&contents, None)?
-        } else {
-            describe(&contents)
-        });
+        return print(&if args.json { as_json(&contents, None)? } else { describe(&contents) });
     }
-    let dir = args
-        .state_dir
-        .clone()
-        .map_or_else(|| super::default_state_dir(&contents.project), Ok)?;
+    let dir =
+        args.state_dir.clone().map_or_else(|| super::default_state_dir(&contents.project), Ok)?;
     backup::restore(&args.file, &dir)?;
     if args.json {
         return print(&as_json(&contents, Some(&dir))?);
     }
     let dir = dir.display().to_string();
-    let mut start_command = [
-        "muster",
-        "master",
-        "--project",
-        &contents.project,
-        "--take-over",
-    ]
-    .map(str::to_owned)
-    .to_vec();
-    start_command.extend(
-        args.state_dir
-            .iter()
-            .flat_map(|_| ["--state-dir".to_owned(), dir.clone()]),
-    );
+    let mut start_command = ["muster", "master", "--project", &contents.project, "--take-over"]
+        .map(str::to_owned)
+        .to_vec();
+    start_command
+        .extend(args.state_dir.iter().flat_map(|_| ["--state-dir".to_owned(), dir.clone()]));
     let replicas = muster_frontend::queue::catalog_addresses(None);
     if !replicas.is_empty() {
         start_command.extend(["--catalog".to_owned(), replicas.join(",")]);
@@ -135,9 +109,8 @@ fn describe(contents: &BackupContents) -> String {
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
         .unwrap_or_default();
-    let last_task_text = contents
-        .last_task
-        .map_or_else(String::new, |task| format!(", the last is {}", task.0));
+    let last_task_text =
+        contents.last_task.map_or_else(String::new, |task| format!(", the last is {}", task.0));
     let mut text = format!(
         "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last_task_text}; {open} \
          open, {} ended, {undelivered} with undelivered results\nfiles  {files}, {}\n",

@@ -60,19 +60,13 @@ impl Diagnostic for UnknownHost {
 /// Swaps the primary and the standby, and waits until the new primary answers.
 pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
     let (address, epoch) = primary::hand_over(&args.master.location())?;
-    print(&format!(
-        "The master at {address} is the primary, with epoch {epoch}.\n"
-    ))
+    print(&format!("The master at {address} is the primary, with epoch {epoch}.\n"))
 }
 
 /// Allows the given host to be the standby. Without a host, only lists the allowed hosts.
 pub fn allow(args: &AllowArgs) -> Result<ExitCode, CommandError> {
     let members = members(&args.master);
-    let key = args
-        .host
-        .as_deref()
-        .map(|host| find_key(host, &members))
-        .transpose()?;
+    let key = args.host.as_deref().map(|host| find_key(host, &members)).transpose()?;
     change_hosts(
         &args.master,
         &key.map_or(CopyRequest::ListStandbyHosts, CopyRequest::AllowStandby),
@@ -82,11 +76,7 @@ pub fn allow(args: &AllowArgs) -> Result<ExitCode, CommandError> {
 
 pub fn deny(args: &DenyArgs) -> Result<ExitCode, CommandError> {
     let members = members(&args.master);
-    change_hosts(
-        &args.master,
-        &CopyRequest::DenyStandby(find_key(&args.host, &members)?),
-        &members,
-    )
+    change_hosts(&args.master, &CopyRequest::DenyStandby(find_key(&args.host, &members)?), &members)
 }
 
 fn change_hosts(
@@ -95,18 +85,13 @@ fn change_hosts(
     members: &[JoinedMember],
 ) -> Result<ExitCode, CommandError> {
     let (_, reply) = primary::request(&master.location(), request)?;
-    let keys = if let Reply::StandbyHosts(keys) = reply {
-        keys
-    } else {
-        Vec::new()
-    };
+    let keys = if let Reply::StandbyHosts(keys) = reply { keys } else { Vec::new() };
     let mut text =
         "These hosts may be the standby:\nhosts with the same keys as the primary\n".to_owned();
     for key in keys {
         let member = members.iter().find(|member| member.key == key);
-        let name = member.map_or_else(String::new, |member| {
-            format!("  {}", escape_control(&member.peer.name))
-        });
+        let name = member
+            .map_or_else(String::new, |member| format!("  {}", escape_control(&member.peer.name)));
         text += &format!("{key}{name}\n");
     }
     print(&text)
@@ -133,12 +118,7 @@ fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost>
             || member.peer.to_string() == host
             || host.len() >= KEY_DIGITS_MIN && member.key.to_string().starts_with(host)
     };
-    match members
-        .iter()
-        .filter(may_run_masters)
-        .filter(matches_host)
-        .collect::<Vec<_>>()[..]
-    {
+    match members.iter().filter(may_run_masters).filter(matches_host).collect::<Vec<_>>()[..] {
         [member] => Ok(member.key),
         _ => Err(UnknownHost(host.to_owned())),
     }

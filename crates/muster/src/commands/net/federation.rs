@@ -59,11 +59,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             .unwrap_or_default(),
     )?;
     if projects.is_empty() {
-        steps.add(
-            "master",
-            false,
-            "none is found: start one, or give --master or --catalog",
-        );
+        steps.add("master", false, "none is found: start one, or give --master or --catalog");
     }
     let mut reported_notes = Vec::new();
     for (name, addresses) in &projects {
@@ -93,12 +89,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             steps.add("tunnel", false, note.to_string());
         }
     }
-    check_foremen(
-        &registrations.unwrap_or_default().foremen,
-        &credentials,
-        steps,
-    )
-    .await;
+    check_foremen(&registrations.unwrap_or_default().foremen, &credentials, steps).await;
     Ok(())
 }
 
@@ -110,9 +101,7 @@ async fn read_catalog(
     let client = CatalogClient::new(replicas, Arc::clone(credentials));
     let list = async |kind, freshness| {
         let names = Pattern::All;
-        let registrations = client
-            .list(&Filter { kind, names }, freshness, ANSWER_TIMEOUT)
-            .await;
+        let registrations = client.list(&Filter { kind, names }, freshness, ANSWER_TIMEOUT).await;
         registrations.map(|(items, _)| items)
     };
     let (members, projects, foremen, quorum_read) = tokio::join!(
@@ -144,18 +133,13 @@ async fn read_catalog(
 }
 
 async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &mut Steps) {
-    let probes = members
-        .iter()
-        .map(|member| Probe::of(&member.addresses, Role::Catalog, credentials));
+    let probes =
+        members.iter().map(|member| Probe::of(&member.addresses, Role::Catalog, credentials));
     for (member, probe) in members.iter().zip(join_all(probes).await) {
         let daemon = member.peer.to_string();
         match probe {
             Ok(probe) => {
-                steps.add(
-                    "replica",
-                    true,
-                    format!("{daemon} answers {}", probe.describe()),
-                );
+                steps.add("replica", true, format!("{daemon} answers {}", probe.describe()));
                 probe.check_version_and_clock(&daemon, steps);
             }
             Err(failure) => {
@@ -189,10 +173,7 @@ async fn fetch_master_status(
             keys: args.keys.clone(),
             ..MasterLocation::default()
         };
-        let client = location
-            .connect(CONNECT_TIMEOUT)
-            .await
-            .map_err(ProbeFailure::other)?;
+        let client = location.connect(CONNECT_TIMEOUT).await.map_err(ProbeFailure::other)?;
         let status = client.status().await.map_err(ProbeFailure::other);
         if status.as_ref().is_ok_and(|status| status.standby.is_none()) {
             check_allowed_standbys(name, probe.address, credentials, steps).await;
@@ -202,11 +183,7 @@ async fn fetch_master_status(
     };
     match request.await {
         Ok((probe, status)) => {
-            steps.add(
-                "master",
-                true,
-                format!("{daemon} answers {}", probe.describe()),
-            );
+            steps.add("master", true, format!("{daemon} answers {}", probe.describe()));
             probe.check_version_and_clock(&daemon, steps);
             Some(status)
         }
@@ -246,10 +223,7 @@ async fn check_allowed_standbys(
         );
         steps.add("standby", false, text);
     } else {
-        steps.warn(
-            "standby",
-            format!("{project} has none; `muster site add --standby` adds one"),
-        );
+        steps.warn("standby", format!("{project} has none; `muster site add --standby` adds one"));
     }
 }
 
@@ -267,10 +241,9 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
     let daemon = format!("the standby of {project} on {}", standby.host);
     match standby.state {
         StandbyState::InSync => steps.add("standby", true, format!("{daemon} is in sync")),
-        StandbyState::CatchingUp => steps.warn(
-            "standby",
-            format!("{daemon} is catching up, and would not take over yet"),
-        ),
+        StandbyState::CatchingUp => {
+            steps.warn("standby", format!("{daemon} is catching up, and would not take over yet"))
+        }
         // Report this here, because an older master does not include it in `problems`.
         StandbyState::Blocking | StandbyState::Lost => steps.add(
             "standby",
@@ -287,12 +260,7 @@ fn check_sites(
     steps: &mut Steps,
 ) {
     let registered = registrations.map(|registrations| {
-        BTreeSet::from_iter(
-            registrations
-                .foremen
-                .keys()
-                .filter_map(|key| key.split('/').next()),
-        )
+        BTreeSet::from_iter(registrations.foremen.keys().filter_map(|key| key.split('/').next()))
     });
     for site in status.activity.iter().flat_map(|activity| &activity.sites) {
         let name = &site.site;
@@ -305,16 +273,11 @@ fn check_sites(
             steps.add(
                 "site",
                 true,
-                format!(
-                    "{name} reaches {project}, with {}",
-                    counted(site.workers, "worker")
-                ),
+                format!("{name} reaches {project}, with {}", counted(site.workers, "worker")),
             );
             // A foreman that connects directly to the master needs the catalog to find a standby.
             if site.parent_site.is_empty()
-                && registered
-                    .as_ref()
-                    .is_some_and(|sites| !sites.contains(name.as_str()))
+                && registered.as_ref().is_some_and(|sites| !sites.contains(name.as_str()))
             {
                 let text = format!(
                     "the foreman of {name} is not in the catalog, and would not follow a standby: run this check there, and upgrade an earlier release"
@@ -343,12 +306,7 @@ fn check_pools(status: &StatusReply, steps: &mut Steps) {
             steps.add("pool", false, text);
         }
     }
-    for site in status
-        .sites
-        .iter()
-        .filter(|site| site.below == 0)
-        .map(|site| &site.peer.site)
-    {
+    for site in status.sites.iter().filter(|site| site.below == 0).map(|site| &site.peer.site) {
         if status.pools.iter().all(|pool| pool.site != *site) {
             steps.warn("pool", format!("{site} has no worker and has reported no pool yet; if it should run tasks, see `muster pool list` there"));
         }
@@ -364,20 +322,14 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
         let text = format!("{project}: {note}");
         if matches!(kind, NoteKind::LinkByTcp { .. }) {
             steps.warn("link", text);
-        } else if matches!(
-            kind,
-            NoteKind::ListsNoWorkers { .. } | NoteKind::RunningEstimated
-        ) {
+        } else if matches!(kind, NoteKind::ListsNoWorkers { .. } | NoteKind::RunningEstimated) {
             steps.warn("version", text);
         }
     }
     if let Some(left_ms) = status.certificates_left.map(|left| left.0 / 1_000) {
         let is_ok = left_ms > WARNING_MS;
-        let remedy = if is_ok {
-            ""
-        } else {
-            ": start a daemon on the host of the key, which renews it"
-        };
+        let remedy =
+            if is_ok { "" } else { ": start a daemon on the host of the key, which renews it" };
         let text = format!(
             "the next certificate of {project} or its sites expires in {}{remedy}",
             format_minutes(left_ms)
@@ -393,9 +345,7 @@ async fn check_foremen(
     credentials: &Credentials,
     steps: &mut Steps,
 ) {
-    let probes = foremen
-        .values()
-        .map(|addresses| Probe::of(addresses, Role::Foreman, credentials));
+    let probes = foremen.values().map(|addresses| Probe::of(addresses, Role::Foreman, credentials));
     for (name, probe) in foremen.keys().zip(join_all(probes).await) {
         if let Ok(probe) = probe {
             probe.check_version_and_clock(&format!("the foreman {name}"), steps);

@@ -45,10 +45,9 @@ impl ProbeFailure {
             ProbeFailure::Revoked(reason) => format!(
                 "{daemon} refuses this account ({reason}): ask the federation's owner for a new invitation, and run `muster join`"
             ),
-            ProbeFailure::NotReached(reason) => format!(
-                "{daemon} is unreachable at {} ({reason}): {remedy}",
-                addresses.join(", ")
-            ),
+            ProbeFailure::NotReached(reason) => {
+                format!("{daemon} is unreachable at {} ({reason}): {remedy}", addresses.join(", "))
+            }
         }
     }
 }
@@ -67,13 +66,10 @@ impl Probe {
         if resolved.is_empty() {
             return Err(ProbeFailure::other("its name has no address"));
         }
-        let probes = resolved
-            .into_iter()
-            .map(|address| Box::pin(Probe::at(address, role, credentials)));
+        let probes =
+            resolved.into_iter().map(|address| Box::pin(Probe::at(address, role, credentials)));
         let first = timeout(PROBE_TIMEOUT, select_ok(probes)).await;
-        first
-            .map_err(|_| ProbeFailure::other("no answer"))?
-            .map(|(probe, _)| probe)
+        first.map_err(|_| ProbeFailure::other("no answer"))?.map(|(probe, _)| probe)
     }
 
     async fn at(
@@ -96,10 +92,7 @@ impl Probe {
             // effect.
             let mut bytes = Vec::new();
             Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
-            send_stream
-                .write_all(&bytes)
-                .await
-                .map_err(ProbeFailure::other)?;
+            send_stream.write_all(&bytes).await.map_err(ProbeFailure::other)?;
         }
         let mut announced = None;
         // Since protocol version 10, a daemon sends an `Addresses` frame, which includes its time.
@@ -115,9 +108,9 @@ impl Probe {
             version,
             carrier: link.carrier(),
             round_trip: link.statistics().rtt,
-            ahead_ms: announced.as_ref().map_or(0, |announced| {
-                announced.wall_ms.wrapping_sub(wall_ms()).cast_signed()
-            }),
+            ahead_ms: announced
+                .as_ref()
+                .map_or(0, |announced| announced.wall_ms.wrapping_sub(wall_ms()).cast_signed()),
         };
         link.finish(CloseCode::Done).await;
         Ok(probe)
@@ -125,11 +118,7 @@ impl Probe {
 
     /// Describes the address, transport and round-trip time.
     pub fn describe(&self) -> String {
-        let transport = if self.carrier == Carrier::Tcp {
-            " by TCP"
-        } else {
-            ""
-        };
+        let transport = if self.carrier == Carrier::Tcp { " by TCP" } else { "" };
         format!(
             "at {}{transport}, {} ms away",
             muster_transport::route::describe(self.address),
@@ -149,11 +138,7 @@ impl Probe {
             steps.warn("version", text);
         }
         let seconds = self.ahead_ms.abs() / 1_000;
-        let direction = if self.ahead_ms > 0 {
-            "ahead of"
-        } else {
-            "behind"
-        };
+        let direction = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
         let text = format!("{daemon} is {seconds} s {direction} this host: run NTP on both");
         match seconds {
             ..CLOCK_SKEW_WARNING_S => {}

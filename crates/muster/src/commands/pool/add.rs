@@ -120,9 +120,7 @@ impl AddArgs {
                 let message = "ssh needs hosts: muster pool add ssh node1 node2";
                 return Err(PoolError::BadOption(message.to_owned()).into());
             }
-            (None, "ssh") => BatchSystem::Ssh {
-                hosts: self.hosts.clone(),
-            },
+            (None, "ssh") => BatchSystem::Ssh { hosts: self.hosts.clone() },
             (None, "command") => {
                 let require = |option: &Option<String>| {
                     let message =

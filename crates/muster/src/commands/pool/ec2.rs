@@ -61,10 +61,7 @@ impl Ec2Args {
         }
         Ok(Ec2Settings {
             program_url,
-            program_sha256: self
-                .program_sha256
-                .clone()
-                .map_or_else(hash_current_executable, Ok)?,
+            program_sha256: self.program_sha256.clone().map_or_else(hash_current_executable, Ok)?,
             is_spot: self.spot,
             tags: self.tags.iter().cloned().collect(),
         })
@@ -74,19 +71,16 @@ impl Ec2Args {
 fn hash_current_executable() -> Result<String, FileError> {
     let path = Path::new("/proc/self/exe");
     let program = fs::read(path).map_err(|source| FileError::new(path, source))?;
-    Ok(Sha256::digest(program)
-        .iter()
-        .fold(String::new(), |mut text, byte| {
-            // Writing to a String cannot fail.
-            let _written = write!(text, "{byte:02x}");
-            text
-        }))
+    Ok(Sha256::digest(program).iter().fold(String::new(), |mut text, byte| {
+        // Writing to a String cannot fail.
+        let _written = write!(text, "{byte:02x}");
+        text
+    }))
 }
 
 fn parse_url(text: &str) -> Result<String, &'static str> {
     let has_bucket_and_key = |path: &str| {
-        path.split_once('/')
-            .is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
+        path.split_once('/').is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
     };
     let is_url = text.starts_with("http://")
         || text.starts_with("https://")
@@ -111,14 +105,10 @@ fn expires_soon(url: &str, now: Timestamp) -> bool {
     };
     // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most. `Expires` is a
     // Unix time. Azure puts the signature in `sig` and the expiry date in `se`.
-    parameter("X-Amz-Expires")
-        .or(parameter("X-Goog-Expires"))
-        .is_some()
+    parameter("X-Amz-Expires").or(parameter("X-Goog-Expires")).is_some()
         || parameter("X-Amz-Security-Token").is_some()
         || parameter("Expires").is_some_and(|expiry| is_soon(expiry.parse().ok()))
-        || parameter("sig")
-            .and(parameter("se"))
-            .is_some_and(|expiry| is_soon(end_of_day(expiry)))
+        || parameter("sig").and(parameter("se")).is_some_and(|expiry| is_soon(end_of_day(expiry)))
 }
 
 fn parse_hash(text: &str) -> Result<String, &'static str> {
@@ -129,9 +119,8 @@ fn parse_hash(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
-    let tag = text
-        .split_once('=')
-        .filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
+    let tag =
+        text.split_once('=').filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
     tag.map(|(key, value)| (key.to_owned(), value.to_owned()))
         .ok_or("expected KEY=VALUE with a key that does not begin with muster-")
 }

@@ -54,44 +54,15 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         return print_json(rows);
     }
     let mut table = TextTable::new([Left, Left, Left, Left, Right, Right, Right, Left]);
-    table.row([
-        &"pool", &"site", &"system", &"state", &"workers", &"queued", &"most", &"note",
-    ]);
+    table.row([&"pool", &"site", &"system", &"state", &"workers", &"queued", &"most", &"note"]);
     for row in rows {
         let text = |name: &str| match row[name].as_str() {
             Some(text) => escape_control(text.lines().next().unwrap_or_default()),
             None => row[name].to_string(),
         };
-        let names = [
-            "name",
-            "site",
-            "system",
-            "state",
-            "workers",
-            "queued",
-            "max_workers",
-            "note",
-        ];
-        let [
-            name,
-            site,
-            system,
-            state,
-            workers,
-            queued,
-            max_workers,
-            note,
-        ] = names.map(text);
-        table.row([
-            &name,
-            &site,
-            &system,
-            &state,
-            &workers,
-            &queued,
-            &max_workers,
-            &note,
-        ]);
+        let names = ["name", "site", "system", "state", "workers", "queued", "max_workers", "note"];
+        let [name, site, system, state, workers, queued, max_workers, note] = names.map(text);
+        table.row([&name, &site, &system, &state, &workers, &queued, &max_workers, &note]);
     }
     print(&table.to_string())
 }
@@ -132,10 +103,7 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
         let mut table = TextTable::new([Left; 4]);
         table.row([&"job", &"number", &"state", &"note"]);
         for (number, job) in &pool.jobs {
-            let (name, id) = (
-                definition.job_name(*number),
-                job.id.clone().unwrap_or_default(),
-            );
+            let (name, id) = (definition.job_name(*number), job.id.clone().unwrap_or_default());
             table.row([&name, &id, &state_of(job), &escape_control(note_of(job))]);
         }
         output += &table.to_string();
@@ -175,20 +143,10 @@ pub fn note_of(job: &Job) -> &str {
 /// Returns the pool's most important problem, or an empty string. The candidates are pairs of a
 /// prefix and a message, most important first.
 fn pool_note(pool: &Pool) -> String {
-    let queued = pool
-        .jobs
-        .values()
-        .find(|job| job.is_queued() && !job.reason.is_empty());
+    let queued = pool.jobs.values().find(|job| job.is_queued() && !job.reason.is_empty());
     let job_limit_note = pool.ceiling_note(wall_ms()).unwrap_or_default();
     let notes = [
-        (
-            "",
-            if pool.hold.is_blocking(wall_ms()) {
-                pool.hold.reason.as_str()
-            } else {
-                ""
-            },
-        ),
+        ("", if pool.hold.is_blocking(wall_ms()) { pool.hold.reason.as_str() } else { "" }),
         ("cannot list the jobs: ", &pool.list_error),
         ("", pool.connect_error().unwrap_or_default()),
         ("", &pool.last_failure),
@@ -200,9 +158,7 @@ fn pool_note(pool: &Pool) -> String {
         ("", queued.map_or("", |job| &job.reason)),
     ];
     let first = notes.into_iter().find(|(_, text)| !text.is_empty());
-    first
-        .map(|(prefix, text)| format!("{prefix}{text}"))
-        .unwrap_or_default()
+    first.map(|(prefix, text)| format!("{prefix}{text}")).unwrap_or_default()
 }
 
 fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
@@ -217,13 +173,7 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         Desired::Running if is_held => "waits",
         Desired::Running => "runs",
     };
-    let JobTime {
-        total,
-        queued,
-        used,
-        idle,
-        lost,
-    } = pool.time();
+    let JobTime { total, queued, used, idle, lost } = pool.time();
     let job_json = |(number, job): (&u64, &Job)| {
         json!({
             "name": definition.job_name(*number),

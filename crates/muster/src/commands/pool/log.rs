@@ -33,14 +33,8 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         return print(&dir.events());
     }
     let (definition, pool) = read(&dir)?;
-    let ended = pool
-        .ended
-        .iter()
-        .map(|ended| (ended.number, &ended.job, "ended"));
-    let active = pool
-        .jobs
-        .iter()
-        .map(|(number, job)| (*number, job, state_of(job)));
+    let ended = pool.ended.iter().map(|ended| (ended.number, &ended.job, "ended"));
+    let active = pool.jobs.iter().map(|(number, job)| (*number, job, state_of(job)));
     // Each entry has the job's number within the pool, the job, and a label for its state.
     let jobs: Vec<(u64, &Job, &str)> = ended.chain(active).collect();
     let Some(requested_job) = &args.job else {
@@ -48,10 +42,7 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         table.row([&"job", &"number", &"host", &"state", &"note"]);
         for (number, job, state) in jobs {
             let name = definition.job_name(number);
-            let (id, host) = (
-                job.id.as_deref().unwrap_or(""),
-                job.host.as_deref().unwrap_or(""),
-            );
+            let (id, host) = (job.id.as_deref().unwrap_or(""), job.host.as_deref().unwrap_or(""));
             table.row([&name, &id, &host, &state, &escape_control(note_of(job))]);
         }
         return print(&table.to_string());
@@ -59,13 +50,10 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
     let is_requested = |(number, job, _): &&(u64, &Job, &str)| {
         definition.job_name(*number) == *requested_job || job.id.as_ref() == Some(requested_job)
     };
-    let (number, job, _) = jobs
-        .iter()
-        .rfind(is_requested)
-        .ok_or_else(|| PoolError::NoJob {
-            pool: args.pool.name.clone(),
-            job: requested_job.clone(),
-        })?;
+    let (number, job, _) = jobs.iter().rfind(is_requested).ok_or_else(|| PoolError::NoJob {
+        pool: args.pool.name.clone(),
+        job: requested_job.clone(),
+    })?;
     let name = definition.job_name(*number);
     let job_dir = dir.job_dir_of(&definition, &name);
     let read_file = |file: &str| fs::read_to_string(job_dir.join(file)).unwrap_or_default();

@@ -94,16 +94,14 @@ impl RetryCommand for RecordedCommands<'_> {
         spec.settings.environment.clone_from(&context.environment);
         if let Reading::Tasks { changes, .. } = reading {
             changes.apply(&mut spec.settings);
-            spec.row_options
-                .retain(|(option, _)| !option.is_replaced_by(&changes));
+            spec.row_options.retain(|(option, _)| !option.is_replaced_by(&changes));
         }
         let mut plan = args.plan(&spec, self.master_name)?;
         if let Some(limit) = args.max_fails {
             HaltCondition::now(limit).add_to(&mut plan);
         }
         let predecessors = context.predecessors.iter().cloned();
-        plan.ensemble_mut()
-            .set_dependencies(predecessors.chain(args.after.outputs()).collect())?;
+        plan.ensemble_mut().set_dependencies(predecessors.chain(args.after.outputs()).collect())?;
         plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
         plan.start.context = Some(context);
         // `muster run` always has an output directory (`result_paths[0]`), because it defaults to
@@ -135,11 +133,8 @@ pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, 
 /// tasks. A newer predecessor therefore means that `--after last` or `--after all` now selects
 /// other tasks than it did originally.
 fn has_newer_predecessor(context: &SubmitContext, task: TaskId) -> bool {
-    context
-        .predecessors
-        .iter()
-        .any(|dependency| match dependency {
-            TaskDependency::Common(common) => common.last >= task,
-            TaskDependency::Each(ranges) => ranges.iter().any(|&(_, last)| last >= task),
-        })
+    context.predecessors.iter().any(|dependency| match dependency {
+        TaskDependency::Common(common) => common.last >= task,
+        TaskDependency::Each(ranges) => ranges.iter().any(|&(_, last)| last >= task),
+    })
 }

@@ -81,12 +81,8 @@ impl RetrySelection {
         follow_retries(client, tasks).await?;
         let is_unfinished =
             |record: &&TaskRecord| matches!(record.state, TaskState::Waiting | TaskState::Running);
-        let unfinished = Vec::from_iter(
-            tasks
-                .values()
-                .filter(is_unfinished)
-                .map(|record| record.task),
-        );
+        let unfinished =
+            Vec::from_iter(tasks.values().filter(is_unfinished).map(|record| record.task));
         tasks.retain(|_, record| !is_unfinished(&&*record));
         print_task_note(unfinished, "not retried, because still waiting or running");
         if !selection.is_by_number {
@@ -151,10 +147,7 @@ impl RetrySelection {
         filter.unfiltered().for_each(client, add).await?;
         self.is_incomplete =
             !tasks_without_record.is_empty() || self.is_by_number && !skipped_others.is_empty();
-        print_task_note(
-            skipped_others,
-            "submitted by another person, so not retried",
-        );
+        print_task_note(skipped_others, "submitted by another person, so not retried");
         if !tasks_without_record.is_empty() {
             let tasks = describe_tasks(&Vec::from_iter(tasks_without_record.ranges()));
             eprintln!(
@@ -178,9 +171,7 @@ impl RetrySelection {
             }
             Ok(())
         };
-        TaskFilter::of(vec![(first, TaskId(u64::MAX))])
-            .for_each(client, add)
-            .await
+        TaskFilter::of(vec![(first, TaskId(u64::MAX))]).for_each(client, add).await
     }
 }
 
@@ -197,11 +188,7 @@ async fn note_cancelled_rest(
         return Ok(());
     };
     // The master returns a later submit if it has no record of the failed task's submit.
-    if submit
-        .runs
-        .first()
-        .is_none_or(|run| run.first > failed_task)
-    {
+    if submit.runs.first().is_none_or(|run| run.first > failed_task) {
         return Ok(());
     }
     let newest_tasks = TaskSet::from_iter(submit.runs.last().map(RowRun::range));
@@ -235,12 +222,8 @@ async fn remove_superseded(
     tasks: &mut Records,
     records: &mut RecordedTasks,
 ) -> Result<(), CommandError> {
-    let unsuccessful = tasks
-        .values()
-        .filter(|record| record.state != TaskState::Done);
-    let unsuccessful = unsuccessful
-        .map(|record| (record.task, record.task))
-        .collect();
+    let unsuccessful = tasks.values().filter(|record| record.state != TaskState::Done);
+    let unsuccessful = unsuccessful.map(|record| (record.task, record.task)).collect();
     let superseded = Superseded::find(client, &unsuccessful, records).await?;
     let resumed = find_resumed(client, &unsuccessful, records)?;
     tasks.retain(|task, _| !superseded.contains(*task) && !resumed.contains(*task));
@@ -264,18 +247,12 @@ async fn remove_superseded(
         "skipped, because a predecessor is skipped",
     );
     for (skipped, reason) in [
-        (
-            &superseded.replaced,
-            "a later run has succeeded with the same command or output",
-        ),
+        (&superseded.replaced, "a later run has succeeded with the same command or output"),
         (
             &superseded.maybe_replaced,
             "a later run has succeeded in the same directory, and a retry could overwrite its results",
         ),
-        (
-            &superseded.repeated,
-            "`muster retry --run` has already repeated the work",
-        ),
+        (&superseded.repeated, "`muster retry --run` has already repeated the work"),
     ] {
         report_skipped(client, skipped, reason, records)?;
     }
@@ -302,11 +279,7 @@ fn report_skipped(
     for task in tasks.ranges().flat_map(tasks_of) {
         if let Some(entry) = records.find(client, task)? {
             let new = || (escape_control(&entry.run.start.directory), Vec::new());
-            by_run
-                .entry(entry.run.number)
-                .or_insert_with(new)
-                .1
-                .push(task);
+            by_run.entry(entry.run.number).or_insert_with(new).1.push(task);
         }
     }
     for (run, (directory, tasks)) in by_run {

@@ -36,11 +36,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     submit_command: SubmitCommand,
 ) -> Result<ExitCode, CommandError> {
     let run = UnfinishedRun::read(name.open(&dirs::state()?)?)?;
-    print_command(
-        &format!("run {}", run.number),
-        &run.start.directory,
-        &run.start.words,
-    );
+    print_command(&format!("run {}", run.number), &run.start.directory, &run.start.words);
     if run.start.is_in_place && !run.start.master.is_empty() {
         // Ignore connection errors here. A complete run does not need the master, and an incomplete
         // run reports the error below.
@@ -56,19 +52,15 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
     if run.start.words[0] != "submit" {
         let master = parse_arguments::<Run>(arguments)?.into().master;
-        return run_command(
-            parse_arguments(arguments)?,
-            prepare_replay(args, run, &master)?,
-        );
+        return run_command(parse_arguments(arguments)?, prepare_replay(args, run, &master)?);
     }
     let mut submit: SubmitArgs = parse_arguments(arguments)?;
     // Use the recorded project, because the default project may have changed since the submit.
     if submit.master.master.is_none() {
         submit.master.project = Some(run.start.master.clone());
     }
-    let Some(unsuccessful) = submit
-        .master
-        .with_client(async |client| find_unsuccessful(client, &run).await)?
+    let Some(unsuccessful) =
+        submit.master.with_client(async |client| find_unsuccessful(client, &run).await)?
     else {
         submit.planning.replay = Some(prepare_replay(args, run, &submit.master)?);
         return submit_command(&submit);
@@ -87,15 +79,9 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         return Ok(retry_exit);
     }
     submit.master.with_client(async |client| {
-        let tasks = latest_tasks(client, &run)
-            .await?
-            .unwrap_or_default()
-            .ranges()
-            .collect();
+        let tasks = latest_tasks(client, &run).await?.unwrap_or_default().ranges().collect();
         let waiter = Waiter::begin(client, &submit.receive, Some(People::Caller)).await?;
-        waiter
-            .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks)) })
-            .await
+        waiter.receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks)) }).await
     })
 }
 
@@ -144,22 +130,13 @@ fn prepare_replay(
     if !dependencies.is_empty() {
         dependencies = master.with_client(async |client| {
             let mut records = RecordedTasks::open(client.numbering().await?.master)?;
-            let predecessors = dependencies
-                .iter()
-                .flat_map(TaskDependency::required_predecessors)
-                .collect();
-            replaced = Superseded::find(client, &predecessors, &mut records)
-                .await?
-                .replaced;
+            let predecessors =
+                dependencies.iter().flat_map(TaskDependency::required_predecessors).collect();
+            replaced = Superseded::find(client, &predecessors, &mut records).await?.replaced;
             redirect(client, dependencies, NewNumbers::new(), &replaced).await
         })?;
     }
-    Ok(Replay {
-        run,
-        changes: args.changes(),
-        dependencies,
-        satisfied_predecessors: replaced,
-    })
+    Ok(Replay { run, changes: args.changes(), dependencies, satisfied_predecessors: replaced })
 }
 
 /// Warns of successful `--in-place` tasks whose files may be corrupt, because two attempts of the
@@ -167,11 +144,8 @@ fn prepare_replay(
 fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
     let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
     // The recorded name is either `ADDR:PORT` or a project name.
-    (master.master, master.project) = if run.start.master.contains(':') {
-        (name, None)
-    } else {
-        (None, name)
-    };
+    (master.master, master.project) =
+        if run.start.master.contains(':') { (name, None) } else { (None, name) };
     master.with_client(async |client| {
         let submitted_tasks = SubmittedTasks::read(client.numbering().await?.master)?;
         let latest = submitted_tasks.last_tasks(client, &BTreeSet::from([run.number]));

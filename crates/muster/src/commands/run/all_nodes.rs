@@ -93,20 +93,15 @@ impl NodeWorkers {
         for mut launcher in allocation.launchers(&program.to_string_lossy(), &args) {
             let log = File::options().create(true).append(true).open(&self.log);
             let started = log.and_then(|log| {
-                launcher
-                    .stdin(Stdio::null())
-                    .stdout(log.try_clone()?)
-                    .stderr(log);
+                launcher.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
                 // Use a separate process group, so that Ctrl-C reaches only this command, which
                 // then stops the workers.
                 launcher.process_group(0).spawn()
             });
-            self.launchers
-                .get_mut()
-                .push(started.map_err(|source| NodesError::Launcher {
-                    program: launcher.get_program().to_string_lossy().into_owned(),
-                    source,
-                })?);
+            self.launchers.get_mut().push(started.map_err(|source| NodesError::Launcher {
+                program: launcher.get_program().to_string_lossy().into_owned(),
+                source,
+            })?);
         }
         Ok(())
     }
@@ -122,13 +117,7 @@ impl NodeWorkers {
         let started = clock.now();
         loop {
             // `below` is the number of workers connected to a site's foreman.
-            let connected: u64 = client
-                .status()
-                .await?
-                .sites
-                .iter()
-                .map(|site| site.below)
-                .sum();
+            let connected: u64 = client.status().await?.sites.iter().map(|site| site.below).sum();
             let waited = clock.now().since(started);
             if connected >= self.nodes as u64 {
                 self.check_capacity(ensemble)?;
@@ -162,10 +151,7 @@ impl NodeWorkers {
         });
         let mut errors = Vec::from_iter(errors);
         let fits_no_node = errors.len() >= self.nodes;
-        errors
-            .pop()
-            .filter(|_| fits_no_node)
-            .map_or(Ok(()), |error| Err(error.into()))
+        errors.pop().filter(|_| fits_no_node).map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Waits until all workers have exited, and returns the error to report. Cancel safe.
@@ -244,11 +230,7 @@ impl Diagnostic for NodesError {
     }
 
     fn exit_code(&self) -> ExitCode {
-        if matches!(self, NodesError::NoJob) {
-            ExitCode::Usage
-        } else {
-            ExitCode::Failed
-        }
+        if matches!(self, NodesError::NoJob) { ExitCode::Usage } else { ExitCode::Failed }
     }
 }
 

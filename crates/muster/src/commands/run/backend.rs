@@ -50,9 +50,7 @@ impl RunArgs {
             // once.
             run_plan.start.own_slots = u32::MAX;
             super::own_federation::share_limits(run_plan.ensemble_mut())?;
-            return self
-                .start_on_nodes(&allocation, &run_plan.ensemble, scratch)
-                .await;
+            return self.start_on_nodes(&allocation, &run_plan.ensemble, scratch).await;
         }
         let plan = self.plan_federation(run_plan.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
@@ -61,11 +59,8 @@ impl RunArgs {
         // had started. Double the number for several workers, because each worker has its own
         // queue, so tasks can start out of order.
         run_plan.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
-        let plan = FederationPlan {
-            is_pinned: self.pin,
-            dir: scratch.path().join("federation"),
-            ..plan
-        };
+        let plan =
+            FederationPlan { is_pinned: self.pin, dir: scratch.path().join("federation"), ..plan };
         Ok(Backend::Embedded(EmbeddedFederation::start(plan).await?))
     }
 
@@ -76,11 +71,7 @@ impl RunArgs {
         scratch: &Scratch,
     ) -> Result<Backend, CommandError> {
         let dir = scratch.path().join("federation");
-        let pinning = if self.pin {
-            Pinning::Always
-        } else {
-            Pinning::OnRequest
-        };
+        let pinning = if self.pin { Pinning::Always } else { Pinning::OnRequest };
         let (federation, workers) = NodeWorkers::start(allocation, dir, pinning).await?;
         match workers.wait_for_start(federation.client(), ensemble).await {
             Ok(_) if self.quiet => {}
@@ -137,9 +128,7 @@ impl RunArgs {
     /// Refuses `--all-nodes` outside a batch job. Inside a job with several nodes, warns if
     /// `--all-nodes` is missing.
     pub(super) fn check_nodes(&self, command: &[String]) -> Result<(), NodesError> {
-        let mut words = command
-            .iter()
-            .flat_map(|argument| argument.split_whitespace());
+        let mut words = command.iter().flat_map(|argument| argument.split_whitespace());
         // Do not warn if the tasks call `srun`, because they then use the other nodes themselves.
         let calls_srun = words.any(|word| word == "srun");
         match Allocation::of_this_job() {
@@ -184,9 +173,7 @@ impl Backend {
             }
             (Backend::RunningMaster(client), Ok(Completion::Interrupted)) => {
                 // Use a timeout, because the client would keep trying to reach a dead master.
-                tokio::time::timeout(SILENCE_TIMEOUT, client.close())
-                    .await
-                    .ok();
+                tokio::time::timeout(SILENCE_TIMEOUT, client.close()).await.ok();
             }
             (Backend::RunningMaster(client), _) => client.close().await,
         }

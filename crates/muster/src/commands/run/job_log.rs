@@ -69,10 +69,7 @@ impl JobLogPath {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read.map_err(|source| FileError::new(&self.path, source))?,
         };
-        Ok(LoggedEnds {
-            ends: outcomes,
-            is_explicit: self.is_explicit,
-        })
+        Ok(LoggedEnds { ends: outcomes, is_explicit: self.is_explicit })
     }
 
     /// Opens the log if `--joblog` was given. Truncates it unless the run is a resume.
@@ -100,11 +97,7 @@ impl JobLogPath {
         } else if ends_with_partial_line(&path).map_err(to_file_error)? {
             file.write_all(b"\n").map_err(to_file_error)?;
         }
-        Ok(Some(JobLog {
-            file,
-            path,
-            lines: String::new(),
-        }))
+        Ok(Some(JobLog { file, path, lines: String::new() }))
     }
 }
 
@@ -133,9 +126,7 @@ impl JobLog {
     /// # Errors
     /// Fails if the log cannot be written.
     pub fn flush(&mut self) -> Result<(), FileError> {
-        let written = self
-            .file
-            .write_all(std::mem::take(&mut self.lines).as_bytes());
+        let written = self.file.write_all(std::mem::take(&mut self.lines).as_bytes());
         written.map_err(|source| FileError::new(&self.path, source))
     }
 }
@@ -167,9 +158,7 @@ fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
 /// log as UTF-16, with a byte order mark, or with other line endings.
 fn normalize_encoding(path: &Path) -> io::Result<()> {
     let mut prefix = Vec::new();
-    File::open(path)?
-        .take(HEADER.len() as u64)
-        .read_to_end(&mut prefix)?;
+    File::open(path)?.take(HEADER.len() as u64).read_to_end(&mut prefix)?;
     if prefix.is_ascii() && !prefix.contains(&b'\r') {
         return Ok(());
     }
@@ -219,9 +208,7 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<JobLogLine>, ()> {
         return Ok(None);
     }
     // Undo the CSV quoting that a spreadsheet program may have added.
-    let unquoted = command
-        .strip_prefix('"')
-        .and_then(|rest| rest.strip_suffix('"'));
+    let unquoted = command.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     Ok(Some(JobLogLine {
         number,
         has_succeeded: (code, signal) == (0, 0),
@@ -255,11 +242,8 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     // Accept two spellings of each command, because earlier releases logged the file names used in
     // the sandbox.
     let command_spellings = |position| {
-        [
-            ensemble.given_command_of(position),
-            ensemble.command_of(position),
-        ]
-        .map(|command| quote_command(&command))
+        [ensemble.given_command_of(position), ensemble.command_of(position)]
+            .map(|command| quote_command(&command))
     };
     // Log lines whose task number no longer matches their command, by command and logged number.
     let mut renumbered: HashMap<String, BTreeMap<u64, LoggedOutcome>> = HashMap::new();
@@ -269,25 +253,14 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
         let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
         let parsed = parse_line(&line, line_number > 1 && lines.peek().is_none())
             .map_err(|()| invalid_line_error(line_number))?;
-        let Some(JobLogLine {
-            number,
-            has_succeeded,
-            command,
-        }) = parsed
-        else {
+        let Some(JobLogLine { number, has_succeeded, command }) = parsed else {
             continue;
         };
         let is_same = |position: &u64| command_spellings(*position).contains(&command);
-        let outcome = LoggedOutcome {
-            line_number,
-            has_succeeded,
-        };
+        let outcome = LoggedOutcome { line_number, has_succeeded };
         match ensemble.position_of(number).filter(is_same) {
             Some(position) => outcomes.insert(position, outcome),
-            None => renumbered
-                .entry(command)
-                .or_default()
-                .insert(number, outcome),
+            None => renumbered.entry(command).or_default().insert(number, outcome),
         };
     }
     // Second pass: match the renumbered lines to tasks with the same command, latest line first.
@@ -318,10 +291,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
             unmatched -= 1;
         }
     }
-    Ok(outcomes
-        .into_iter()
-        .map(|(position, outcome)| (position, outcome.has_succeeded))
-        .collect())
+    Ok(outcomes.into_iter().map(|(position, outcome)| (position, outcome.has_succeeded)).collect())
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -358,21 +328,12 @@ mod tests {
         // and `a 3` is killed by signal 9. The results below are `(position, has succeeded)`.
         let outcomes = |line: &str| {
             let command = line.split(' ').map(str::to_owned).collect();
-            let ensemble = Ensemble::new(&EnsembleSpec {
-                command,
-                ..EnsembleSpec::default()
-            })
-            .unwrap();
+            let ensemble =
+                Ensemble::new(&EnsembleSpec { command, ..EnsembleSpec::default() }).unwrap();
             Vec::from_iter(find_logged_outcomes(log.as_bytes(), &ensemble).unwrap())
         };
-        assert_eq!(
-            outcomes("a ::: 1 2 3 1 1"),
-            [(0, true), (1, true), (2, false), (3, true)]
-        );
-        assert_eq!(
-            outcomes("a ::: 3 1 1 2 1"),
-            [(0, false), (1, true), (2, true), (3, true)]
-        );
+        assert_eq!(outcomes("a ::: 1 2 3 1 1"), [(0, true), (1, true), (2, false), (3, true)]);
+        assert_eq!(outcomes("a ::: 3 1 1 2 1"), [(0, false), (1, true), (2, true), (3, true)]);
     }
 
     #[test]

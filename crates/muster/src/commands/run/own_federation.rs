@@ -36,8 +36,7 @@ impl RunArgs {
             // Each row of values, and so each task, has its own resource request, as with
             // `--cores {n}`. Enforce `--jobs` explicitly, because otherwise several small tasks
             // would run on the cores meant for one large task.
-            jobs.into_iter()
-                .for_each(|limit| ensemble.limit_running(limit));
+            jobs.into_iter().for_each(|limit| ensemble.limit_running(limit));
             share_limits(ensemble)?;
         }
         let plan = if ensemble.has_row_requests() && self.workers.is_none() {
@@ -59,10 +58,7 @@ impl RunArgs {
             },
             None => plan,
         };
-        let workers = OwnWorkers {
-            sites: plan.sites,
-            workers: plan.workers,
-        };
+        let workers = OwnWorkers { sites: plan.sites, workers: plan.workers };
         check_own_workers(ensemble.excluded(), &[workers])?;
         warn_of_excluded_here(workers, ensemble.excluded());
         Ok(plan)

@@ -25,9 +25,7 @@ pub struct ResultFiles {
 impl ResultFiles {
     /// Prepares to write to `text`, a directory or a path with placeholders.
     pub fn new(text: &str, ensemble: &Ensemble) -> ResultFiles {
-        ResultFiles {
-            path_template: ensemble.parse_placeholders(text),
-        }
+        ResultFiles { path_template: ensemble.parse_placeholders(text) }
     }
 
     /// Writes the streams of the task at `row`.
@@ -52,9 +50,8 @@ impl ResultFiles {
             let arguments = ensemble.named_arguments_of(row);
             let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
             let number = ensemble.number_of(row);
-            let dir = parts.fold(base_path, |dir, part| {
-                dir.join(local_path(&escape_component(part, number)))
-            });
+            let dir = parts
+                .fold(base_path, |dir, part| dir.join(local_path(&escape_component(part, number))));
             ["stdout", "stderr", "seq"].map(|name| dir.join(name))
         };
         write_stream(&stdout, &streams.stdout, durability)?;
@@ -88,10 +85,7 @@ fn escape_component(text: &str, number: u64) -> String {
         }
         // Unescaped, these names would refer to the directory itself or to its parent.
         "" | "." | ".." => format!("\\{text}"),
-        _ => text
-            .replace('\\', "\\\\")
-            .replace('\t', "\\t")
-            .replace('/', "\\_"),
+        _ => text.replace('\\', "\\\\").replace('\t', "\\t").replace('/', "\\_"),
     }
 }
 

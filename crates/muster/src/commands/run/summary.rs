@@ -39,11 +39,7 @@ pub(super) fn print_summary(
             format!(" stopped after {ended} of {total}, because standard output was closed;")
         }
     };
-    eprintln!(
-        "{stop_reason}{}{}",
-        tally.summary(elapsed),
-        kept.describe_older_tasks()
-    );
+    eprintln!("{stop_reason}{}{}", tally.summary(elapsed), kept.describe_older_tasks());
 }
 
 /// Prints the command that continues an interrupted run. `number` is the run's number in
@@ -68,26 +64,16 @@ pub(super) fn print_continuation(
     let mut argv =
         Vec::from_iter(std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()));
     if let Some(number) = number.filter(|_| older_results > 0) {
-        argv.splice(
-            1..,
-            ["retry".to_owned(), "--run".to_owned(), number.to_string()],
-        );
+        argv.splice(1.., ["retry".to_owned(), "--run".to_owned(), number.to_string()]);
     } else if args.planning.tasks_to_skip() == Resumed::Nothing {
         let run_index = argv.iter().position(|arg| arg == "run").unwrap_or(0);
         argv.insert(run_index + 1, "--resume".to_owned());
     }
     let has_argument_source = start.is_single
         || args.tasks.has_table()
-        || start
-            .words
-            .iter()
-            .any(|arg| arg.starts_with(":::") || arg.starts_with("--array"));
+        || start.words.iter().any(|arg| arg.starts_with(":::") || arg.starts_with("--array"));
     let reads_stdin = !has_argument_source || start.words.iter().any(|arg| arg == "-");
-    let condition = if reads_stdin {
-        ", with the same standard input"
-    } else {
-        ""
-    };
+    let condition = if reads_stdin { ", with the same standard input" } else { "" };
     eprintln!(" to continue{condition}: {}", shell_quote(&argv));
     Ok(())
 }

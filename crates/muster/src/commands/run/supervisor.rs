@@ -52,10 +52,7 @@ impl RunObserver for RunOutput {
             }
             self.job_log.iter_mut().for_each(|log| log.add(task, row));
         }
-        let log = self
-            .job_log
-            .as_mut()
-            .filter(|_| matches!(event, RunEvent::Flush));
+        let log = self.job_log.as_mut().filter(|_| matches!(event, RunEvent::Flush));
         self.printer.observe(event)?;
         Ok(log.map_or(Ok(()), JobLog::flush)?)
     }
@@ -110,15 +107,9 @@ impl<'a> Supervisor<'a> {
         let is_shared = self.master_use == MasterUse::Shared;
         // Cancel the remaining tasks if the run stopped early. After an error, that is needed only
         // at a shared master, which outlives this command.
-        if completion
-            .as_ref()
-            .map_or(is_shared, |completion| *completion != Completion::Complete)
-        {
-            let at_limit = self
-                .halt
-                .filter(|_| matches!(completion, Ok(Completion::FailureLimit)));
-            self.end_early(at_limit.map(|halt| halt.running_tasks), interrupt)
-                .await?;
+        if completion.as_ref().map_or(is_shared, |completion| *completion != Completion::Complete) {
+            let at_limit = self.halt.filter(|_| matches!(completion, Ok(Completion::FailureLimit)));
+            self.end_early(at_limit.map(|halt| halt.running_tasks), interrupt).await?;
         }
         if self.output.printer.tally.retried > 0 && !is_shared {
             // Fetch the status, so that the summary can say why attempts were lost.
@@ -136,10 +127,8 @@ impl<'a> Supervisor<'a> {
             None => 0,
         };
         self.run.submit(plan, &mut self.output).await?;
-        let (mut tick, mut slots_tick) = (
-            interval(self.output.printer.progress.interval()),
-            interval(SLOTS_INTERVAL),
-        );
+        let (mut tick, mut slots_tick) =
+            (interval(self.output.printer.progress.interval()), interval(SLOTS_INTERVAL));
         slots_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut problem_watcher = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
@@ -164,12 +153,9 @@ impl<'a> Supervisor<'a> {
                 return Ok(Completion::OutputClosed);
             }
         }
-        self.run
-            .collected_elsewhere
-            .pop_first()
-            .map_or(Ok(Completion::Complete), |(task, _)| {
-                Err(ClientError::ResultTaken { task }.into())
-            })
+        self.run.collected_elsewhere.pop_first().map_or(Ok(Completion::Complete), |(task, _)| {
+            Err(ClientError::ResultTaken { task }.into())
+        })
     }
 
     /// Cancels the remaining tasks and waits for them. Stops waiting on another Ctrl-C, or if the
@@ -180,12 +166,7 @@ impl<'a> Supervisor<'a> {
         running: Option<AtFailureLimit>,
         interrupt: &mut Interrupt,
     ) -> Result<(), CommandError> {
-        let Supervisor {
-            client,
-            run,
-            output,
-            ..
-        } = self;
+        let Supervisor { client, run, output, .. } = self;
         // Finish any submit in progress first, so that its tasks are cancelled too.
         run.stop_submitting();
         tokio::select! {
@@ -253,11 +234,8 @@ impl<'a> Supervisor<'a> {
         if self.output.printer.tally.done() > 0 {
             return;
         }
-        if let Ok(Ok(history)) = timeout(
-            STATUS_TIMEOUT,
-            self.client.explanation(ExplainSubject::Task(first)),
-        )
-        .await
+        if let Ok(Ok(history)) =
+            timeout(STATUS_TIMEOUT, self.client.explanation(ExplainSubject::Task(first))).await
             && let Some(line) = history.last().filter(|line| line.may_wait())
         {
             let mut newest_first = history.iter().rev();

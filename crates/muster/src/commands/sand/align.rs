@@ -30,13 +30,7 @@ pub struct AlignArgs {
     #[command(flatten)]
     options: AlignmentArgs,
     /// Alignment options as one quoted string, as for `sand_align_master`
-    #[arg(
-        short = 'e',
-        long,
-        value_name = "OPTIONS",
-        allow_hyphen_values = true,
-        hide = true
-    )]
+    #[arg(short = 'e', long, value_name = "OPTIONS", allow_hyphen_values = true, hide = true)]
     extra: Option<String>,
     #[command(flatten)]
     place: PlaceArgs,
@@ -168,35 +162,22 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
         )
         .into());
     };
-    let is_builtin_kernel = |program: &&PathBuf| {
-        program
-            .file_name()
-            .is_some_and(|name| name == "sand_align_kernel")
-    };
+    let is_builtin_kernel =
+        |program: &&PathBuf| program.file_name().is_some_and(|name| name == "sand_align_kernel");
     let program = program.filter(|program| !is_builtin_kernel(program));
-    let program = program
-        .map(|program| find_program(&program.to_string_lossy()))
-        .transpose()?;
+    let program = program.map(|program| find_program(&program.to_string_lossy())).transpose()?;
     // An external kernel receives `--extra` unchanged. For the built-in kernel, `--extra` is parsed
     // and replaces the alignment options.
     let extra = args.extra.as_deref().unwrap_or_default();
     let kernel_args = shlex::split(extra).unwrap_or_default();
     let options = if args.extra.is_some() && program.is_none() {
-        KernelCli::parse_from(
-            ["sand_align_kernel".to_owned()]
-                .into_iter()
-                .chain(kernel_args),
-        )
-        .args
-        .options()
+        KernelCli::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(kernel_args))
+            .args
+            .options()
     } else {
         args.options.clone()
     };
-    let kernel_args = if program.is_some() {
-        extra.to_owned()
-    } else {
-        options.to_command_line()
-    };
+    let kernel_args = if program.is_some() { extra.to_owned() } else { options.to_command_line() };
     let options = AlignOptions {
         pairs: pairs.clone(),
         reads: reads.clone(),

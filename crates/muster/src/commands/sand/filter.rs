@@ -57,11 +57,7 @@ pub struct PieceArgs {
 
 impl PieceArgs {
     fn options(&self) -> KmerOptions {
-        KmerOptions {
-            k: self.k,
-            window: self.window,
-            repeats: self.repeats.clone(),
-        }
+        KmerOptions { k: self.k, window: self.window, repeats: self.repeats.clone() }
     }
 }
 

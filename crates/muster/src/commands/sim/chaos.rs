@@ -43,22 +43,11 @@ pub fn run(args: &ChaosArgs) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
     let start = clock.now();
     let seeds = args.first..args.first.saturating_add(args.seeds);
-    let report = if args.json {
-        run_seeds(seeds, &args.profile)
-    } else {
-        run_and_print(seeds, args)?
-    };
+    let report =
+        if args.json { run_seeds(seeds, &args.profile) } else { run_and_print(seeds, args)? };
     let wall_s = clock.now().since(start).as_secs_f64();
-    print(&if args.json {
-        as_json(&report, wall_s)?
-    } else {
-        summary(&report, wall_s)
-    })?;
-    Ok(if report.failures.is_empty() {
-        ExitCode::Success
-    } else {
-        ExitCode::Failed
-    })
+    print(&if args.json { as_json(&report, wall_s)? } else { summary(&report, wall_s) })?;
+    Ok(if report.failures.is_empty() { ExitCode::Success } else { ExitCode::Failed })
 }
 
 /// Runs one seed at a time, and prints each violation as soon as it is found.
@@ -66,10 +55,7 @@ fn run_and_print(seeds: Range<u64>, args: &ChaosArgs) -> Result<ChaosReport, Com
     let mut report = ChaosReport::default();
     for seed in seeds {
         if args.verbose || args.seeds == 1 {
-            print(&format!(
-                "seed {seed}: {}\n",
-                describe_seed(seed, &args.profile)
-            ))?;
+            print(&format!("seed {seed}: {}\n", describe_seed(seed, &args.profile)))?;
         }
         let seed_report = run_seeds(seed..seed.saturating_add(1), &args.profile);
         for failure in &seed_report.failures {

@@ -56,10 +56,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
                 );
                 sources.extend(parse_reports(argument, &text)?);
             }
-            None => sources.extend(scenarios(
-                &ScenarioSource::find(argument)?,
-                &override_lists,
-            )?),
+            None => sources.extend(scenarios(&ScenarioSource::find(argument)?, &override_lists)?),
         }
     }
     if sources.len() < 2 {
@@ -69,11 +66,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     let files = ReportFiles::page(args.page.clone());
     files.prepare()?;
     let comparison = Comparison::new(build_sides(sources, args.seed, args.seeds)?);
-    let text = if args.json {
-        comparison.json() + "\n"
-    } else {
-        comparison.text()
-    };
+    let text = if args.json { comparison.json() + "\n" } else { comparison.text() };
     print(&text)?;
     files.write(|| comparison.page(), Vec::new, Vec::new)?;
     Ok(ExitCode::Success)
@@ -95,26 +88,16 @@ fn build_sides(sources: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Si
         match source {
             SideSource::Saved { name, runs } => sides.push(Side { name, runs }),
             SideSource::Scenario(simulation) => {
-                sides.push(Side {
-                    name: simulation.name.clone(),
-                    runs: Vec::new(),
-                });
+                sides.push(Side { name: simulation.name.clone(), runs: Vec::new() });
                 simulations.push(*simulation);
             }
         }
     }
     crate::output::warn_if_unoptimised();
     let reports = simulate_all(&simulations, Repeats::new(seed, seeds), |_| Ok(()))?;
-    for (side, runs) in sides
-        .iter_mut()
-        .filter(|side| side.runs.is_empty())
-        .zip(reports)
-    {
-        side.runs = runs
-            .iter()
-            .map(serde_json::to_value)
-            .collect::<Result<_, _>>()
-            .map_err(JsonError)?;
+    for (side, runs) in sides.iter_mut().filter(|side| side.runs.is_empty()).zip(reports) {
+        side.runs =
+            runs.iter().map(serde_json::to_value).collect::<Result<_, _>>().map_err(JsonError)?;
     }
     Ok(sides)
 }
@@ -152,10 +135,8 @@ fn scenarios(
 }
 
 fn format_overrides(overrides: &[Override]) -> String {
-    let assignments: Vec<String> = overrides
-        .iter()
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
+    let assignments: Vec<String> =
+        overrides.iter().map(|(key, value)| format!("{key}={value}")).collect();
     assignments.join(" ")
 }
 
@@ -165,10 +146,8 @@ fn read_saved(path: &Path) -> Result<Option<String>, SimError> {
     if !path.is_file() {
         return Ok(None);
     }
-    let text = fs::read_to_string(path).map_err(|source| SimError::File {
-        path: path.to_owned(),
-        source,
-    })?;
+    let text = fs::read_to_string(path)
+        .map_err(|source| SimError::File { path: path.to_owned(), source })?;
     Ok(text.trim_start().starts_with('{').then_some(text))
 }
 
@@ -183,10 +162,7 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
         if line.trim().is_empty() {
             continue;
         }
-        let invalid_line = || SimError::Saved {
-            path: path.to_owned(),
-            line: n + 1,
-        };
+        let invalid_line = || SimError::Saved { path: path.to_owned(), line: n + 1 };
         let report: Value = serde_json::from_str(line).map_err(|_| invalid_line())?;
         match report.get("schema").and_then(Value::as_str) {
             Some(RunReport::SCHEMA) => {}
@@ -195,10 +171,7 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<SideSource>, SimError> {
             _ => return Err(invalid_line()),
         }
         let overrides = report["set"].as_array().into_iter().flatten();
-        let overrides = overrides
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect();
+        let overrides = overrides.filter_map(Value::as_str).map(str::to_owned).collect();
         let has_other_seed = |run: &Value| run["seed"] != report["seed"];
         let mut candidates = sides.iter_mut();
         let matching_side =
@@ -241,18 +214,14 @@ mod tests {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
             let sources = parse_reports("dir/may.json", text).expect("the saved reports parse");
-            let sides = build_sides(sources, 0, 1)
-                .expect("saved reports convert to sides")
-                .into_iter();
+            let sides =
+                build_sides(sources, 0, 1).expect("saved reports convert to sides").into_iter();
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);
         // Two reports with the same seed form two sides. Their names then include the fixture's
         // `--set` value.
-        assert_eq!(
-            names(&format!("{line}\n\n{line}\n")),
-            ["may fast_abort=2"; 2]
-        );
+        assert_eq!(names(&format!("{line}\n\n{line}\n")), ["may fast_abort=2"; 2]);
     }
 
     #[test]
@@ -275,11 +244,7 @@ mod tests {
             (vec![&other], "MU0605"),
         ] {
             let error = run(&args(&scenarios)).expect_err("the comparison is rejected");
-            assert_eq!(
-                (error.code(), error.exit_code()),
-                (code, ExitCode::Usage),
-                "{error}"
-            );
+            assert_eq!((error.code(), error.exit_code()), (code, ExitCode::Usage), "{error}");
         }
         run(&args(&[&good, &good])).expect("two reports can be compared");
     }

@@ -45,8 +45,5 @@ pub fn scenario_of(
     path: &Path,
     choice: WorkerChoice,
 ) -> Result<RunScenario, SimError> {
-    run.scenario(choice).map_err(|why| SimError::Replay {
-        path: path.to_owned(),
-        why,
-    })
+    run.scenario(choice).map_err(|why| SimError::Replay { path: path.to_owned(), why })
 }

@@ -22,9 +22,6 @@ pub(super) fn enable() {
     let Ok(program) = env::current_exe() else {
         return;
     };
-    let error = Command::new(program)
-        .args(env::args_os().skip(1))
-        .env(TUNABLES, HUGE_PAGES)
-        .exec();
+    let error = Command::new(program).args(env::args_os().skip(1)).env(TUNABLES, HUGE_PAGES).exec();
     tracing::debug!(%error, "continuing without huge pages");
 }

@@ -53,13 +53,7 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left; 5]);
     table.row([&"table", &"key", &"default", &"bounds", &"is"]);
     for key in &keys {
-        table.row([
-            &key.table,
-            &key.names,
-            &key.default,
-            &key.bounds,
-            &key.description,
-        ]);
+        table.row([&key.table, &key.names, &key.default, &key.bounds, &key.description]);
     }
     print(&table.to_string())
 }
@@ -72,11 +66,7 @@ fn read_keys(manual: &str) -> Vec<Key> {
     let (mut toml_table, mut columns, mut parsed_keys) = (String::new(), Vec::new(), Vec::new());
     for line in keys.lines() {
         if let Some(heading) = line.strip_prefix("### ") {
-            toml_table = heading
-                .split(": ")
-                .next()
-                .unwrap_or_default()
-                .replace('`', "");
+            toml_table = heading.split(": ").next().unwrap_or_default().replace('`', "");
         } else if line == "`link` and `lan` are tables:" {
             // These two TOML tables are introduced by a sentence instead of a heading.
             "link, lan".clone_into(&mut toml_table);
@@ -91,10 +81,7 @@ fn read_keys(manual: &str) -> Vec<Key> {
         }
         let cell = |name: &str| {
             let index = columns.iter().position(|column| column == name);
-            index
-                .and_then(|index| cells.get(index))
-                .cloned()
-                .unwrap_or_default()
+            index.and_then(|index| cells.get(index)).cloned().unwrap_or_default()
         };
         parsed_keys.push(Key {
             table: toml_table.clone(),
@@ -122,11 +109,7 @@ mod tests {
         };
         let count = key("[[master]]", "count");
         assert_eq!((&*count.bounds, &*count.default), ("1 to 1000", "1"));
-        assert!(
-            key("link, lan", "bandwidth")
-                .description
-                .starts_with("rate")
-        );
+        assert!(key("link, lan", "bandwidth").description.starts_with("rate"));
         assert!(key("[[pool]]", "idle_timeout").default.contains("5min"));
         assert!(keys.len() > 50, "{}", keys.len());
     }

@@ -27,10 +27,8 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         scenarios.push((name, first_sentence(&about)));
     }
     if args.json {
-        let scenarios: Vec<_> = scenarios
-            .iter()
-            .map(|(name, about)| json!({"name": name, "about": about}))
-            .collect();
+        let scenarios: Vec<_> =
+            scenarios.iter().map(|(name, about)| json!({"name": name, "about": about})).collect();
         let line = json!({"schema": "muster.sim.list/1", "scenarios": scenarios});
         return print(&format!("{line}\n"));
     }

@@ -54,21 +54,15 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let best_jobs = forecast.best_jobs();
     let simulate = || {
         simulate_site(
-            jobs_of(&args.file, &makeflow, &graph, |rule| {
-                Some(times[rule as usize])
-            }),
+            jobs_of(&args.file, &makeflow, &graph, |rule| Some(times[rule as usize])),
             jobs.min(times.len()),
         )
     };
-    let simulated_s = (1..=SIMULATED_RULES_MAX)
-        .contains(&times.len())
-        .then(simulate)
-        .transpose()?;
+    let simulated_s =
+        (1..=SIMULATED_RULES_MAX).contains(&times.len()).then(simulate).transpose()?;
     let name = |rule: &u32| {
         let outputs = &makeflow.rules[*rule as usize].outputs;
-        outputs
-            .first()
-            .map_or("a rule", |output| makeflow.name(output))
+        outputs.first().map_or("a rule", |output| makeflow.name(output))
     };
     let critical_path: Vec<&str> = critical_path.iter().map(name).collect();
     let seconds = |micros: u64| micros as f64 / 1e6;
@@ -80,11 +74,8 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         });
         return print(&format!("{json}\n"));
     }
-    let shown: Vec<String> = critical_path
-        .iter()
-        .take(PATH_SHOWN_MAX)
-        .map(|name| escape_control(name))
-        .collect();
+    let shown: Vec<String> =
+        critical_path.iter().take(PATH_SHOWN_MAX).map(|name| escape_control(name)).collect();
     let more = match critical_path.len().checked_sub(PATH_SHOWN_MAX) {
         None | Some(0) => String::new(),
         Some(more) => format!(" and {more} more"),
@@ -96,10 +87,8 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         Span(critical_path_time),
         shown.join(", "),
         Span(forecast.duration_us(best_jobs)),
-        simulated_s.map_or_else(
-            || format!("only for 1 to {SIMULATED_RULES_MAX} rules"),
-            amounts::seconds
-        ),
+        simulated_s
+            .map_or_else(|| format!("only for 1 to {SIMULATED_RULES_MAX} rules"), amounts::seconds),
     ))
 }
 
@@ -114,10 +103,8 @@ fn simulate_site(mut rules: Vec<ParsedJob>, workers: usize) -> Result<f64, SimEr
          [[pool]]\nname = \"pool\"\nsite = \"site\"\ntotal_workers = {workers}\n[[work]]\nat = \"10min\"\nlist = '''\n{}'''",
         write_table(&rules)
     );
-    let scenario = Scenario::parse(&text).map_err(|bad| SimError::Scenario {
-        path: "the workflow".to_owned(),
-        bad,
-    })?;
+    let scenario = Scenario::parse(&text)
+        .map_err(|bad| SimError::Scenario { path: "the workflow".to_owned(), bad })?;
     crate::output::warn_if_unoptimised();
     Ok(run(&scenario, &RunOptions::default()).makespan_s)
 }
@@ -143,14 +130,10 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
         // The text ends with "this" because `Unsupported` appends "is not supported".
-        let syntax_error = || {
-            Unsupported(format!(
-                "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"
-            ))
-        };
-        let mut unlogged = (0..)
-            .zip(&makeflow.rules)
-            .filter(|(number, _)| !logged.contains_key(number));
+        let syntax_error =
+            || Unsupported(format!("--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"));
+        let mut unlogged =
+            (0..).zip(&makeflow.rules).filter(|(number, _)| !logged.contains_key(number));
         let is_used = unlogged.any(|(_, rule)| category.is_empty() || &*rule.category == category);
         print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
         assumed_us.insert(category, (seconds.ok_or_else(syntax_error)? * 1e6) as u64);
@@ -174,9 +157,7 @@ fn rule_run_times(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, 
         let category = &*rule.category;
         let time = logged.get(&number).copied();
         let time = time.or_else(|| assumed_us.get(category).copied());
-        let time = time
-            .or_else(|| mean(category))
-            .or_else(|| assumed_us.get("").copied());
+        let time = time.or_else(|| mean(category)).or_else(|| assumed_us.get("").copied());
         Ok(time.or_else(|| mean("")).ok_or_else(no_times_error)?)
     };
     (0..).zip(&makeflow.rules).map(time).collect()

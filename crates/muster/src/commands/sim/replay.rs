@@ -58,39 +58,32 @@ pub struct ReplayArgs {
 pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
     let settings = overrides_per_simulation(args)?;
     let (logged, journaled) = read_run(&args.journal)?;
-    let choice = WorkerChoice {
-        workers_per_site: args.workers_per_site,
-        cores: args.cores,
-    };
-    let (scenario, statistics) = (
-        scenario_of(&logged, &args.journal, choice)?,
-        RunStatistics::of(&journaled),
-    );
+    let choice = WorkerChoice { workers_per_site: args.workers_per_site, cores: args.cores };
+    let (scenario, statistics) =
+        (scenario_of(&logged, &args.journal, choice)?, RunStatistics::of(&journaled));
     print(&if args.json {
         let line = json!({"schema": "muster.sim.replay/1", "master": journaled.master.0, "facts": statistics, "real_seconds": scenario.makespan_s});
         format!("{line}\n")
     } else {
-        let real = scenario.makespan_s.map_or_else(
-            || "unknown without an event log".to_owned(),
-            amounts::seconds,
-        );
+        let real = scenario
+            .makespan_s
+            .map_or_else(|| "unknown without an event log".to_owned(), amounts::seconds);
         escape_lines(&format!(
             "{}{}\nThe real makespan is {real}.\n\n",
             // `start_count` counts the master's starts. It is 0 for `last`, which has no journal.
-            if journaled.start_count > 0 {
-                statistics.text()
-            } else {
-                String::new()
-            },
+            if journaled.start_count > 0 { statistics.text() } else { String::new() },
             scenario.assumptions.join("\n")
         ))
     })?;
     let mut simulations = Vec::new();
     for set in settings {
-        let scenario = Scenario::load(&scenario.text, &set, &mut |_| {
-            Err("a replay reads no files".to_owned())
-        })
-        .map_err(SimError::Set)?;
+        let scenario =
+            Scenario::load(
+                &scenario.text,
+                &set,
+                &mut |_| Err("a replay reads no files".to_owned()),
+            )
+            .map_err(SimError::Set)?;
         simulations.push(Simulation {
             name: args.journal.display().to_string(),
             scenario,
@@ -113,17 +106,10 @@ fn read_run(source: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
     let project_dir = project_dir.filter(|dir| dir.is_dir() && !source.exists());
     let dir = journal_dir(project_dir.as_deref().unwrap_or(source));
     if dir == Path::new("last") && !dir.exists() {
-        return Ok((
-            read_log(&dirs::state()?.join(LAST_RUN))?,
-            JournaledRun::default(),
-        ));
+        return Ok((read_log(&dirs::state()?.join(LAST_RUN))?, JournaledRun::default()));
     }
     let log = dir.join("../events.jsonl");
-    let mut logged = if log.is_file() {
-        read_log(&log)?
-    } else {
-        LoggedRun::default()
-    };
+    let mut logged = if log.is_file() { read_log(&log)? } else { LoggedRun::default() };
     let journaled = read_journal(&dir, &logged)?;
     logged.add_journal(&journaled);
     Ok((logged, journaled))
@@ -145,10 +131,7 @@ fn overrides_per_simulation(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, Sim
 
 /// Reads the journal of a master in `dir`.
 fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandError> {
-    let not_replayable = |why| SimError::Replay {
-        path: dir.to_owned(),
-        why,
-    };
+    let not_replayable = |why| SimError::Replay { path: dir.to_owned(), why };
     let mut run = JournaledRun::default();
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;

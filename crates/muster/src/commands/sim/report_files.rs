@@ -24,11 +24,7 @@ pub struct ReportFiles {
 impl ReportFiles {
     /// Selects only the HTML report.
     pub fn page(page: Option<PathBuf>) -> ReportFiles {
-        ReportFiles {
-            page,
-            csv: None,
-            svg: None,
-        }
+        ReportFiles { page, csv: None, svg: None }
     }
 
     /// Returns whether `--csv` was given.
@@ -107,23 +103,15 @@ mod tests {
     fn only_report_files_are_overwritten() {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("new/csv");
-        let files = ReportFiles {
-            csv: Some(dir.clone()),
-            ..ReportFiles::default()
-        };
+        let files = ReportFiles { csv: Some(dir.clone()), ..ReportFiles::default() };
         files.prepare().expect("directories are made");
         fs::write(dir.join("mine.txt"), "mine").expect("the unrelated file is written");
         fs::write(dir.join("a.csv"), "a longer text of last week")
             .expect("the outdated report is written");
         let write = || vec![("a.csv", "x\r\n".to_owned())];
-        files
-            .write(String::new, write, Vec::new)
-            .expect("the report is written");
+        files.write(String::new, write, Vec::new).expect("the report is written");
         let read = |name: &str| fs::read_to_string(dir.join(name)).expect("the file exists");
-        assert_eq!(
-            (read("a.csv").as_str(), read("mine.txt").as_str()),
-            ("x\r\n", "mine")
-        );
+        assert_eq!((read("a.csv").as_str(), read("mine.txt").as_str()), ("x\r\n", "mine"));
     }
 
     #[test]
@@ -131,18 +119,10 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let file = home.path().join("file");
         fs::write(&file, "").expect("a file");
-        let csv = ReportFiles {
-            csv: Some(file.join("below")),
-            ..ReportFiles::default()
-        };
+        let csv = ReportFiles { csv: Some(file.join("below")), ..ReportFiles::default() };
         for files in [csv, ReportFiles::page(Some(home.path().to_owned()))] {
-            let error = files
-                .prepare()
-                .expect_err("the unwritable path is rejected");
-            assert_eq!(
-                (error.code(), error.exit_code()),
-                ("MU0102", ExitCode::Failed)
-            );
+            let error = files.prepare().expect_err("the unwritable path is rejected");
+            assert_eq!((error.code(), error.exit_code()), ("MU0102", ExitCode::Failed));
             assert_eq!(error.to_string().lines().count(), 1, "{error}");
         }
     }

@@ -55,13 +55,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     print_variants(&source)?;
     crate::output::warn_if_unoptimised();
     match scenarios.as_slice() {
-        [
-            Simulation {
-                scenario,
-                overrides,
-                ..
-            },
-        ] if args.seeds == 1 => report_run(
+        [Simulation { scenario, overrides, .. }] if args.seeds == 1 => report_run(
             args,
             &simulate_scenario(
                 &source.name,
@@ -87,14 +81,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                     return Ok(ExitCode::Success);
                 }
             }
-            let override_lists = simulations
-                .iter()
-                .map(|simulation| simulation.overrides.clone())
-                .collect();
-            report_sweep(
-                args,
-                &Sweep::new(override_lists, reports).map_err(JsonError)?,
-            )
+            let override_lists =
+                simulations.iter().map(|simulation| simulation.overrides.clone()).collect();
+            report_sweep(args, &Sweep::new(override_lists, reports).map_err(JsonError)?)
         }
     }
 }
@@ -106,10 +95,8 @@ fn simulate_sweep(
     args: &RunArgs,
     simulations: &[Simulation],
 ) -> Result<Vec<Vec<RunReport>>, CommandError> {
-    let repeats = Repeats {
-        lists_tasks: args.files.has_tables(),
-        ..Repeats::new(args.seed, args.seeds)
-    };
+    let repeats =
+        Repeats { lists_tasks: args.files.has_tables(), ..Repeats::new(args.seed, args.seeds) };
     let mut table = args.files.create_table("tasks.csv")?;
     let mut rows = SweepTasks::default();
     simulate_all(simulations, repeats, |report| {
@@ -129,9 +116,7 @@ fn means(
 ) -> Result<Comparison, JsonError> {
     let mut sides = Vec::new();
     for (Simulation { overrides, .. }, runs) in simulations.iter().zip(reports) {
-        let labels = overrides
-            .iter()
-            .map(|(key, value)| format!(" {key}={value}"));
+        let labels = overrides.iter().map(|(key, value)| format!(" {key}={value}"));
         let runs: serde_json::Result<Vec<_>> = runs.iter().map(serde_json::to_value).collect();
         sides.push(Side {
             name: format!("{name}{}", labels.collect::<String>()),
@@ -147,11 +132,7 @@ pub fn print_if_json(report: Option<&RunReport>) -> Result<(), CommandError> {
 }
 
 fn report_run(args: &RunArgs, report: &RunReport) -> Result<ExitCode, CommandError> {
-    let text = if args.json {
-        json_line(report)?
-    } else {
-        simulation::text(report)
-    };
+    let text = if args.json { json_line(report)? } else { simulation::text(report) };
     print(&text)?;
     args.files.write(
         || simulation::page(report),
@@ -165,11 +146,7 @@ fn report_sweep(args: &RunArgs, sweep: &Sweep) -> Result<ExitCode, CommandError>
     if !args.json {
         print(&sweep.text())?;
     }
-    args.files.write(
-        || sweep.page(),
-        || vec![("sweep.csv", sweep.csv())],
-        || sweep.figures(),
-    )?;
+    args.files.write(|| sweep.page(), || vec![("sweep.csv", sweep.csv())], || sweep.figures())?;
     Ok(ExitCode::Success)
 }
 
@@ -247,11 +224,7 @@ mod tests {
             (args("folding-at-work", &["no_such_key=1"]), "MU0603"),
         ] {
             let error = run(&args).expect_err("the invalid input is rejected");
-            assert_eq!(
-                (error.code(), error.exit_code()),
-                (code, ExitCode::Usage),
-                "{error}"
-            );
+            assert_eq!((error.code(), error.exit_code()), (code, ExitCode::Usage), "{error}");
             assert_eq!(error.to_string().lines().count(), 1, "{error}");
         }
     }

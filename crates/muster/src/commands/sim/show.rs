@@ -25,9 +25,6 @@ mod tests {
     fn unknown_name_is_a_usage_error() {
         let name = "milion".to_owned();
         let error = show(&ShowArgs { name }).expect_err("the misspelled name is rejected");
-        assert_eq!(
-            (error.code(), error.exit_code()),
-            ("MU0601", ExitCode::Usage)
-        );
+        assert_eq!((error.code(), error.exit_code()), ("MU0601", ExitCode::Usage));
     }
 }

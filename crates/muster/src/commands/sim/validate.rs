@@ -68,10 +68,7 @@ fn workload_names() -> PossibleValuesParser {
         "short sleeps with inputs and outputs: files, caches, bandwidth",
         "sleeps while workers are killed and restarted: lost attempts and retries",
     ];
-    let basic_workloads = WorkloadKind::ALL
-        .map(WorkloadKind::name)
-        .into_iter()
-        .zip(descriptions);
+    let basic_workloads = WorkloadKind::ALL.map(WorkloadKind::name).into_iter().zip(descriptions);
     let all = basic_workloads.chain(LimitCase::ALL.map(|(_, name, help)| (name, help)));
     let all = all.chain(SiteCase::ALL.map(|case| (case.name, case.description)));
     PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)))
@@ -94,16 +91,9 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         |name: &str| args.workload.is_empty() || args.workload.iter().any(|chosen| chosen == name);
     let mut report = |result: ValidationResult| {
         all_within_tolerance &= result.is_within_tolerance();
-        print(&if args.json {
-            json_line(&result, &host)?
-        } else {
-            result.text() + "\n"
-        })
+        print(&if args.json { json_line(&result, &host)? } else { result.text() + "\n" })
     };
-    for kind in WorkloadKind::ALL
-        .into_iter()
-        .filter(|kind| is_chosen(kind.name()))
-    {
+    for kind in WorkloadKind::ALL.into_iter().filter(|kind| is_chosen(kind.name())) {
         let workload = Workload::new(kind, args.tasks, args.seed);
         eprintln!("muster: {}: {}", kind.name(), workload.description());
         report(runtime.block_on(validate_basic_workload(args, &scratch, &workload, &host))?)?;
@@ -134,10 +124,8 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     }
     for case in SiteCase::ALL.iter().filter(|case| is_chosen(case.name)) {
         eprintln!("muster: {}: {}", case.name, case.description);
-        let (scenario_toml, dir) = (
-            case.to_toml(args.tasks, args.seed),
-            scratch.path().join(case.name),
-        );
+        let (scenario_toml, dir) =
+            (case.to_toml(args.tasks, args.seed), scratch.path().join(case.name));
         let real = runtime.block_on(site_run::run(&parse(case.name, &scenario_toml)?, &dir));
         report(compare(
             args,
@@ -147,11 +135,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
             real.map_err(SystemError)?,
         )?)?;
     }
-    Ok(if all_within_tolerance {
-        ExitCode::Success
-    } else {
-        ExitCode::Failed
-    })
+    Ok(if all_within_tolerance { ExitCode::Success } else { ExitCode::Failed })
 }
 
 /// Simulates the scenario of a real run, and saves the scenario and the real results for `--keep`.
@@ -182,10 +166,7 @@ fn compare(
 }
 
 fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
-    Scenario::parse(scenario).map_err(|bad| SimError::Scenario {
-        path: name.to_owned(),
-        bad,
-    })
+    Scenario::parse(scenario).map_err(|bad| SimError::Scenario { path: name.to_owned(), bad })
 }
 
 /// Runs a case's tasks on real processes, with their state in `dir`. `layers` holds the tasks in
@@ -212,10 +193,7 @@ async fn run_limit_case(
     federation.slow_master_down().map_err(SystemError)?;
     let summary = real_run::run_layers(&federation.client, "validation", &layers).await?;
     // Omit per-link statistics, because the simulation reports only a total over all foremen.
-    Ok(RunSummary {
-        links: Vec::new(),
-        ..summary
-    })
+    Ok(RunSummary { links: Vec::new(), ..summary })
 }
 
 async fn validate_basic_workload(
@@ -237,10 +215,8 @@ async fn validate_basic_workload(
     let clock = Clock::start();
     let start = clock.now();
     let report = model.run(&staged.tasks, args.seed);
-    let report = report.map_err(|bad| SimError::Scenario {
-        path: workload.kind.name().to_owned(),
-        bad,
-    })?;
+    let report =
+        report.map_err(|bad| SimError::Scenario { path: workload.kind.name().to_owned(), bad })?;
     Ok(ValidationResult {
         workload: workload.kind.name().to_owned(),
         description: workload.description(),

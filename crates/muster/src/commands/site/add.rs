@@ -76,16 +76,10 @@ pub struct AddArgs {
 
 /// Sets up a site, and waits until its foreman has connected to the master.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let (site, mut record, mut master) = (
-        &args.site,
-        SiteRecord::read(&args.site)?,
-        args.master.clone(),
-    );
+    let (site, mut record, mut master) =
+        (&args.site, SiteRecord::read(&args.site)?, args.master.clone());
     let host = super::ssh_host(args.ssh.as_ref(), &record)?;
-    if let Some(previous_host) = record
-        .ssh
-        .as_ref()
-        .filter(|previous_host| **previous_host != host)
+    if let Some(previous_host) = record.ssh.as_ref().filter(|previous_host| **previous_host != host)
     {
         eprintln!(
             "muster: warning: {site} was set up through {previous_host}. If {host} is another cluster or account, stop the site at the first one with `muster down {site}`"
@@ -98,16 +92,9 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
         None => master.name()?,
     };
-    let authority = KeysArgs {
-        keys: master.keys.clone(),
-    }
-    .authority()?;
+    let authority = KeysArgs { keys: master.keys.clone() }.authority()?;
     let has_tunnel = args.tunnel || tunnel::find(site).is_some();
-    let ssh = if has_tunnel {
-        Ssh::shared(&host)?
-    } else {
-        Ssh::plain(&host)
-    };
+    let ssh = if has_tunnel { Ssh::shared(&host)? } else { Ssh::plain(&host) };
     let site_spec = build_site_spec(args, &project, &authority, has_tunnel)?;
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(
@@ -130,19 +117,11 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
             &tunnel::to_site(site, &host, &master.location())?,
         )?])?;
     }
-    print_steps(set_up(
-        args,
-        &mut session,
-        site_spec,
-        &authority,
-        &record.addresses,
-    )?)?;
+    print_steps(set_up(args, &mut session, site_spec, &authority, &record.addresses)?)?;
     private_file::write(&SiteRecord::path(site)?, &record)?;
     drop(session);
     wait_until_complete(args, &authority, &master)?;
-    print(&format!(
-        "{site} is linked. Its tasks and workers: muster status\n"
-    ))
+    print(&format!("{site} is linked. Its tasks and workers: muster status\n"))
 }
 
 /// Describes what the remote host should set up.
@@ -160,21 +139,14 @@ fn build_site_spec(
         has_replica: args.replica,
         has_standby: args.standby,
         federation: authority.federation().to_owned(),
-        route: has_tunnel.then(|| RouteSettings {
-            projects: projects.into_iter().collect(),
-            login: None,
-        }),
+        route: has_tunnel
+            .then(|| RouteSettings { projects: projects.into_iter().collect(), login: None }),
     })
 }
 
 fn refuse_unreachable(host: &str, ports: &[Listening]) -> Result<(), SiteError> {
     match ports.iter().find(|port| !port.is_reachable()) {
-        Some(Listening {
-            option,
-            addresses,
-            port,
-            ..
-        }) => Err(SiteError::Failed(format!(
+        Some(Listening { option, addresses, port, .. }) => Err(SiteError::Failed(format!(
             "{option} is refused, because this host cannot reach {host} at {}. Have port {port} opened \
              there for UDP and TCP, or leave out {option}",
             addresses.join(" or ")
@@ -185,11 +157,7 @@ fn refuse_unreachable(host: &str, ports: &[Listening]) -> Result<(), SiteError> 
 
 /// Starts a catalog on this host, unless the federation already has one.
 fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
-    if master
-        .catalog
-        .replicas_or_joined(master.keys.as_deref())
-        .is_some()
-    {
+    if master.catalog.replicas_or_joined(master.keys.as_deref()).is_some() {
         return Ok(());
     }
     if master
@@ -203,10 +171,7 @@ fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
         .into());
     }
     let started = describe_steps(start_catalog(Manager::find_persistent())?);
-    print(&format!(
-        "started the first replica of the catalog on this host\n{started}"
-    ))
-    .map(drop)
+    print(&format!("started the first replica of the catalog on this host\n{started}")).map(drop)
 }
 
 /// Creates an invitation for each of the site's roles, and has the remote host join and start its
@@ -235,17 +200,13 @@ fn set_up(
     let (mut tokens, mut tokens_by_role) = (Vec::new(), Vec::new());
     for invitation in invitations(args) {
         let token = authority.invite(&invitation, 1, &replica_addresses, &other_addresses)?;
-        tokens_by_role.push((
-            format!("{}/{}", invitation.site, invitation.role.as_str()),
-            token.to_string(),
-        ));
+        tokens_by_role
+            .push((format!("{}/{}", invitation.site, invitation.role.as_str()), token.to_string()));
         tokens.push(token);
     }
     let answer = session.send_request(&Request::SetUp(site_spec, tokens_by_role));
     // Withdraw all tokens, because the site leaves a token unused if it already has that role.
-    tokens
-        .iter()
-        .try_for_each(|token| authority.withdraw(token))?;
+    tokens.iter().try_for_each(|token| authority.withdraw(token))?;
     Ok(answer?)
 }
 
@@ -268,12 +229,8 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
 })
     })?;
     if args.replica {
-        let has_voter = || {
-            Replicas::read(&master.location())
-                .ok()?
-                .has_voter_at(site)
-                .then_some(())
-        };
+        let has_voter =
+            || Replicas::read(&master.location()).ok()?.has_voter_at(site).then_some(());
         wait_for("the replica to catch up", Span::secs(60), has_voter)
             .ok_or_else(|| setup_error("the replica has no vote yet"))?;
     }
@@ -306,14 +263,10 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
         name: Some(standby_name(&args.site)),
         ..invitation_for(Role::Master)
     };
-    let optional = [
-        args.replica.then(|| invitation_for(Role::Catalog)),
-        args.standby.then_some(standby),
-    ];
+    let optional =
+        [args.replica.then(|| invitation_for(Role::Catalog)), args.standby.then_some(standby)];
     Vec::from_iter(
-        [invitation_for(Role::Foreman)]
-            .into_iter()
-            .chain(optional.into_iter().flatten()),
+        [invitation_for(Role::Foreman)].into_iter().chain(optional.into_iter().flatten()),
     )
 }
 

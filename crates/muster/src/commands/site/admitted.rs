@@ -17,12 +17,8 @@ use muster_transport::identity::Authority;
 /// The names come from the foreman's state in `dir`, and from the masters and keys on this host.
 pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
     let foreman_state = read_spool(dir).unwrap_or_default();
-    let mut projects = BTreeSet::from_iter(
-        foreman_state
-            .projects
-            .values()
-            .map(|project| project.name.clone()),
-    );
+    let mut projects =
+        BTreeSet::from_iter(foreman_state.projects.values().map(|project| project.name.clone()));
     projects.extend(muster_frontend::connect::find_master::projects_here().unwrap_or_default());
     let mut people = BTreeSet::from([OWNER.to_owned()]);
     people.extend(invited_people().unwrap_or_default());
@@ -37,12 +33,8 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
 
     let (people_rules, budgets) = (&rules.site.people, &rules.site.budgets);
     let mut lines = vec![
-        describe_admission("projects", &projects, |project| {
-            rules.projects.allow_project(project)
-        }),
-        describe_admission("people", &people, |person| {
-            people_rules.allow_person(Some(person))
-        }),
+        describe_admission("projects", &projects, |project| rules.projects.allow_project(project)),
+        describe_admission("people", &people, |person| people_rules.allow_person(Some(person))),
     ];
     let named_people = people_rules
         .served
@@ -58,15 +50,8 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
             .into_iter()
             .map(|name| format!("The rules name {name}, which this site has not seen yet.")),
     );
-    lines.extend(
-        budgets
-            .iter()
-            .map(|budget| describe_budget(budget, &foreman_state.usage)),
-    );
-    lines
-        .iter()
-        .map(|line| escape_control(line) + "\n")
-        .collect()
+    lines.extend(budgets.iter().map(|budget| describe_budget(budget, &foreman_state.usage)));
+    lines.iter().map(|line| escape_control(line) + "\n").collect()
 }
 
 fn describe_admission(
@@ -76,16 +61,9 @@ fn describe_admission(
 ) -> String {
     let [admitted, excluded] = [true, false].map(|is_admitted| {
         let names = Vec::from_iter(
-            names
-                .iter()
-                .map(String::as_str)
-                .filter(|name| admits(name) == is_admitted),
+            names.iter().map(String::as_str).filter(|name| admits(name) == is_admitted),
         );
-        if names.is_empty() {
-            "none".to_owned()
-        } else {
-            names.join(", ")
-        }
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     });
     format!("Known {label} admitted: {admitted}; excluded: {excluded}")
 }
@@ -93,11 +71,9 @@ fn describe_admission(
 fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
     // Usage is recorded both for tasks and for each pool's batch jobs. Only the tasks count here,
     // and their entries have no pool.
-    let covered = usage
-        .since(hour_of(budget.since_ms))
-        .filter(|(account, _)| {
-            account.pool.is_none() && budget.covers(&account.project, &account.person)
-        });
+    let covered = usage.since(hour_of(budget.since_ms)).filter(|(account, _)| {
+        account.pool.is_none() && budget.covers(&account.project, &account.person)
+    });
     let used_s = covered.fold(0.0, |sum, (_, usage)| sum + usage.core_time.as_secs_f64());
     format!(
         "Budget of {} in {}: {} of {} core-hours used, without running tasks",

@@ -32,9 +32,7 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
     let refusal = args.master.with_client(async |client| {
         match is_lost(client.status().await?) {
             None => {
-                return Ok(Some(
-                    "is not known to this project; `muster status` lists the sites",
-                ));
+                return Ok(Some("is not known to this project; `muster status` lists the sites"));
             }
             Some(false) => return Ok(Some("is connected, or its results may still arrive")),
             Some(true) => client.forget_site(name.clone()).await?,

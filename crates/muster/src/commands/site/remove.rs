@@ -58,13 +58,8 @@ pub struct RemoveArgs {
 
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let (site, master) = (&args.site, &args.master);
-    let (authority, record) = (
-        KeysArgs {
-            keys: master.keys.clone(),
-        }
-        .authority()?,
-        SiteRecord::read(site)?,
-    );
+    let (authority, record) =
+        (KeysArgs { keys: master.keys.clone() }.authority()?, SiteRecord::read(site)?);
     let mut members = authority.members()?;
     members.retain(|member| belongs_to_site(&member.peer, site) && member.revoked.is_none());
     if members.is_empty() && record.ssh.is_none() {
@@ -105,10 +100,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
         tunnel::remove(&service)?;
         // Close the shared ssh connection only if no other site uses the same login.
-        if SiteRecord::all()?
-            .iter()
-            .all(|(name, other)| name == site || other.ssh != record.ssh)
-        {
+        if SiteRecord::all()?.iter().all(|(name, other)| name == site || other.ssh != record.ssh) {
             Ssh::shared(host)?.close();
         }
     }
@@ -164,10 +156,8 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
     }
     // List the standbys again, because `is_primary` is reliable only after each project's primary
     // has answered.
-    for Standby {
-        project,
-        is_primary,
-    } in session.send_request::<Vec<Standby>>(&Request::ListStandbys)?
+    for Standby { project, is_primary } in
+        session.send_request::<Vec<Standby>>(&Request::ListStandbys)?
     {
         let location = args_for_project(&args.master, &project).location();
         if is_primary {
@@ -185,11 +175,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
 }
 
 fn args_for_project(master: &MasterAddressArgs, project: &str) -> MasterAddressArgs {
-    MasterAddressArgs {
-        project: Some(project.to_owned()),
-        master: None,
-        ..master.clone()
-    }
+    MasterAddressArgs { project: Some(project.to_owned()), master: None, ..master.clone() }
 }
 
 fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>, CommandError> {
@@ -198,9 +184,7 @@ fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>
         .chain(joined::projects(master.keys.as_deref()))
         .chain(master.project.clone());
     let mut projects = Vec::from_iter(
-        BTreeSet::from_iter(names)
-            .iter()
-            .map(|name| args_for_project(master, name)),
+        BTreeSet::from_iter(names).iter().map(|name| args_for_project(master, name)),
     );
     projects.retain(|project| primary::status(&project.location()).is_some());
     Ok(projects)

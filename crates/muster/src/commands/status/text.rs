@@ -43,27 +43,16 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     add("rerun", describe_losses(status));
     add(
         "workers",
-        Vec::from_iter(
-            status
-                .activity
-                .as_ref()
-                .map(|activity| describe_workers(&activity.sites)),
-        ),
+        Vec::from_iter(status.activity.as_ref().map(|activity| describe_workers(&activity.sites))),
     );
     if details.is_verbose || details.has_invited_people {
         add("keys", describe_protection(status));
     }
-    add(
-        "standby",
-        Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())),
-    );
+    add("standby", Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())));
     add("reserve", describe_reserves(status));
     add("note", describe_notes(status));
     if details.is_verbose {
-        add(
-            "epoch",
-            Vec::from_iter((status.epoch > 0).then(|| status.epoch.to_string())),
-        );
+        add("epoch", Vec::from_iter((status.epoch > 0).then(|| status.epoch.to_string())));
         add("memory", vec![bytes(status.rss_bytes as f64)]);
     }
     if let Some(people) = tables::people(status) {
@@ -90,10 +79,7 @@ fn headline(live: &LiveProject) -> String {
     } else {
         let percent = u128::from(tasks.accounted) * 100 / u128::from(tasks.submitted);
         let total = counted(count(tasks.submitted), "task");
-        format!(
-            "{name}: {} of {total} finished ({percent} %)",
-            count(tasks.accounted)
-        )
+        format!("{name}: {} of {total} finished ({percent} %)", count(tasks.accounted))
     }
 }
 
@@ -116,11 +102,7 @@ fn describe_failed_count(live: &LiveProject) -> Option<String> {
             status.failed
         ));
     }
-    let qualifier = if failed == status.phases().failed {
-        ""
-    } else {
-        " that can run again"
-    };
+    let qualifier = if failed == status.phases().failed { "" } else { " that can run again" };
     (failed > 0).then(|| {
         format!("{failed}{qualifier}; muster status --tasks failed lists them, muster retry submits them again")
     })
@@ -128,39 +110,25 @@ fn describe_failed_count(live: &LiveProject) -> Option<String> {
 
 /// Returns a line for each of the largest groups of similar failures.
 fn describe_failure_groups(live: &LiveProject) -> Vec<String> {
-    let lines = live
-        .failures
-        .iter()
-        .take(FAILURE_GROUPS_MAX)
-        .map(|(tasks, first)| {
-            let line = format!(
-                "{}: {}",
-                describe_task_group(*tasks, first.task),
-                describe_group(first, *tasks)
-            );
-            let message: String = first
-                .error_message()
-                .chars()
-                .take(MESSAGE_CHARS_MAX)
-                .collect();
-            let command = String::from_iter(
-                crate::output::shell_quote(&first.shown_command())
-                    .chars()
-                    .take(MESSAGE_CHARS_MAX),
-            );
-            let command = if command.is_empty() {
-                command
-            } else {
-                format!(" [{command}]")
-            };
-            match first.command.first() {
-                _ if !message.is_empty() => format!("{line}: {message}{command}"),
-                Some(program) if first.failure == Some(Failure::NotFound) => {
-                    format!("{line}: {program} on {}", first.host)
-                }
-                Some(_) | None => line + &command,
+    let lines = live.failures.iter().take(FAILURE_GROUPS_MAX).map(|(tasks, first)| {
+        let line = format!(
+            "{}: {}",
+            describe_task_group(*tasks, first.task),
+            describe_group(first, *tasks)
+        );
+        let message: String = first.error_message().chars().take(MESSAGE_CHARS_MAX).collect();
+        let command = String::from_iter(
+            crate::output::shell_quote(&first.shown_command()).chars().take(MESSAGE_CHARS_MAX),
+        );
+        let command = if command.is_empty() { command } else { format!(" [{command}]") };
+        match first.command.first() {
+            _ if !message.is_empty() => format!("{line}: {message}{command}"),
+            Some(program) if first.failure == Some(Failure::NotFound) => {
+                format!("{line}: {program} on {}", first.host)
             }
-        });
+            Some(_) | None => line + &command,
+        }
+    });
     lines.collect()
 }
 
@@ -175,12 +143,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
     // The master reports waiting tasks in queues, each with one reason. Merge the queues with the
     // same reason, as (total number of tasks, first queue).
     let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
-    for queue in live
-        .overview
-        .queues
-        .iter()
-        .filter(|queue| !only_needs_slot(queue))
-    {
+    for queue in live.overview.queues.iter().filter(|queue| !only_needs_slot(queue)) {
         let wait_of = |queue: &WaitingQueue| queue.reason.wait().map(|(_, wait)| wait.clone());
         let wait = wait_of(queue);
         match (groups.iter_mut()).find(|(_, first)| wait.is_some() && wait_of(first) == wait) {
@@ -189,18 +152,11 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         }
     }
     groups.sort_by_key(|(tasks, queue)| (!queue.is_blocked, std::cmp::Reverse(*tasks)));
-    let explained = groups
-        .iter()
-        .map(|(tasks, _)| *tasks)
-        .fold(0, u64::saturating_add);
-    let mut lines = Vec::from_iter(
-        groups
-            .iter()
-            .map(|(tasks, queue)| match queue.reason.wait() {
-                Some((first, wait)) => format!("{}: {wait}", describe_task_group(*tasks, first)),
-                None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
-            }),
-    );
+    let explained = groups.iter().map(|(tasks, _)| *tasks).fold(0, u64::saturating_add);
+    let mut lines = Vec::from_iter(groups.iter().map(|(tasks, queue)| match queue.reason.wait() {
+        Some((first, wait)) => format!("{}: {wait}", describe_task_group(*tasks, first)),
+        None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
+    }));
     // Tasks without a listed reason are assumed to wait for a free slot. That holds only while
     // other tasks are running; otherwise a note gives the real cause, such as a restart. Assume
     // nothing for an older master without `activity`, because it reports no reasons at all.
@@ -208,26 +164,16 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
     let waiting_for_slot = phases.queued.saturating_sub(explained);
     if waiting_for_slot > 0 && is_busy {
-        lines.push(format!(
-            "{}: queued for a free slot",
-            counted(count(waiting_for_slot), "task")
-        ));
+        lines.push(format!("{}: queued for a free slot", counted(count(waiting_for_slot), "task")));
     }
     if phases.waiting > 0 {
-        lines.push(format!(
-            "{}: blocked by other tasks",
-            counted(count(phases.waiting), "task")
-        ));
+        lines.push(format!("{}: blocked by other tasks", counted(count(phases.waiting), "task")));
     }
     lines
 }
 
 fn describe_task_group(tasks: u64, first: muster_proto::TaskId) -> String {
-    if tasks == 1 {
-        first.to_string()
-    } else {
-        format!("{} tasks such as {first}", count(tasks))
-    }
+    if tasks == 1 { first.to_string() } else { format!("{} tasks such as {first}", count(tasks)) }
 }
 
 /// Returns a line for each cause of lost attempts, with its count.
@@ -268,17 +214,11 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
 fn describe_reserves(status: &StatusReply) -> Vec<String> {
     let mut sites: std::collections::BTreeMap<String, Vec<&str>> = Default::default();
     for reserve in &status.reserves {
-        sites
-            .entry(reserve.to_string())
-            .or_default()
-            .push(&reserve.site);
+        sites.entry(reserve.to_string()).or_default().push(&reserve.site);
     }
-    let lines = sites
-        .iter()
-        .map(|(description, sites)| format!("{}: {description}", sites.join(", ")));
-    std::collections::BTreeSet::from_iter(lines)
-        .into_iter()
-        .collect()
+    let lines =
+        sites.iter().map(|(description, sites)| format!("{}: {description}", sites.join(", ")));
+    std::collections::BTreeSet::from_iter(lines).into_iter().collect()
 }
 
 /// Returns a line for each way in which workers hide their keys from tasks.
@@ -302,12 +242,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
             .div_ceil(1_000)
     };
     let (capacity, used, resource, other_resources) = match sum(|site| site.used_gpus_milli) {
-        0 => (
-            sum(|site| site.cores_milli),
-            sum(|site| site.used_cores_milli),
-            "cores",
-            "memory",
-        ),
+        0 => (sum(|site| site.cores_milli), sum(|site| site.used_cores_milli), "cores", "memory"),
         used => (sum(|site| site.gpus_milli), used, "GPUs", "cores or memory"),
     };
     let is_explained = status.problems().any(|problem| problem.kind.is_fault);
@@ -320,13 +255,10 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
 fn describe_notes(status: &StatusReply) -> Vec<String> {
     let is_estimate = status.phases().running > 0 && status.is_estimate();
     let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
-    (status
-        .notes
-        .iter()
-        .map(muster_proto::reason::Sentence::with_remedy))
-    .chain(estimate)
-    .chain(warn_of_idle(status))
-    .collect()
+    (status.notes.iter().map(muster_proto::reason::Sentence::with_remedy))
+        .chain(estimate)
+        .chain(warn_of_idle(status))
+        .collect()
 }
 
 fn link_table(links: &[LinkStatus]) -> String {
@@ -334,15 +266,7 @@ fn link_table(links: &[LinkStatus]) -> String {
         return String::new();
     }
     let mut table = TextTable::new([Left, Left, Right, Right, Right, Right, Right]);
-    table.row([
-        &"peer",
-        &"role",
-        &"slots",
-        &"leased",
-        &"sent",
-        &"received",
-        &"round trip",
-    ]);
+    table.row([&"peer", &"role", &"slots", &"leased", &"sent", &"received", &"round trip"]);
     for link in links {
         table.row([
             &format!("{}/{}", link.peer.site, link.peer.name),
@@ -434,13 +358,7 @@ mod tests {
     #[test]
     fn details_are_optional_and_parsed_lines_are_stable() {
         let render = |is_verbose, has_invited_people| {
-            describe(
-                &project(),
-                Details {
-                    is_verbose,
-                    has_invited_people,
-                },
-            )
+            describe(&project(), Details { is_verbose, has_invited_people })
         };
 
         let plain = render(false, false);
@@ -453,34 +371,20 @@ mod tests {
             plain.contains("total  50 submitted, 10 ended (0 delivered), 0 attempts"),
             "{plain}"
         );
-        assert!(
-            plain.contains("rerun  22 times: a worker or site could not run"),
-            "{plain}"
-        );
+        assert!(plain.contains("rerun  22 times: a worker or site could not run"), "{plain}");
         assert_eq!(plain.matches(" attempts").count(), 1, "{plain}");
-        assert!(
-            !plain.contains("epoch") && !plain.contains("keys"),
-            "{plain}"
-        );
+        assert!(!plain.contains("epoch") && !plain.contains("keys"), "{plain}");
         assert!(render(false, true).contains("keys   2 workers: "));
         assert!(render(true, false).contains("epoch  3") && render(true, false).contains("keys"));
     }
 
     fn project() -> LiveProject {
-        let phases = PhaseCounts {
-            queued: 35,
-            running: 5,
-            done: 10,
-            ..PhaseCounts::default()
-        };
+        let phases = PhaseCounts { queued: 35, running: 5, done: 10, ..PhaseCounts::default() };
         let mut status = StatusReply {
             epoch: 3,
             losses: vec![("no_directory".to_owned(), 22)],
             protection: vec![(Protection::Namespace, 2)].into(),
-            activity: Some(Box::new(ActivitySummary {
-                phases,
-                sites: Vec::new(),
-            })),
+            activity: Some(Box::new(ActivitySummary { phases, sites: Vec::new() })),
             ..StatusReply::default()
         };
         (status.tasks.submitted, status.tasks.accounted) = (50, 10);

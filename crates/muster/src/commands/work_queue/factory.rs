@@ -81,13 +81,7 @@ pub struct WorkQueueFactoryArgs {
     #[arg(long, value_name = "ADDRESS", env = "MUSTER_CATALOG")]
     catalog: Option<String>,
     /// Debug options that are accepted for compatibility and ignored.
-    #[arg(
-        short = 'd',
-        long = "debug",
-        alias = "debug-file-size",
-        short_alias = 'O',
-        hide = true
-    )]
+    #[arg(short = 'd', long = "debug", alias = "debug-file-size", short_alias = 'O', hide = true)]
     _ignored: Vec<String>,
     /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'F', long = "foremen-name", allow_hyphen_values = true, hide = true,
@@ -140,18 +134,12 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
     let system = BatchSystem::named(&cli_args.batch_type).unwrap_or_else(|| {
         exit_with_usage("-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other systems")
     });
-    let args = cli_args
-        .with_config_file()?
-        .unwrap_or_else(|message| exit_with_usage(&message));
+    let args = cli_args.with_config_file()?.unwrap_or_else(|message| exit_with_usage(&message));
     if args.manager.address().is_none() && args.manager.name.is_none() {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
     }
     if args.manager.address().is_none()
-        && !args
-            .manager
-            .name
-            .as_deref()
-            .is_some_and(muster_proto::peer::is_name)
+        && !args.manager.name.as_deref().is_some_and(muster_proto::peer::is_name)
     {
         exit_with_usage(
             "a factory serves one manager, so -M needs its exact name and not a pattern; to share workers between projects, use `muster up`",
@@ -205,10 +193,7 @@ impl WorkQueueFactoryArgs {
             sizes.cores = resources.cores.map_or(sizes.cores, u64::from);
             sizes.memory = resources.memory.filter(|size| *size > 0).or(sizes.memory);
             sizes.disk = resources.disk.filter(|size| *size > 0).or(sizes.disk);
-            sizes.gpus = resources
-                .gpus
-                .and_then(|gpus| u64::try_from(gpus).ok())
-                .or(sizes.gpus);
+            sizes.gpus = resources.gpus.and_then(|gpus| u64::try_from(gpus).ok()).or(sizes.gpus);
             self.feature.extend(resources.features);
         }
         self
@@ -229,17 +214,13 @@ async fn run_control_loop(
         timeout == 0.0 || clock.now().since(last_busy_at).as_secs_f64() < timeout
     }) {
         let mut problems = Vec::new();
-        match cli_args
-            .with_config_file()
-            .unwrap_or_else(|error| Err(error.to_string()))
-        {
+        match cli_args.with_config_file().unwrap_or_else(|error| Err(error.to_string())) {
             Ok(changed) => args = changed,
             Err(problem) => problems.push(format!("{problem}; keeping the earlier settings")),
         }
         match query_manager(&args).await {
             Ok((address, task_count)) => {
-                pool.take_if(|pool| pool.manager != address)
-                    .map_or(Ok(()), FactoryPool::remove)?;
+                pool.take_if(|pool| pool.manager != address).map_or(Ok(()), FactoryPool::remove)?;
                 match pool {
                     Some(pool) => problems.extend(pool.update(&args, task_count)?),
                     None => {
@@ -252,10 +233,7 @@ async fn run_control_loop(
             }
             Err(error) => problems.push(format!("{error}; retrying every second")),
         }
-        for problem in problems
-            .iter()
-            .filter(|problem| !reported_problems.contains(*problem))
-        {
+        for problem in problems.iter().filter(|problem| !reported_problems.contains(*problem)) {
             eprintln!("muster: {}", escape_control(problem));
         }
         reported_problems = problems;
@@ -289,9 +267,7 @@ fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
         !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
     };
     let variable = text.split_once('=').filter(|(name, _)| is_name(name));
-    variable
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or("expected NAME=VALUE")
+    variable.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("expected NAME=VALUE")
 }
 
 /// Waits until the parent process closes the pipe on standard input.

@@ -15,12 +15,8 @@ pub(super) fn apply_file(
     path: &Path,
     contents: &[u8],
 ) -> Result<WorkQueueFactoryArgs, String> {
-    let config = jx::evaluate(
-        &plain_text(contents),
-        &Variables::new(),
-        &LocalFiles,
-        Decimals::default(),
-    );
+    let config =
+        jx::evaluate(&plain_text(contents), &Variables::new(), &LocalFiles, Decimals::default());
     let config =
         config.map_err(|error| format!("{} is not valid JSON or JX: {error}", path.display()))?;
     let fields = config
@@ -47,19 +43,11 @@ fn set_option(
         .filter(|number| *number >= 0.0)
         .ok_or("a number of 0 or more, without quotes");
     let integer = number.and_then(|number| {
-        (number.fract() == 0.0)
-            .then_some(number as u64)
-            .ok_or("a whole number")
+        (number.fract() == 0.0).then_some(number as u64).ok_or("a whole number")
     });
-    let optional = if value.as_i64() == Some(-1) {
-        Ok(None)
-    } else {
-        integer.map(Some)
-    };
-    let (text, sizes) = (
-        value.as_str().map(str::to_owned).ok_or("a quoted string"),
-        &mut args.sizes,
-    );
+    let optional = if value.as_i64() == Some(-1) { Ok(None) } else { integer.map(Some) };
+    let (text, sizes) =
+        (value.as_str().map(str::to_owned).ok_or("a quoted string"), &mut args.sizes);
     match name {
         "min-workers" => sizes.min_workers = integer?,
         "max-workers" => sizes.max_workers = integer?,

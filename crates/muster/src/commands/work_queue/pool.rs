@@ -55,10 +55,8 @@ impl FactoryPool {
         let is_local = *system == BatchSystem::Local;
         let base = match &args.scratch_dir {
             Some(dir) => dir.clone(),
-            None if is_local => std::env::temp_dir().join(format!(
-                "work-queue-factory-{}",
-                rustix::process::geteuid().as_raw()
-            )),
+            None if is_local => std::env::temp_dir()
+                .join(format!("work-queue-factory-{}", rustix::process::geteuid().as_raw())),
             // Use the state directory, because compute nodes are more likely to share it than the
             // temporary directory.
             None => dirs::state()?.join("factories"),
@@ -70,27 +68,17 @@ impl FactoryPool {
         let lock = is_local.then(|| {
             File::create(scratch.path().join(LOCK_FILE)).and_then(|file| file.lock().map(|()| file))
         });
-        let keys = args
-            .manager
-            .keys()?
-            .map_or_else(dirs::keys, |keys| Ok(PathBuf::from(keys)))?;
+        let keys = args.manager.keys()?.map_or_else(dirs::keys, |keys| Ok(PathBuf::from(keys)))?;
         let parent = PoolParent {
             pools: scratch.path().join("pools"),
             site: "home".to_owned(),
             role: Role::Master,
-            listen: if is_local {
-                manager
-            } else {
-                address_for_nodes(manager, &keys).await
-            },
+            listen: if is_local { manager } else { address_for_nodes(manager, &keys).await },
             keys,
             port_file: scratch.path().join("port"),
         };
         // Mix the time and the process ID into a pool ID of six hex digits.
-        let id = format!(
-            "{:06x}",
-            (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
-        );
+        let id = format!("{:06x}", (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff);
         let definition = add_local_settings(
             definition(args, system.clone(), &id),
             args,
@@ -100,23 +88,12 @@ impl FactoryPool {
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.save_definition(&definition)?;
         let should_stop = Arc::new(AtomicBool::new(false));
-        let (lock, stop_flag) = (
-            lock.transpose().map_err(to_file_error)?,
-            Arc::clone(&should_stop),
-        );
+        let (lock, stop_flag) =
+            (lock.transpose().map_err(to_file_error)?, Arc::clone(&should_stop));
         spawn_thread(move || {
-            keep_pools(&parent, ClientLink::default(), || {
-                stop_flag.load(Ordering::Relaxed)
-            })
+            keep_pools(&parent, ClientLink::default(), || stop_flag.load(Ordering::Relaxed))
         });
-        Ok(FactoryPool {
-            lock,
-            should_stop,
-            manager,
-            definition,
-            dir,
-            scratch,
-        })
+        Ok(FactoryPool { lock, should_stop, manager, definition, dir, scratch })
     }
 
     /// Applies the current options. Returns a warning if the pool cannot serve some tasks.
@@ -133,9 +110,8 @@ impl FactoryPool {
             self.definition = new_definition;
         }
         let pool_state = self.dir.state().unwrap_or_default();
-        if let Some(reason) = pool_state
-            .final_refusal()
-            .filter(|_| args.end_with_input && pool_state.jobs.is_empty())
+        if let Some(reason) =
+            pool_state.final_refusal().filter(|_| args.end_with_input && pool_state.jobs.is_empty())
         {
             // `end_with_input` means that a workflow started this factory. The pool has given up
             // submitting jobs and no user can resume it, so fail instead of letting the workflow
@@ -158,25 +134,16 @@ impl FactoryPool {
     /// factory unlocks, the workers get their locks and shut down. They hold the locks until they
     /// exit, so locking the file again waits for the last worker.
     pub fn remove(mut self) -> Result<(), CommandError> {
-        self.definition.desired = self
-            .lock
-            .as_ref()
-            .map_or(Desired::Removed, |_| Desired::RemovedWithoutJobs);
+        self.definition.desired =
+            self.lock.as_ref().map_or(Desired::Removed, |_| Desired::RemovedWithoutJobs);
         self.dir.save_definition(&self.definition)?;
-        self.lock
-            .iter()
-            .try_for_each(File::unlock)
-            .map_err(SystemError)?;
+        self.lock.iter().try_for_each(File::unlock).map_err(SystemError)?;
         // Wait for the background thread to delete the pool.
         while self.dir.exists() {
             thread::sleep(POLL_INTERVAL);
         }
         self.should_stop.store(true, Ordering::Relaxed);
-        Ok(self
-            .lock
-            .iter()
-            .try_for_each(File::lock)
-            .map_err(SystemError)?)
+        Ok(self.lock.iter().try_for_each(File::lock).map_err(SystemError)?)
     }
 }
 
@@ -193,25 +160,17 @@ fn add_local_settings(
     if args.sizes.cores == 0 {
         pool.cores_milli = Some(muster_node::host::cores().saturating_mul(1_000));
     }
-    if let Some(tasks_per_worker) = args
-        .sizes
-        .tasks_per_worker
-        .filter(|tasks_per_worker| *tasks_per_worker > 0)
+    if let Some(tasks_per_worker) =
+        args.sizes.tasks_per_worker.filter(|tasks_per_worker| *tasks_per_worker > 0)
     {
         let needed_workers =
             u32::try_from(task_count.div_ceil(tasks_per_worker)).unwrap_or(u32::MAX);
         pool.max_workers = needed_workers.clamp(pool.min_workers, pool.max_workers);
     }
     // Start workers in the current directory, because the wrapper and log paths may be relative.
-    let current_dir = quote(
-        &std::env::current_dir()
-            .unwrap_or_default()
-            .to_string_lossy(),
-    );
-    let log = args
-        .debug_file
-        .as_ref()
-        .map(|path| format!("2>> {}", quote(&path.to_string_lossy())));
+    let current_dir = quote(&std::env::current_dir().unwrap_or_default().to_string_lossy());
+    let log =
+        args.debug_file.as_ref().map(|path| format!("2>> {}", quote(&path.to_string_lossy())));
     pool.wrap = Some(format!(
         "cd {current_dir}; {} {}",
         log.unwrap_or_default(),
@@ -236,23 +195,14 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
     if system == BatchSystem::HtCondor && !args.condor_requirements.is_empty() {
         options.extend([
             "-append".to_owned(),
-            format!(
-                "requirements = ({})",
-                args.condor_requirements.join(") && (")
-            ),
+            format!("requirements = ({})", args.condor_requirements.join(") && (")),
         ]);
     }
     let exports = Vec::from_iter(
-        args.env
-            .iter()
-            .map(|(name, value)| format!("export {name}={}", quote(value))),
+        args.env.iter().map(|(name, value)| format!("export {name}={}", quote(value))),
     );
     // With `fit_tasks`, each batch job is sized for the one task that it will run.
-    let default_idle_s = if args.fit_tasks {
-        FITTED_IDLE_S
-    } else {
-        IDLE_S
-    };
+    let default_idle_s = if args.fit_tasks { FITTED_IDLE_S } else { IDLE_S };
     Definition {
         min_workers: count(sizes.min_workers.min(sizes.max_workers)),
         max_workers: count(sizes.max_workers),
@@ -261,11 +211,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
         } else {
             sizes.workers_per_cycle
         }),
-        idle_ms: sizes
-            .timeout
-            .unwrap_or(default_idle_s)
-            .max(1)
-            .saturating_mul(1_000),
+        idle_ms: sizes.timeout.unwrap_or(default_idle_s).max(1).saturating_mul(1_000),
         asks_for_time: args.fit_tasks,
         cores_milli: (!args.fit_tasks).then(|| count(sizes.cores.max(1)).saturating_mul(1_000)),
         memory_bytes: sizes.memory.map(|memory| memory << 20),

@@ -43,13 +43,7 @@ pub struct WorkQueueStatusArgs {
     #[arg(short = 'Q', long = "statistics", short_alias = 'R', aliases = ["resources", "capacity"], hide = true)]
     _queues: bool,
     /// Options that are accepted for compatibility and ignored.
-    #[arg(
-        short = 'd',
-        long = "debug",
-        short_alias = 'o',
-        alias = "debug-file",
-        hide = true
-    )]
+    #[arg(short = 'd', long = "debug", short_alias = 'o', alias = "debug-file", hide = true)]
     _ignored: Vec<String>,
 }
 
@@ -77,31 +71,20 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
     print(&text)?;
     // An empty list is a failure only if the user asked for a specific address.
     let is_found = !managers.is_empty() || args.manager.address().is_none();
-    Ok(if is_found {
-        ExitCode::Success
-    } else {
-        ExitCode::Failed
-    })
+    Ok(if is_found { ExitCode::Success } else { ExitCode::Failed })
 }
 
 /// Returns the manager that the options select, or else all managers known to this host.
 fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandError> {
-    let catalog = args
-        .catalog
-        .clone()
-        .map(|list| muster_frontend::queue::catalog_addresses(Some(list)));
+    let catalog =
+        args.catalog.clone().map(|list| muster_frontend::queue::catalog_addresses(Some(list)));
     let location = args.manager.location(catalog)?;
     if location.address.is_some() || location.project.is_some() {
         return Ok(vec![location]);
     }
-    let location_for = |project| MasterLocation {
-        project: Some(project),
-        ..location.clone()
-    };
+    let location_for = |project| MasterLocation { project: Some(project), ..location.clone() };
     let mut projects = projects_here()?;
-    projects.extend(muster_frontend::connect::joined::projects(
-        location.keys.as_deref(),
-    ));
+    projects.extend(muster_frontend::connect::joined::projects(location.keys.as_deref()));
     projects.sort();
     projects.dedup();
     Ok(projects.into_iter().map(location_for).collect())
@@ -128,25 +111,11 @@ fn manager_json((name, status): &(String, StatusReply)) -> Value {
 
 fn manager_table(managers: &[(String, StatusReply)]) -> String {
     let mut table = TextTable::new([Left, Left, Right, Right, Right, Right]);
-    table.row([
-        &"PROJECT",
-        &"HOST",
-        &"WAITING",
-        &"RUNNING",
-        &"COMPLETE",
-        &"WORKERS",
-    ]);
+    table.row([&"PROJECT", &"HOST", &"WAITING", &"RUNNING", &"COMPLETE", &"WORKERS"]);
     for (name, status) in managers {
         let tasks = &status.tasks;
         let workers = workers(status).count();
-        table.row([
-            name,
-            name,
-            &tasks.waiting,
-            &tasks.leased,
-            &tasks.accounted,
-            &workers,
-        ]);
+        table.row([name, name, &tasks.waiting, &tasks.leased, &tasks.accounted, &workers]);
     }
     table.to_string()
 }

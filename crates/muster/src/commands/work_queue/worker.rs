@@ -124,10 +124,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     }
     let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
     // Set `argv[0]`, because the name `work_queue_worker` would select this command again.
-    command
-        .arg0("muster")
-        .arg("worker")
-        .args(manager_arguments(args));
+    command.arg0("muster").arg("worker").args(manager_arguments(args));
     if let Some(keys) = args.manager.keys()? {
         command.args(["--keys", &keys]);
     }
@@ -135,18 +132,10 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
         value.map(|value| [format!("--{option}"), format!("{value}{unit}")])
     };
     let sizes = [
-        size_option(
-            "cores",
-            args.offer.cores.filter(|cores| *cores > 0).map(u64::from),
-            "",
-        ),
+        size_option("cores", args.offer.cores.filter(|cores| *cores > 0).map(u64::from), ""),
         size_option("memory", args.offer.memory.filter(|size| *size > 0), "M"),
         size_option("disk", args.offer.disk.filter(|size| *size > 0), "M"),
-        size_option(
-            "gpus",
-            args.offer.gpus.and_then(|gpus| u64::try_from(gpus).ok()),
-            "",
-        ),
+        size_option("gpus", args.offer.gpus.and_then(|gpus| u64::try_from(gpus).ok()), ""),
     ];
     command.args(sizes.into_iter().flatten().flatten());
     args.offer.features.iter().for_each(|feature| {
@@ -189,10 +178,7 @@ fn manager_arguments(args: &WorkQueueWorkerArgs) -> Vec<String> {
     let Some(name) = &args.manager.name else {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
     };
-    let catalog = args
-        .catalog
-        .clone()
-        .or_else(|| env::var("MUSTER_CATALOG").ok());
+    let catalog = args.catalog.clone().or_else(|| env::var("MUSTER_CATALOG").ok());
     if let Some(catalog) =
         catalog.filter(|catalog| !catalog.is_empty() && !detect_work_queue_catalog(catalog))
     {
@@ -216,16 +202,9 @@ fn detect_work_queue_catalog(address: &str) -> bool {
         stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
         stream.write_all(b"GET /query.json HTTP/1.0\r\n\r\n")?;
         let mut head = String::new();
-        stream
-            .take(PROBE_BYTES)
-            .read_to_string(&mut head)
-            .map(|_| head)
+        stream.take(PROBE_BYTES).read_to_string(&mut head).map(|_| head)
     };
-    let mut answers = address
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .flat_map(probe);
+    let mut answers = address.to_socket_addrs().into_iter().flatten().flat_map(probe);
     let is_work_queue = answers.any(|head| head.contains("Server: catalog_server"));
     if is_work_queue {
         eprintln!(
@@ -252,9 +231,7 @@ fn parse_timeout(text: &str) -> Result<Span, String> {
 fn parse_cores(text: &str) -> Result<u32, String> {
     match text {
         "all" => Ok(0),
-        _ => text
-            .parse()
-            .map_err(|_| "expected a number, or `all`".to_owned()),
+        _ => text.parse().map_err(|_| "expected a number, or `all`".to_owned()),
     }
 }
 

@@ -69,9 +69,7 @@ fn send_sigterm_to_self() {
 pub fn has_task() -> bool {
     let fork_servers = children_of(getpid());
     let supervisors = fork_servers.into_iter().flat_map(children_of);
-    supervisors
-        .into_iter()
-        .any(|supervisor| !children_of(supervisor).is_empty())
+    supervisors.into_iter().any(|supervisor| !children_of(supervisor).is_empty())
 }
 
 fn children_of(pid: Pid) -> Vec<Pid> {
@@ -81,8 +79,7 @@ fn children_of(pid: Pid) -> Vec<Pid> {
         threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
     let parse = |list: String| -> Vec<Pid> {
         let pids = list.split_ascii_whitespace();
-        pids.filter_map(|text| Pid::from_raw(text.parse().ok()?))
-            .collect()
+        pids.filter_map(|text| Pid::from_raw(text.parse().ok()?)).collect()
     };
     lists.flat_map(parse).collect()
 }

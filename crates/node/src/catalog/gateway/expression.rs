@@ -29,14 +29,8 @@ impl Expression {
     /// Returns a message about the first unsupported part of the expression.
     pub fn parse(text: &str) -> Result<Expression, String> {
         let pattern = Regex::new(TOKEN).expect("the pattern is valid");
-        let tokens: Vec<&str> = pattern
-            .find_iter(text)
-            .map(|found| found.as_str())
-            .collect();
-        let mut parser = Parser {
-            rest: &tokens,
-            nesting: 0,
-        };
+        let tokens: Vec<&str> = pattern.find_iter(text).map(|found| found.as_str()).collect();
+        let mut parser = Parser { rest: &tokens, nesting: 0 };
         let parsed = parser.parse_disjunction();
         parsed.filter(|_| parser.rest.is_empty()).ok_or_else(|| {
             let bad_token = parser.rest.first().unwrap_or(&"the end");
@@ -61,11 +55,9 @@ impl Expression {
         let value = match self {
             Expression::Literal(value) => return Some(Cow::Borrowed(value)),
             Expression::Field(name) => return record.get(name).map(Cow::Borrowed),
-            Expression::Comparison(left, comparison, right) => compare(
-                &*left.evaluate(record)?,
-                *comparison,
-                &*right.evaluate(record)?,
-            )?,
+            Expression::Comparison(left, comparison, right) => {
+                compare(&*left.evaluate(record)?, *comparison, &*right.evaluate(record)?)?
+            }
             // `and` and `or` stop at the first part that decides the result or cannot be evaluated.
             Expression::And(parts) => {
                 let decisive = parts.iter().map(is_true).find(|part| *part != Some(true));
@@ -122,11 +114,7 @@ impl Parser<'_> {
     ) -> Option<Expression> {
         let first = part(self)?;
         let mut parts = vec![first];
-        while self
-            .rest
-            .first()
-            .is_some_and(|next| operators.contains(next))
-        {
+        while self.rest.first().is_some_and(|next| operators.contains(next)) {
             self.rest = &self.rest[1..];
             parts.push(part(self)?);
         }
@@ -144,11 +132,7 @@ impl Parser<'_> {
         };
         self.rest = &self.rest[1..];
         let right = self.parse_operand()?;
-        Some(Expression::Comparison(
-            left.into(),
-            *comparison,
-            right.into(),
-        ))
+        Some(Expression::Comparison(left.into(), *comparison, right.into()))
     }
 
     fn parse_operand(&mut self) -> Option<Expression> {
@@ -199,21 +183,12 @@ mod tests {
         // An expected value of `None` means a syntax error.
         for (text, expected) in [
             // Filters sent by `vine_status` and by several releases of `work_queue_status`.
-            (
-                r#"project!="b" and port>0 and type=="wq_manager" or type=="wq_master""#,
-                Some(true),
-            ),
-            (
-                r#"true and (type=="wq_manager" or type=="wq_master")"#,
-                Some(true),
-            ),
+            (r#"project!="b" and port>0 and type=="wq_manager" or type=="wq_master""#, Some(true)),
+            (r#"true and (type=="wq_manager" or type=="wq_master")"#, Some(true)),
             (r#"true and type=="vine_manager""#, Some(false)),
             (r#"type=="wq_master" && project=="a \"b\"""#, Some(true)),
             (r#"type != "wq_master" || port == 9123.0"#, Some(true)),
-            (
-                "port>9000 and port>=9123 and port<=9123 and port<9124\n",
-                Some(true),
-            ),
+            ("port>9000 and port>=9123 and port<=9123 and port<9124\n", Some(true)),
             ("port > 1e4 or load < -0.5", Some(false)),
             (r#"project<"b""#, Some(true)),
             // `and` has higher precedence than `or`.

@@ -31,10 +31,7 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
     // The copy is written, but does not replace the old records until `maintain` is called again.
     disk.fill();
     let next = Lsn(journal.durable().0 + 1);
-    let backend = LateCompaction {
-        journal,
-        has_commit_failed: false,
-    };
+    let backend = LateCompaction { journal, has_commit_failed: false };
     let mut writer = JournalWriter::start(Box::new(backend), next, None).unwrap();
 
     (OLD_BLOCKS..ALL_BLOCKS).for_each(|number| writer.record(&Block(number)));
@@ -42,17 +39,12 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
     let mut errors = Vec::new();
     while !writer.is_durable() {
         let changed = tokio::time::timeout(Duration::from_secs(60), writer.changed()).await;
-        changed
-            .expect("the journal writer makes progress within a minute")
-            .unwrap();
+        changed.expect("the journal writer makes progress within a minute").unwrap();
         errors.extend(writer.state().error);
     }
     writer.close().await;
 
-    assert!(
-        !errors.is_empty(),
-        "at least one commit fails on the full disk"
-    );
+    assert!(!errors.is_empty(), "at least one commit fails on the full disk");
     let stored = open_journal::<Block>(&dir).unwrap().events;
     assert_eq!(stored, Vec::from_iter((0..ALL_BLOCKS).map(Block)));
 }

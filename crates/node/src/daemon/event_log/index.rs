@@ -30,10 +30,7 @@ impl Index {
     /// Records the position of a finished task's line. Ignores positions beyond 4 GiB, which is far
     /// above the log's size limit.
     pub(super) fn add_ended(&mut self, task: TaskId, line: &Range<u64>) {
-        let position = (
-            u32::try_from(line.start),
-            u32::try_from(line.end - line.start),
-        );
+        let position = (u32::try_from(line.start), u32::try_from(line.end - line.start));
         if let (Ok(start), Ok(bytes)) = position {
             let chunk = self.ended.entry(task.0 / CHUNK_TASKS as u64);
             let chunk = chunk.or_insert_with(|| Box::new([LinePosition::default(); CHUNK_TASKS]));
@@ -61,12 +58,12 @@ impl Index {
             let tasks = (0..CHUNK_TASKS as u64).map(move |offset| TaskId(first + offset));
             tasks.zip(chunk.iter())
         });
-        lines
-            .filter(move |(task, line)| line.bytes > 0 && tasks.contains(task))
-            .map(|(task, line)| {
+        lines.filter(move |(task, line)| line.bytes > 0 && tasks.contains(task)).map(
+            |(task, line)| {
                 let start = u64::from(line.start);
                 (task, start..start + u64::from(line.bytes))
-            })
+            },
+        )
     }
 
     pub(super) fn add_submit(&mut self, first: TaskId, count: u64, at_ms: Option<u64>) {
@@ -154,10 +151,7 @@ mod tests {
             index.without_impossible_end_time(record).run_ended_ms
         };
 
-        assert_eq!(
-            [checked_end_time(53_000), checked_end_time(51_000)],
-            [Some(53_000), None]
-        );
+        assert_eq!([checked_end_time(53_000), checked_end_time(51_000)], [Some(53_000), None]);
     }
 
     #[test]
@@ -169,14 +163,9 @@ mod tests {
         // Returns (task id, offset of its line). Here the offset is the order of insertion.
         let lookup = |tasks: RangeInclusive<u64>| {
             let lines = index.ended(TaskId(*tasks.start())..=TaskId(*tasks.end()));
-            lines
-                .map(|(task, line)| (task.0, line.start))
-                .collect::<Vec<_>>()
+            lines.map(|(task, line)| (task.0, line.start)).collect::<Vec<_>>()
         };
-        assert_eq!(
-            lookup(0..=u64::MAX),
-            [(3, 1), (255, 2), (256, 3), (700, 0), (u64::MAX, 4)]
-        );
+        assert_eq!(lookup(0..=u64::MAX), [(3, 1), (255, 2), (256, 3), (700, 0), (u64::MAX, 4)]);
         assert_eq!(lookup(4..=256), [(255, 2), (256, 3)]);
         assert_eq!(lookup(701..=9_999), []);
     }

@@ -27,9 +27,7 @@ impl EventLog {
         let mut line = Vec::new();
         while lines.end.offset < self.bytes && reader.read_until(b'\n', &mut line)? > 0 {
             let text = String::from_utf8_lossy(&line);
-            let text = text
-                .trim_end_matches('\n')
-                .replace(char::is_control, "\u{fffd}");
+            let text = text.trim_end_matches('\n').replace(char::is_control, "\u{fffd}");
             if lines.text.len() + text.len() > CHUNK_BYTES_MAX && !lines.text.is_empty() {
                 lines.is_last = false;
                 break;

@@ -50,15 +50,7 @@ impl EventLogHandle {
         let (thread_replies, thread_disk) = (replies.clone(), disk.clone());
         let thread = thread.spawn(move || run(log, &thread_disk, receiver, &thread_replies))?;
         let held = VecDeque::new();
-        Ok((
-            EventLogHandle {
-                requests,
-                held,
-                replies,
-                disk,
-            },
-            thread,
-        ))
+        Ok((EventLogHandle { requests, held, replies, disk }, thread))
     }
 }
 
@@ -74,11 +66,7 @@ impl LocalEffects<LogRequest> for EventLogHandle {
             // Reply `Unavailable` instead of waiting for the stalled disk. Commands such as `muster
             // status` can do without these summaries, and must not hang when they should report the
             // stall.
-            let frame = InspectReply {
-                ask: request_id,
-                answer: Answer::Unavailable,
-            }
-            .into();
+            let frame = InspectReply { ask: request_id, answer: Answer::Unavailable }.into();
             if self.replies.try_send(LogReply { link, frame }).is_ok() {
                 return;
             }
@@ -121,42 +109,24 @@ fn run(
     let reply = |link, frame: Frame| replies.blocking_send(LogReply { link, frame }).ok();
     while let Some((request, at_ms)) = requests.blocking_recv() {
         let error = match request {
-            LogRequest::Add(entry) => log
-                .as_mut()
-                .and_then(|log| disk.watch(|| log.add(&entry, at_ms)).err()),
-            LogRequest::List {
-                link,
-                first,
-                last,
-                open,
-                ended,
-            } => {
-                let mut lookup = log
-                    .as_ref()
-                    .map_or_else(|| Ok(BTreeMap::new()), |log| log.find(first, last));
+            LogRequest::Add(entry) => {
+                log.as_mut().and_then(|log| disk.watch(|| log.add(&entry, at_ms)).err())
+            }
+            LogRequest::List { link, first, last, open, ended } => {
+                let mut lookup =
+                    log.as_ref().map_or_else(|| Ok(BTreeMap::new()), |log| log.find(first, last));
                 let logged = lookup.as_mut().map(std::mem::take).unwrap_or_default();
                 let lines = merge(log.as_ref(), logged, open, ended);
                 let lines = lines.into_iter().map(Sentence::Text).collect();
                 reply(link, ExplainReply { lines }.into());
                 lookup.err()
             }
-            LogRequest::Answer {
-                link,
-                ask: request_id,
-                question,
-            } => {
+            LogRequest::Answer { link, ask: request_id, question } => {
                 let (answer, error) = match answer(log.as_ref(), question) {
                     Ok(answer) => (answer, None),
                     Err(error) => (Answer::Unavailable, Some(error)),
                 };
-                reply(
-                    link,
-                    InspectReply {
-                        ask: request_id,
-                        answer,
-                    }
-                    .into(),
-                );
+                reply(link, InspectReply { ask: request_id, answer }.into());
                 error
             }
         };
@@ -181,11 +151,7 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
         (_, None) => Answer::Unavailable,
         (LogQuestion::Failures, Some(log)) => {
             let groups = log.summary.largest_failures().into_iter();
-            Answer::Failures(
-                groups
-                    .map(|(count, first)| (count, to_json(&first)))
-                    .collect(),
-            )
+            Answer::Failures(groups.map(|(count, first)| (count, to_json(&first))).collect())
         }
         (LogQuestion::History(after_ms), Some(log)) => {
             Answer::History(log.summary.samples_after(after_ms))
@@ -199,10 +165,7 @@ impl EventLog {
     fn fill_in_record(&self, record: TaskRecord) -> TaskRecord {
         let retried_as = record.retried_as;
         let record = self.index.fill_in_record(record);
-        TaskRecord {
-            retried_as: record.retried_as.or(retried_as),
-            ..record
-        }
+        TaskRecord { retried_as: record.retried_as.or(retried_as), ..record }
     }
 }
 
@@ -233,10 +196,7 @@ fn merge(
 /// Serialises records as JSON lines, stopping when a frame is full.
 pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<String> {
     let mut remaining_bytes = BODY_BYTES_MAX;
-    let lines = records
-        .into_iter()
-        .take(LISTED_MAX)
-        .map(|record| to_json(&record));
+    let lines = records.into_iter().take(LISTED_MAX).map(|record| to_json(&record));
     let lines = lines.take_while(|line| {
         // Allow 8 bytes of encoding overhead per line.
         remaining_bytes = remaining_bytes.saturating_sub(line.len() + 8);

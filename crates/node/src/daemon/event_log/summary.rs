@@ -37,12 +37,7 @@ impl Summary {
         let newer_samples = samples.skip_while(|sample| sample.at_ms <= after_ms);
         let samples_in_frame = newer_samples.take_while(|sample| {
             // Estimate the encoded size: the fixed fields, plus a name and a number per site.
-            bytes += 112
-                + sample
-                    .run_ms
-                    .keys()
-                    .map(|site| site.len() + 12)
-                    .sum::<usize>();
+            bytes += 112 + sample.run_ms.keys().map(|site| site.len() + 12).sum::<usize>();
             bytes <= BODY_BYTES_MAX
         });
         samples_in_frame.cloned().collect()

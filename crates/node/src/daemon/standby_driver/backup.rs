@@ -146,10 +146,7 @@ pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
         } else {
             error.to_string()
         };
-        BackupError::Damaged {
-            path: path.to_owned(),
-            why: reason,
-        }
+        BackupError::Damaged { path: path.to_owned(), why: reason }
     })
 }
 
@@ -167,9 +164,7 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
         // Unpack into a subdirectory and move the entries up, because `state_dir` may be a mount
         // point, which a rename cannot replace.
         crate::daemon::state::create_dir(state_dir).map_err(io::Error::other)?;
-        let temporary = tempfile::Builder::new()
-            .prefix(".restore-")
-            .tempdir_in(state_dir)?;
+        let temporary = tempfile::Builder::new().prefix(".restore-").tempdir_in(state_dir)?;
         let (mut writer, _) = StateWriter::open(temporary.path()).map_err(io::Error::other)?;
         loop {
             match items.next()? {
@@ -188,13 +183,10 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
 /// Moves all entries of `from` into `to`. The journal moves last, so that an interrupted move does
 /// not look like a valid state.
 fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
-    let mut names = fs::read_dir(from)?
-        .map(|entry| Ok(entry?.file_name()))
-        .collect::<io::Result<Vec<_>>>()?;
+    let mut names =
+        fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     names.sort_by_key(|name| name == crate::daemon::state::JOURNAL_DIR);
-    names
-        .iter()
-        .try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+    names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
     File::open(to)?.sync_all()
 }
 
@@ -208,11 +200,8 @@ fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
 }
 
 fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
-    let (mut contents, mut state, mut files) = (
-        BackupContents::default(),
-        DurableState::default(),
-        BTreeSet::new(),
-    );
+    let (mut contents, mut state, mut files) =
+        (BackupContents::default(), DurableState::default(), BTreeSet::new());
     let mut records = Vec::new();
     loop {
         let (item, payload) = items.next()?;
@@ -231,9 +220,7 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
         }
     }
     if !is_name(&contents.project) || items.input.read(&mut [0])? > 0 {
-        return Err(malformed(
-            "the project name is invalid, or data follows the end marker",
-        ));
+        return Err(malformed("the project name is invalid, or data follows the end marker"));
     }
     // Decode the records only after the checksum has been verified.
     for record in records {
@@ -258,16 +245,8 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
 /// and the outputs of undelivered results.
 fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
     // A template holds the settings and input files that several tasks share.
-    let shared = state
-        .templates
-        .values()
-        .flat_map(|shared| shared.template.files());
-    let inputs = shared.chain(
-        state
-            .open
-            .values()
-            .flat_map(|open| open.body.submitted_files()),
-    );
+    let shared = state.templates.values().flat_map(|shared| shared.template.files());
+    let inputs = shared.chain(state.open.values().flat_map(|open| open.body.submitted_files()));
     let mut needed: BTreeSet<Digest> = inputs.map(|input| input.file.digest).collect();
     for outcome in state.undelivered.values() {
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
@@ -278,9 +257,7 @@ fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
 }
 
 fn parent_dir(path: &Path) -> &Path {
-    path.parent()
-        .filter(|dir| !dir.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {

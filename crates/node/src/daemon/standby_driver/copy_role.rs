@@ -69,10 +69,7 @@ impl RoleFile {
         }
         stored.took_over &= stored.location == location;
         stored.location = location;
-        Ok(RoleFile {
-            dir: dir.to_owned(),
-            stored,
-        })
+        Ok(RoleFile { dir: dir.to_owned(), stored })
     }
 
     pub fn role(&self) -> &CopyRole {
@@ -92,10 +89,7 @@ impl RoleFile {
 
     /// Changes the role durably.
     pub fn set(&mut self, role: CopyRole) -> io::Result<()> {
-        self.store(RoleFileContents {
-            role,
-            ..self.stored
-        })
+        self.store(RoleFileContents { role, ..self.stored })
     }
 
     /// Returns whether the last start used `--take-over`.
@@ -105,10 +99,7 @@ impl RoleFile {
 
     /// Records whether this start uses `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> io::Result<()> {
-        self.store(RoleFileContents {
-            took_over,
-            ..self.stored.clone()
-        })
+        self.store(RoleFileContents { took_over, ..self.stored.clone() })
     }
 
     /// Records that a snapshot is about to replace the journal. This gives the directory a new

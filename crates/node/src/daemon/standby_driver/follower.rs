@@ -97,11 +97,7 @@ impl Follower {
                 addresses.retain(|address| !own_addresses.contains(address));
             }
             let error = match addresses.get(round % addresses.len().max(1)) {
-                Some(address) => self
-                    .follow(*address)
-                    .await
-                    .err()
-                    .unwrap_or(MirrorError::Ended),
+                Some(address) => self.follow(*address).await.err().unwrap_or(MirrorError::Ended),
                 None => MirrorError::NoPrimary,
             };
             let message = error.to_string();
@@ -112,12 +108,8 @@ impl Follower {
                 );
                 logged_error = message;
             }
-            sleep(if matches!(error, MirrorError::Local(_)) {
-                DISK_PAUSE
-            } else {
-                RETRY_PAUSE
-            })
-            .await;
+            sleep(if matches!(error, MirrorError::Local(_)) { DISK_PAUSE } else { RETRY_PAUSE })
+                .await;
         }
     }
 
@@ -129,17 +121,9 @@ impl Follower {
         }
         let mut dir = Arc::clone(&self.dir).lock_owned().await;
         let (master, position) = blocking(move || Ok((dir.master(), dir.position()?))).await?;
-        let request = CopyRequest::Mirror {
-            host: host_name(),
-            master,
-            position,
-        };
-        let AcceptedRequest {
-            reply,
-            link,
-            sending: mut send_stream,
-            receiving: mut recv_stream,
-        } = send_request(address, &self.credentials, &request).await?;
+        let request = CopyRequest::Mirror { host: host_name(), master, position };
+        let AcceptedRequest { reply, link, sending: mut send_stream, receiving: mut recv_stream } =
+            send_request(address, &self.credentials, &request).await?;
         let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
             return Err(MirrorError::NoPrimary);
         };
@@ -164,10 +148,8 @@ impl Follower {
 
     /// Asks the primary to test whether it can connect to this process, and records the result.
     async fn check_reachability(&self, primary: SocketAddr) {
-        let request = CopyRequest::CheckReach {
-            host: host_name(),
-            addresses: self.own_addresses.current(),
-        };
+        let request =
+            CopyRequest::CheckReach { host: host_name(), addresses: self.own_addresses.current() };
         match send_request(primary, &self.credentials, &request).await {
             Ok(accepted) => {
                 accepted.link.close(CloseCode::Done);
@@ -188,16 +170,10 @@ impl Follower {
 
     async fn read_signals(&self, recv_stream: &mut RecvStream) -> Result<(), MirrorError> {
         // The reply to the request counts as the first heartbeat.
-        self.events
-            .send(FollowerEvent::Signal(Signal::Heartbeat))
-            .await
-            .ok();
+        self.events.send(FollowerEvent::Signal(Signal::Heartbeat)).await.ok();
         loop {
-            let read = timeout(
-                Duration::from_micros(PRIMARY_TIMEOUT.0),
-                read_message(recv_stream),
-            )
-            .await;
+            let read =
+                timeout(Duration::from_micros(PRIMARY_TIMEOUT.0), read_message(recv_stream)).await;
             let signal = read.map_err(|_| MirrorError::Ended)??;
             self.events.send(FollowerEvent::Signal(signal)).await.ok();
         }

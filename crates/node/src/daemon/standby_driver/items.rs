@@ -18,24 +18,16 @@ pub(super) struct ItemWriter<W> {
 
 impl<W: Write> ItemWriter<W> {
     pub fn new(output: W) -> Self {
-        ItemWriter {
-            output,
-            hasher: None,
-        }
+        ItemWriter { output, hasher: None }
     }
 
     /// Creates a writer that hashes its items, so that `finish` can append their checksum.
     pub fn hashing(output: W) -> Self {
-        ItemWriter {
-            output,
-            hasher: Some(blake3::Hasher::new()),
-        }
+        ItemWriter { output, hasher: Some(blake3::Hasher::new()) }
     }
 
     pub fn write(&mut self, item: &CopyItem, payload: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(payload.len())
-            .map_err(io::Error::other)?
-            .to_le_bytes();
+        let length = u32::try_from(payload.len()).map_err(io::Error::other)?.to_le_bytes();
         // `encode` adds the item's own length prefix.
         for part in [&copies::encode(item)[..], &length, payload] {
             if let Some(hasher) = &mut self.hasher {
@@ -62,18 +54,12 @@ pub(super) struct ItemReader<R> {
 
 impl<R: Read> ItemReader<R> {
     pub fn new(input: R) -> Self {
-        ItemReader {
-            input,
-            hasher: None,
-        }
+        ItemReader { input, hasher: None }
     }
 
     /// Creates a reader that checks the checksum of [`CopyItem::End`].
     pub fn hashing(input: R) -> Self {
-        ItemReader {
-            input,
-            hasher: Some(blake3::Hasher::new()),
-        }
+        ItemReader { input, hasher: Some(blake3::Hasher::new()) }
     }
 
     /// Returns the next item with its payload.
@@ -89,9 +75,7 @@ impl<R: Read> ItemReader<R> {
             }
             (_, Some(hasher)) => {
                 for part in [&bytes, &payload] {
-                    hasher
-                        .update(&(part.len() as u32).to_le_bytes())
-                        .update(part);
+                    hasher.update(&(part.len() as u32).to_le_bytes()).update(part);
                 }
             }
             (_, None) => {}
@@ -120,9 +104,8 @@ impl<R: Read> ItemReader<R> {
     ) -> io::Result<()> {
         while remaining > 0 {
             let (item, part) = self.next()?;
-            let rest = remaining
-                .checked_sub(part.len() as u64)
-                .filter(|_| item == CopyItem::FilePart);
+            let rest =
+                remaining.checked_sub(part.len() as u64).filter(|_| item == CopyItem::FilePart);
             remaining = rest.ok_or_else(|| malformed("a file is incomplete"))?;
             on_chunk(&part)?;
         }

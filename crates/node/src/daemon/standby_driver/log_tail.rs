@@ -30,10 +30,7 @@ struct NumberedLine {
 
 impl LogTail {
     pub fn new(state_dir: &Path) -> LogTail {
-        LogTail {
-            path: state_dir.join(event_log::FILE_NAME),
-            file: None,
-        }
+        LogTail { path: state_dir.join(event_log::FILE_NAME), file: None }
     }
 
     /// Sends the log from the beginning, up to the journal record `last_record`. The caller must
@@ -58,11 +55,7 @@ impl LogTail {
         last_record: Lsn,
         items: &mut ItemWriter<impl Write>,
     ) -> io::Result<()> {
-        let open_metadata = self
-            .file
-            .as_ref()
-            .map(|(file, _)| file.metadata())
-            .transpose()?;
+        let open_metadata = self.file.as_ref().map(|(file, _)| file.metadata()).transpose()?;
         if open_metadata.map(|metadata| metadata.ino())
             == fs::metadata(&self.path).ok().map(|metadata| metadata.ino())
         {

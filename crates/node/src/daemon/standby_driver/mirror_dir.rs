@@ -31,20 +31,13 @@ impl MirrorDir {
     pub fn open(dir: &Path) -> Result<MirrorDir, DaemonError> {
         let (writer, state) = StateWriter::open(dir)?;
         let journal_identity = (state.epoch > Epoch(0)).then_some((state.master, state.epoch));
-        Ok(MirrorDir {
-            writer,
-            role: RoleFile::load(dir)?,
-            journal_identity,
-            is_verified: false,
-        })
+        Ok(MirrorDir { writer, role: RoleFile::load(dir)?, journal_identity, is_verified: false })
     }
 
     /// Records whether this process was started with `--take-over`.
     pub fn set_took_over(&mut self, took_over: bool) -> Result<(), DaemonError> {
         let path = self.writer.dir.clone();
-        self.role
-            .set_took_over(took_over)
-            .map_err(|source| DaemonError::State { path, source })
+        self.role.set_took_over(took_over).map_err(|source| DaemonError::State { path, source })
     }
 
     /// Returns the master whose state this directory holds.
@@ -61,14 +54,7 @@ impl MirrorDir {
             CopyRole::Mirror(mirror) => *mirror,
             CopyRole::Alone | CopyRole::Paired => None,
         };
-        Some((
-            master,
-            LocalCopy {
-                id: self.role.copy_id(),
-                epoch,
-                mirror,
-            },
-        ))
+        Some((master, LocalCopy { id: self.role.copy_id(), epoch, mirror }))
     }
 
     /// Commits the journal, and returns how far the mirror has got. Returns `None` if the directory
@@ -210,12 +196,9 @@ impl MirrorDir {
             .keep();
         self.role.begin_snapshot()?;
         self.journal_identity = None;
-        for name in [
-            state::JOURNAL_DIR,
-            crate::daemon::STORE_DIR,
-            event_log::FILE_NAME,
-            state::OWNER_FILE,
-        ] {
+        for name in
+            [state::JOURNAL_DIR, crate::daemon::STORE_DIR, event_log::FILE_NAME, state::OWNER_FILE]
+        {
             match fs::rename(dir.join(name), old_state_dir.join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,

@@ -32,13 +32,7 @@ pub(super) fn to_stream(
         }
         Ok(())
     };
-    (
-        PipeWriter {
-            chunks,
-            buffer: Vec::new(),
-        },
-        send,
-    )
+    (PipeWriter { chunks, buffer: Vec::new() }, send)
 }
 
 /// Returns a blocking reader, and a future that feeds it from the stream until the stream ends or
@@ -56,23 +50,13 @@ pub(super) fn from_stream(recv_stream: &mut RecvStream) -> (PipeReader, impl Fut
             chunk_sender.send(buffer[..bytes].to_vec()).await.ok();
         }
     };
-    (
-        PipeReader {
-            chunks,
-            chunk: Cursor::default(),
-        },
-        receive,
-    )
+    (PipeReader { chunks, chunk: Cursor::default() }, receive)
 }
 
 impl PipeWriter {
     /// Fails if the other end of the pipe is closed.
     pub fn check_open(&self) -> io::Result<()> {
-        if self.chunks.is_closed() {
-            Err(io::ErrorKind::BrokenPipe.into())
-        } else {
-            Ok(())
-        }
+        if self.chunks.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 }
 

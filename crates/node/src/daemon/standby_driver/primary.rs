@@ -130,8 +130,7 @@ impl PrimaryContext {
         let mut settings = self.settings().clone();
         let hosts = &mut settings.standby_hosts;
         hosts.extend(
-            self.own_key
-                .filter(|key| !hosts.contains(key) && hosts.len() < STANDBY_HOSTS_MAX),
+            self.own_key.filter(|key| !hosts.contains(key) && hosts.len() < STANDBY_HOSTS_MAX),
         );
         settings
     }
@@ -172,10 +171,8 @@ impl PrimaryTasks {
     ) -> Result<(PrimaryTasks, Copies), DaemonError> {
         let (common, clock, config) = (setup.common, setup.clock, setup.config);
         let dir = common.state_dir.clone();
-        let settings = settings::load(&dir, setup.owner).map_err(|source| DaemonError::State {
-            path: dir.clone(),
-            source,
-        })?;
+        let settings = settings::load(&dir, setup.owner)
+            .map_err(|source| DaemonError::State { path: dir.clone(), source })?;
         let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
         let feed = Arc::new(MirrorFeed::new(setup.last_record));
         feed.lock().deputies.clone_from(&settings.deputies);
@@ -208,29 +205,16 @@ impl PrimaryTasks {
         );
         tasks.spawn("lock", watch_lock(&context, setup.lock));
         let (links, link_receiver) = mpsc::channel(EVENTS_MAX);
-        tasks.spawn(
-            "copy requests",
-            requests::serve_all(Arc::clone(&context), link_receiver),
-        );
+        tasks.spawn("copy requests", requests::serve_all(Arc::clone(&context), link_receiver));
         // Without a catalog the driver is not started. Its event channel is then closed, so
         // standbys are refused.
         if let Some(client) = setup.catalog {
             let (jobs, job_receiver) = mpsc::channel(EVENTS_MAX);
-            tasks.spawn(
-                "primary's record",
-                run_jobs(Arc::clone(&context), client, job_receiver),
-            );
+            tasks.spawn("primary's record", run_jobs(Arc::clone(&context), client, job_receiver));
             let driver = PrimaryDriver::new(Arc::clone(&context), config, jobs);
             tasks.spawn("primary", driver.run(event_receiver, setup.is_stopping));
         }
-        Ok((
-            PrimaryTasks {
-                context,
-                name_lost,
-                tasks,
-            },
-            Copies { feed, links },
-        ))
+        Ok((PrimaryTasks { context, name_lost, tasks }, Copies { feed, links }))
     }
 
     /// Returns the channel for reporting that the catalog has refused the project's name.
@@ -261,13 +245,7 @@ impl PrimaryTasks {
         // A primary that had a standby keeps its `Paired` role, so that its next start consults the
         // catalog and rejoins as the standby.
         self.context
-            .change_role(|role| {
-                if *role == CopyRole::Paired {
-                    CopyRole::Paired
-                } else {
-                    replaced
-                }
-            })
+            .change_role(|role| if *role == CopyRole::Paired { CopyRole::Paired } else { replaced })
             .await;
         self.context.is_handing_over.load(Ordering::Relaxed)
     }
@@ -328,11 +306,7 @@ async fn run_jobs(
         } else {
             primary_record::call(&client, context.master, call).await
         };
-        context
-            .events
-            .send(Event::Input(PrimaryInput::Catalog(answer)))
-            .await
-            .ok();
+        context.events.send(Event::Input(PrimaryInput::Catalog(answer))).await.ok();
     }
 }
 
@@ -383,10 +357,7 @@ impl PrimaryDriver {
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
                 && feed.lock().last_record == lsn_at_last_tick;
-            let pause = self
-                .machine
-                .deadline()
-                .map_or(Duration::MAX, |due| clock.until(due.at));
+            let pause = self.machine.deadline().map_or(Duration::MAX, |due| clock.until(due.at));
             let event = tokio::select! {
                 biased;
                 event = events.recv() => event,
@@ -399,12 +370,7 @@ impl PrimaryDriver {
             let input = match event {
                 None => PrimaryInput::Tick,
                 Some(Event::Input(input)) => input,
-                Some(Event::Connected {
-                    link,
-                    host,
-                    position,
-                    commands,
-                }) => {
+                Some(Event::Connected { link, host, position, commands }) => {
                     self.links.insert(link, (host, commands));
                     PrimaryInput::Connected { link, position }
                 }
@@ -441,9 +407,7 @@ impl PrimaryDriver {
             .is_none_or(|standby| !feed.unreachable_hosts.contains_key(&standby.host));
         let inputs = [
             Some(PrimaryInput::Appended(feed.last_record)),
-            Some(PrimaryInput::AllowTakeOver(
-                is_reachable && now >= self.stopping_until,
-            )),
+            Some(PrimaryInput::AllowTakeOver(is_reachable && now >= self.stopping_until)),
             is_backlog_dropped.then_some(PrimaryInput::BacklogDropped),
             Some(input),
         ];
@@ -451,9 +415,7 @@ impl PrimaryDriver {
         for input in inputs.into_iter().flatten() {
             self.machine.handle(now, input, &mut outputs);
         }
-        outputs
-            .into_iter()
-            .for_each(|output| self.perform(output, feed));
+        outputs.into_iter().for_each(|output| self.perform(output, feed));
         if !self.machine.may_be_taken_over() {
             self.stop_replies.clear();
         }
@@ -517,12 +479,7 @@ impl PrimaryDriver {
             feed.redirects_users = new_state == StandbyState::Blocking;
             self.next_redirect = now + REDIRECT_INTERVAL;
         }
-        let Some(StandbyProgress {
-            host,
-            state,
-            confirmed,
-        }) = &mut feed.standby
-        else {
+        let Some(StandbyProgress { host, state, confirmed }) = &mut feed.standby else {
             return;
         };
         *confirmed = self.machine.confirmed().unwrap_or(*confirmed);

@@ -21,11 +21,7 @@ pub(super) async fn call(
             .await
             .map_or(CatalogAnswer::Failed, CatalogAnswer::Found),
         CatalogCall::Swap { expect, record } => {
-            let command = CatalogCommand::SetPrimary {
-                master,
-                record: record.clone(),
-                expect,
-            };
+            let command = CatalogCommand::SetPrimary { master, record: record.clone(), expect };
             match client.command(command, CALL_TIMEOUT).await {
                 Ok(CommandReply::Done { version, .. }) => {
                     CatalogAnswer::Found(Some(VersionedRecord { version, record }))

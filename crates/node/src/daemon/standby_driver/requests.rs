@@ -38,11 +38,7 @@ pub(super) async fn serve_all(context: Arc<PrimaryContext>, mut links: mpsc::Rec
     let (mut tasks, mut id) = (Tasks::new(), LinkId(0));
     while let Some(link) = links.recv().await {
         id.0 = id.0.wrapping_add(1);
-        let connection = Connection {
-            context: Arc::clone(&context),
-            link,
-            id,
-        };
+        let connection = Connection { context: Arc::clone(&context), link, id };
         tasks.spawn("copy request", connection.serve());
     }
 }
@@ -75,9 +71,7 @@ impl Connection {
                 () = self.link.close_when_revoked() => Err(Failure::Interrupted),
             };
             if let Err(Failure::Refused(refusal)) = result {
-                write_message(&mut send_stream, &Reply::Refused(refusal))
-                    .await
-                    .ok();
+                write_message(&mut send_stream, &Reply::Refused(refusal)).await.ok();
             }
             if !matches!(result, Err(Failure::Interrupted)) && send_stream.finish().is_ok() {
                 // Let the peer close the link, because closing it here would discard data that the
@@ -86,11 +80,7 @@ impl Connection {
             }
         }
         self.link.close(CloseCode::Done);
-        self.context
-            .events
-            .send(Event::Input(PrimaryInput::Disconnected(self.id)))
-            .await
-            .ok();
+        self.context.events.send(Event::Input(PrimaryInput::Disconnected(self.id))).await.ok();
     }
 
     async fn answer(
@@ -100,20 +90,11 @@ impl Connection {
     ) -> Result<(), Failure> {
         let peer = self.link.peer();
         let reply = match (read_message(recv_stream).await?, peer.role) {
-            (
-                CopyRequest::Mirror {
-                    host,
-                    master,
-                    position,
-                },
-                Role::Master,
-            ) if peer.name == self.context.project && is_name(&host) => {
-                self.check_standby(&host, master)
-                    .await
-                    .map_err(Failure::Refused)?;
-                return self
-                    .serve_mirror(host, position, send_stream, recv_stream)
-                    .await;
+            (CopyRequest::Mirror { host, master, position }, Role::Master)
+                if peer.name == self.context.project && is_name(&host) =>
+            {
+                self.check_standby(&host, master).await.map_err(Failure::Refused)?;
+                return self.serve_mirror(host, position, send_stream, recv_stream).await;
             }
             (CopyRequest::CheckReach { host, addresses }, Role::Master)
                 if peer.name == self.context.project && is_name(&host) =>
@@ -122,11 +103,7 @@ impl Connection {
             }
             (CopyRequest::ExcludedBySite, Role::Foreman) => {
                 let now = self.context.clock.now();
-                self.context
-                    .feed
-                    .lock()
-                    .excluding_sites
-                    .insert(peer.site.clone(), now);
+                self.context.feed.lock().excluding_sites.insert(peer.site.clone(), now);
                 Ok(Reply::Accepted)
             }
             (CopyRequest::PrepareStop, Role::User) => self.prepare_stop().await,
@@ -139,8 +116,7 @@ impl Connection {
                 return self.serve_backup(send_stream).await;
             }
             (CopyRequest::AddDeputy(key), Role::User) => {
-                self.change_settings(move |settings| add_key(&mut settings.deputies, key))
-                    .await
+                self.change_settings(move |settings| add_key(&mut settings.deputies, key)).await
             }
             (CopyRequest::HandOver, Role::User) => self.hand_over().await,
             (CopyRequest::ListStandbyHosts, Role::User) => self.change_settings(|_| {}).await,
@@ -176,34 +152,20 @@ impl Connection {
             process: context.process_id,
         };
         let take_over_age = context.took_over_at.map(|at| context.clock.now().since(at));
-        write_message(
-            send_stream,
-            &Reply::Process(RunningMaster {
-                process,
-                take_over_age,
-            }),
-        )
-        .await?;
+        write_message(send_stream, &Reply::Process(RunningMaster { process, take_over_age }))
+            .await?;
         stream::read_exact(recv_stream, &mut [0]).await?;
-        context
-            .feed
-            .fence(SuccessorNotice::Foreman(self.link.peer().clone()));
+        context.feed.fence(SuccessorNotice::Foreman(self.link.peer().clone()));
         Ok(())
     }
 
     async fn serve_backup(&self, send_stream: &mut SendStream) -> Result<(), Failure> {
         write_message(send_stream, &Reply::Accepted).await?;
-        let (context, _guard) = (
-            Arc::clone(&self.context),
-            DeletionGuard::new(&self.context.feed),
-        );
+        let (context, _guard) = (Arc::clone(&self.context), DeletionGuard::new(&self.context.feed));
         let (output, send) = pipe::to_stream(send_stream);
         let (read_result, send_result) = tokio::join!(
             async {
-                self.context
-                    .backups
-                    .run(move || sender::send_backup(&context, output))
-                    .await?
+                self.context.backups.run(move || sender::send_backup(&context, output)).await?
             },
             send
         );
@@ -232,11 +194,7 @@ impl Connection {
         let (sender, prepared) = oneshot::channel();
         // Ignore a closed channel: it means that this master has no catalog, and therefore no
         // standby.
-        self.context
-            .events
-            .send(Event::PrepareStop(sender))
-            .await
-            .ok();
+        self.context.events.send(Event::PrepareStop(sender)).await.ok();
         timeout(ANSWER_TIMEOUT, prepared)
             .await
             .map(|_| Reply::Accepted)
@@ -254,19 +212,12 @@ impl Connection {
         let addresses = resolve(addresses).await;
         let ((sender, mut answers), mut probes) = (mpsc::channel(1), Tasks::new());
         for &address in addresses.iter().take(ADDRESSES_MAX) {
-            let (sender, context, key) = (
-                sender.clone(),
-                Arc::clone(&self.context),
-                self.link.member_key(),
-            );
+            let (sender, context, key) =
+                (sender.clone(), Arc::clone(&self.context), self.link.member_key());
             probes.spawn("probe of a standby", async move {
-                if let Ok(link) = dial(
-                    address,
-                    &context.credentials,
-                    LinkKind::Certificates,
-                    &[Role::Master],
-                )
-                .await
+                if let Ok(link) =
+                    dial(address, &context.credentials, LinkKind::Certificates, &[Role::Master])
+                        .await
                 {
                     link.close(CloseCode::Done);
                     if link.member_key() == key {
@@ -285,14 +236,8 @@ impl Connection {
         if unreachable.len() >= STANDBY_HOSTS_MAX {
             unreachable.pop_first();
         }
-        unreachable.insert(
-            host,
-            addresses
-                .iter()
-                .take(ADDRESSES_MAX)
-                .map(ToString::to_string)
-                .collect(),
-        );
+        unreachable
+            .insert(host, addresses.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect());
         Err(CopyRefusal::Unreachable)
     }
 
@@ -314,9 +259,7 @@ impl Connection {
             }
             if new != current {
                 settings::save(&context.dir, &new).map_err(|_| CopyRefusal::Disk)?;
-                context
-                    .feed
-                    .change(|feed| feed.deputies.clone_from(&new.deputies));
+                context.feed.change(|feed| feed.deputies.clone_from(&new.deputies));
                 *context.settings() = new.clone();
             }
             Ok(Reply::StandbyHosts(new.standby_hosts))
@@ -329,11 +272,7 @@ impl Connection {
         let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed_or_own_host() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
-            let refused = RefusedHost {
-                at: now,
-                host: host.to_owned(),
-                key,
-            };
+            let refused = RefusedHost { at: now, host: host.to_owned(), key };
             let previous_refusal = self.context.feed.lock().last_refused_host.replace(refused);
             // Warn only once while the same host keeps retrying.
             if previous_refusal.is_none_or(|previous| previous.key != key) {
@@ -341,11 +280,7 @@ impl Connection {
             }
             return Err(CopyRefusal::HostNotAllowed(key));
         }
-        self.context
-            .feed
-            .lock()
-            .last_refused_host
-            .take_if(|refused| refused.key == key);
+        self.context.feed.lock().last_refused_host.take_if(|refused| refused.key == key);
         if master.is_some_and(|master| master != self.context.master) {
             Err(CopyRefusal::OtherProject)
         } else {
@@ -391,12 +326,7 @@ impl Connection {
         let (command_sender, mut command_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events
-            .send(Event::Connected {
-                link,
-                host,
-                position,
-                commands: command_sender,
-            })
+            .send(Event::Connected { link, host, position, commands: command_sender })
             .await
             .ok();
         let (mirror, resume_after) = match command_receiver.recv().await {
@@ -461,11 +391,8 @@ impl Connection {
     /// Accepts a second stream, on which the standby lists the files that it already has. Then
     /// sends the master's records and the missing files on that stream.
     async fn send_state(&self, resume_after: Option<Lsn>) -> Result<(), TransferError> {
-        let (mut send_stream, mut recv_stream) = self
-            .link
-            .accept()
-            .await
-            .map_err(|_| TransferError::ConnectionLost)?;
+        let (mut send_stream, mut recv_stream) =
+            self.link.accept().await.map_err(|_| TransferError::ConnectionLost)?;
         let mut standby_digests = BTreeSet::new();
         for _ in 0..stream::read_length(&mut recv_stream).await? {
             let mut digest = Digest([0; 32]);

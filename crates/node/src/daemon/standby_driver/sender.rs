@@ -25,13 +25,9 @@ use crate::daemon::state;
 /// Sends a backup. The caller must prevent file deletions until this returns.
 pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::Result<()> {
     let mut sender = Sender::new(context, ItemWriter::hashing(output));
-    sender.items.write(
-        &CopyItem::Backup {
-            project: context.project.clone(),
-            at_ms: wall_ms(),
-        },
-        &[],
-    )?;
+    sender
+        .items
+        .write(&CopyItem::Backup { project: context.project.clone(), at_ms: wall_ms() }, &[])?;
     sender.send_snapshot(BTreeSet::new())?;
     sender.items.finish()
 }
@@ -63,12 +59,7 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     fn new(context: &PrimaryContext, items: ItemWriter<PipeWriter>) -> Sender<'_> {
-        Sender {
-            context,
-            items,
-            log: LogTail::new(&context.dir),
-            settings: None,
-        }
+        Sender { context, items, log: LogTail::new(&context.dir), settings: None }
     }
 
     /// Sends the store, the event log and the journal. Returns the number of the last record, and
@@ -152,11 +143,7 @@ impl Sender<'_> {
             let steps = cursor.next_steps(backlog);
             // Release the lock before sending. If there is nothing to send, first wait for a
             // change.
-            drop(if steps.is_empty() {
-                feed.wait(state, POLL_INTERVAL)
-            } else {
-                state
-            });
+            drop(if steps.is_empty() { feed.wait(state, POLL_INTERVAL) } else { state });
             for step in steps {
                 match step {
                     Step::File(digest) => {
@@ -177,13 +164,11 @@ impl Sender<'_> {
     fn send_settings(&mut self) -> io::Result<()> {
         let settings = self.context.settings_for_copies();
         if self.settings.as_ref() != Some(&settings) {
-            self.items
-                .write(&CopyItem::Settings(settings.clone()), &[])?;
+            self.items.write(&CopyItem::Settings(settings.clone()), &[])?;
             // `Settings` is encoded without the deputies, who therefore need an item of their own.
             // Omit an empty list, because earlier releases do not know that item.
             if !settings.deputies.is_empty() {
-                self.items
-                    .write(&CopyItem::Deputies(settings.deputies.clone()), &[])?;
+                self.items.write(&CopyItem::Deputies(settings.deputies.clone()), &[])?;
             }
             self.settings = Some(settings);
         }
@@ -199,13 +184,7 @@ impl Sender<'_> {
             opened => opened.map_err(io::Error::other)?,
         };
         let mut remaining = file.metadata()?.len();
-        self.items.write(
-            &CopyItem::File {
-                digest,
-                bytes: remaining,
-            },
-            &[],
-        )?;
+        self.items.write(&CopyItem::File { digest, bytes: remaining }, &[])?;
         let mut hasher = blake3::Hasher::new();
         let mut buffer = vec![0; remaining.min(CHUNK_BYTES as u64) as usize];
         while remaining > 0 {

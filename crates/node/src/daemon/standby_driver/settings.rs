@@ -27,19 +27,13 @@ fn read_keys(path: &Path) -> io::Result<Vec<Digest>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read?,
     };
-    Ok(text
-        .lines()
-        .filter_map(|line| line.parse().ok())
-        .take(STANDBY_HOSTS_MAX)
-        .collect())
+    Ok(text.lines().filter_map(|line| line.parse().ok()).take(STANDBY_HOSTS_MAX).collect())
 }
 
 /// Writes the settings to a state directory.
 pub(super) fn save(dir: &Path, settings: &ProjectSettings) -> io::Result<()> {
     if !is_name(&settings.owner) || settings.standby_hosts.len() > STANDBY_HOSTS_MAX {
-        return Err(io::Error::other(
-            "the settings of the project are malformed",
-        ));
+        return Err(io::Error::other("the settings of the project are malformed"));
     }
     save_deputies(dir, &settings.deputies)?;
     write_keys(dir, HOSTS_FILE, &settings.standby_hosts)?;
@@ -54,11 +48,7 @@ pub(super) fn save_deputies(dir: &Path, keys: &[Digest]) -> io::Result<()> {
 }
 
 fn write_keys(dir: &Path, name: &str, keys: &[Digest]) -> io::Result<()> {
-    state::write_durably(
-        dir,
-        name,
-        &String::from_iter(keys.iter().map(|key| format!("{key}\n"))),
-    )
+    state::write_durably(dir, name, &String::from_iter(keys.iter().map(|key| format!("{key}\n"))))
 }
 
 const DEPUTIES_FILE: &str = "deputies";

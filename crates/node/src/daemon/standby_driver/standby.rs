@@ -34,10 +34,7 @@ pub(in crate::daemon) async fn run_standby(
     context: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
     let (options, common) = (context.options, &context.options.common);
-    let discovery = options
-        .discovery
-        .as_ref()
-        .ok_or(DaemonError::NeedsCatalog)?;
+    let discovery = options.discovery.as_ref().ok_or(DaemonError::NeedsCatalog)?;
     let mut dir = MirrorDir::open(&common.state_dir)?;
     dir.set_took_over(options.start == MasterStart::TakeOver)?;
     remove_stale_address(options);
@@ -47,10 +44,7 @@ pub(in crate::daemon) async fn run_standby(
         open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
     let address = listener.as_ref().map(Listener::local_address);
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
-    context.mark_ready(
-        report_ready(common, &credentials, listener.as_ref())?,
-        address,
-    );
+    context.mark_ready(report_ready(common, &credentials, listener.as_ref())?, address);
     let (clock, process_number, local_copy) =
         (Clock::start(), state::random_number(), dir.local_copy());
     let machine = Standby::new(
@@ -106,9 +100,9 @@ async fn drive(
     let (answers, mut answer_receiver) = mpsc::channel(1);
     let (mut calls, mut outputs) = (Tasks::new(), Vec::new());
     loop {
-        let pause = machine.deadline().map_or(HEARTBEAT_INTERVAL, |due| {
-            clock.until(due.at).min(HEARTBEAT_INTERVAL)
-        });
+        let pause = machine
+            .deadline()
+            .map_or(HEARTBEAT_INTERVAL, |due| clock.until(due.at).min(HEARTBEAT_INTERVAL));
         let wait_start = clock.now();
         let input = tokio::select! {
             // If this process was paused, handle queued heartbeats before the timer.
@@ -136,10 +130,7 @@ async fn drive(
             let (catalog, answers) = (catalog.clone(), answers.clone());
             let master = master.expect("only a standby with a copy calls the catalog");
             calls.spawn("standby's call", async move {
-                answers
-                    .send(primary_record::call(&catalog, master, call).await)
-                    .await
-                    .ok();
+                answers.send(primary_record::call(&catalog, master, call).await).await.ok();
             });
         }
     }

@@ -77,11 +77,9 @@ impl StateWriter {
             CopyItem::Deputies(keys) => settings::save_deputies(&self.dir, &keys),
             CopyItem::Settings(settings) => settings::save(&self.dir, &settings),
             CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_chunk),
-            CopyItem::Forget(digest) => self
-                .store
-                .remove(digest)
-                .map(drop)
-                .map_err(io::Error::other),
+            CopyItem::Forget(digest) => {
+                self.store.remove(digest).map(drop).map_err(io::Error::other)
+            }
             CopyItem::LogStart => {
                 self.new_log = Some(File::create(self.dir.join(NEW_LOG))?);
                 Ok(())
@@ -158,19 +156,14 @@ impl StateWriter {
             self.store.list().map(|object| Ok(object?.digest)).collect();
         self.store.make_durable(&stored?)?;
         File::create(self.dir.join(event_log::FILE_NAME))?.sync_all()?;
-        let replaced = self
-            .journal
-            .replace(std::mem::take(&mut self.snapshot), last);
+        let replaced = self.journal.replace(std::mem::take(&mut self.snapshot), last);
         self.last_record = self.journal.durable();
         replaced.map_err(io::Error::other)?;
         self.replace_log()
     }
 
     fn replace_log(&mut self) -> io::Result<()> {
-        self.new_log
-            .take()
-            .ok_or_else(|| malformed("the event log is missing"))?
-            .sync_all()?;
+        self.new_log.take().ok_or_else(|| malformed("the event log is missing"))?.sync_all()?;
         fs::rename(self.dir.join(NEW_LOG), self.dir.join(event_log::FILE_NAME))
     }
 }

@@ -36,9 +36,7 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
             // Peers that are still receiving their last frames get the rest of the drain time.
             let (deadline, now) = (self.shutdown.deadline, self.clock.now());
             let remaining = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
-            timeout(remaining, self.shutdown.open_links.closed())
-                .await
-                .ok();
+            timeout(remaining, self.shutdown.open_links.closed()).await.ok();
             timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
         };
         tokio::select! {

@@ -28,11 +28,7 @@ use crate::samples::{frame_about_attempts, samples};
 impl Draw {
     fn link(&mut self) -> LinkStatus {
         LinkStatus {
-            peer: Peer {
-                role: self.pick(&Role::ALL),
-                site: self.name(),
-                name: self.name(),
-            },
+            peer: Peer { role: self.pick(&Role::ALL), site: self.name(), name: self.name() },
             is_below: self.number().is_multiple_of(2),
             slots: self.any_u32(),
             leased: self.any_u32(),
@@ -43,16 +39,10 @@ impl Draw {
     }
 
     fn held(&mut self) -> HeldAttempt {
-        let key = TaskKey {
-            master: MasterId(self.number()),
-            task: self.task(),
-        };
+        let key = TaskKey { master: MasterId(self.number()), task: self.task() };
         HeldAttempt {
             basis: muster_proto::task::Basis(self.number()),
-            attempt: AttemptId {
-                key,
-                attempt_no: self.attempt_no(),
-            },
+            attempt: AttemptId { key, attempt_no: self.attempt_no() },
             resources: self.resources(),
             run_time: Span(self.number()),
         }
@@ -67,9 +57,8 @@ impl Draw {
     }
 
     fn offer(&mut self) -> Offer {
-        let mut shapes = self.list_of(256, |draw| {
-            (draw.resources(), draw.any_u32() % WORKERS_PER_SHAPE_MAX + 1)
-        });
+        let mut shapes = self
+            .list_of(256, |draw| (draw.resources(), draw.any_u32() % WORKERS_PER_SHAPE_MAX + 1));
         shapes.sort_unstable();
         shapes.dedup_by_key(|(shape, _)| *shape);
         Offer {
@@ -85,13 +74,7 @@ impl Draw {
             sites: self.list_of(4, Self::name),
             protection: vec![(Protection::Namespace, self.any_u32())],
             counted: self.list_of(4, |draw| {
-                (
-                    CountedWorker {
-                        shape: draw.resources(),
-                        counted: draw.counted(),
-                    },
-                    1,
-                )
+                (CountedWorker { shape: draw.resources(), counted: draw.counted() }, 1)
             }),
             is_disk_full: false,
             is_stalled: false,
@@ -102,12 +85,7 @@ impl Draw {
 
     fn assigned(&mut self) -> Assigned {
         let template = TemplateId(self.any_u32());
-        Assigned {
-            task: self.task(),
-            attempt_no: self.attempt_no(),
-            template,
-            body: self.body(),
-        }
+        Assigned { task: self.task(), attempt_no: self.attempt_no(), template, body: self.body() }
     }
 
     fn submitted(&mut self) -> Submitted {
@@ -119,11 +97,7 @@ impl Draw {
         let accepted = (self.task(), self.any_u32());
         Submitted {
             sequence: self.number(),
-            result: if self.flag() {
-                Ok(accepted)
-            } else {
-                Err(refusal)
-            },
+            result: if self.flag() { Ok(accepted) } else { Err(refusal) },
         }
     }
 
@@ -236,11 +210,7 @@ impl Draw {
         let oldest = self.any_u32() as u16;
         let newest = oldest.max(self.any_u32() as u16);
         let release = self.text(64);
-        Hello {
-            oldest,
-            newest,
-            release,
-        }
+        Hello { oldest, newest, release }
     }
 
     fn inventory(&mut self) -> Inventory {
@@ -272,9 +242,8 @@ impl Draw {
             usage_elsewhere: Vec::new(),
             master,
             epoch: Epoch(self.any_u32()),
-            templates: self.list_of(4, |draw| {
-                (TemplateId(draw.any_u32()), Arc::new(draw.template()))
-            }),
+            templates: self
+                .list_of(4, |draw| (TemplateId(draw.any_u32()), Arc::new(draw.template()))),
             tasks: self.list_of(20, Self::assigned),
         }
     }
@@ -301,15 +270,11 @@ impl Draw {
     }
 
     fn retry_tasks(&mut self) -> RetryTasks {
-        RetryTasks {
-            tasks: self.list_of(500, |draw| (draw.task(), draw.optional(Self::task))),
-        }
+        RetryTasks { tasks: self.list_of(500, |draw| (draw.task(), draw.optional(Self::task))) }
     }
 
     fn retried(&mut self) -> Retried {
-        Retried {
-            tasks: self.list_of(500, |draw| (draw.task(), draw.task())),
-        }
+        Retried { tasks: self.list_of(500, |draw| (draw.task(), draw.task())) }
     }
 
     fn drains(&mut self, master: MasterId) -> Drains {
@@ -350,9 +315,7 @@ impl Draw {
     }
 
     fn delivered(&mut self) -> Delivered {
-        Delivered {
-            tasks: self.list_of(1_000, Self::task),
-        }
+        Delivered { tasks: self.list_of(1_000, Self::task) }
     }
 
     fn explain_reply(&mut self) -> ExplainReply {
@@ -392,11 +355,9 @@ impl Draw {
             | FrameKind::CancelTasks
             | FrameKind::StopTasks
             | FrameKind::CancelWaiting => frame_with_ranges(kind, self.ranges()),
-            FrameKind::Outcomes => Outcomes {
-                outcomes: self.list_of(20, Self::outcome),
-                open: self.number(),
+            FrameKind::Outcomes => {
+                Outcomes { outcomes: self.list_of(20, Self::outcome), open: self.number() }.into()
             }
-            .into(),
             FrameKind::Delivered => self.delivered().into(),
             FrameKind::RetryTasks => self.retry_tasks().into(),
             FrameKind::Retried => self.retried().into(),

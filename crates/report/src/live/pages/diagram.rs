@@ -15,9 +15,7 @@ type Corner = (f64, f64);
 
 pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
     let has_warning = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
-    let replicas = federation
-        .catalog
-        .map_or(&[][..], |catalog| &catalog.replicas);
+    let replicas = federation.catalog.map_or(&[][..], |catalog| &catalog.replicas);
     let top = if replicas.is_empty() { 30.0 } else { 130.0 };
     let project_corner = |row: usize| (MARGIN_PX, top + row as f64 * ROW_PX);
     let corners = place_sites(federation, top);
@@ -33,23 +31,14 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
         let (phases, standby) = (project.phases(), &project.overview.status.standby);
         let state = project.last_error.as_ref().map_or_else(
-            || {
-                format!(
-                    "{} running, {} queued",
-                    count(phases.running),
-                    count(phases.queued)
-                )
-            },
+            || format!("{} running, {} queued", count(phases.running), count(phases.queued)),
             |_| "no answer".to_owned(),
         );
         let standby = standby
             .as_ref()
             .map(|standby| format!("standby {}", standby.state.as_str().replace('_', " ")));
-        let lines = [
-            project.name.clone(),
-            state,
-            standby.unwrap_or_else(|| "no standby".to_owned()),
-        ];
+        let lines =
+            [project.name.clone(), state, standby.unwrap_or_else(|| "no standby".to_owned())];
         let corner = project_corner(row);
         let is_warned = has_warning(Subject::Project(project.name.clone()));
         elements.push(draw_box(corner, &lines, is_warned));
@@ -62,9 +51,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     }
     let rows = federation.projects.len().clamp(1, BOXES_MAX);
     let (_, last_project_top) = project_corner(rows - 1);
-    let bottom = corners
-        .values()
-        .fold(last_project_top, |lowest_y, &(_, top)| lowest_y.max(top));
+    let bottom = corners.values().fold(last_project_top, |lowest_y, &(_, top)| lowest_y.max(top));
     let is_truncated =
         federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
     let truncation_note = if is_truncated {
@@ -92,24 +79,16 @@ fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, C
     let parent_of = |name: &str| {
         let loads = &federation.sites.get(name)?.project_loads;
         let parents = loads.iter().map(|load| load.parent_site);
-        parents
-            .min()
-            .filter(|parent| federation.sites.contains_key(parent))
+        parents.min().filter(|parent| federation.sites.contains_key(parent))
     };
     // Limit the walk to the number of sites, because the reported parents may form a cycle.
     let root_of = |name: &'a str| {
         let ancestors = std::iter::successors(Some(name), |name| parent_of(name));
-        ancestors
-            .take(federation.sites.len())
-            .last()
-            .unwrap_or(name)
+        ancestors.take(federation.sites.len()).last().unwrap_or(name)
     };
     let mut trees: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in federation.sites.keys().copied() {
-        trees
-            .entry(root_of(name))
-            .or_default()
-            .extend((root_of(name) != name).then_some(name));
+        trees.entry(root_of(name)).or_default().extend((root_of(name) != name).then_some(name));
     }
     let (mut corners, mut row) = (BTreeMap::new(), 0);
     let corner =
@@ -159,10 +138,7 @@ fn draw_link(from: Corner, to: Corner, class: &str, running: u64, is_silent: boo
     let (x0, y0) = (from_left + BOX_WIDTH_PX, from_top + BOX_HEIGHT_PX / 2.0);
     // If both sites are in the last column, connect their right edges.
     let x1 = if from_left < to_left { to_left } else { x0 };
-    let (y1, bend) = (
-        to_top + BOX_HEIGHT_PX / 2.0,
-        (x0 + MARGIN_PX).max((x0 + x1) / 2.0),
-    );
+    let (y1, bend) = (to_top + BOX_HEIGHT_PX / 2.0, (x0 + MARGIN_PX).max((x0 + x1) / 2.0));
     let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
     let silent = if is_silent { " silent" } else { "" };
     tag("path")
@@ -179,11 +155,7 @@ fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
         "silent".to_owned()
     } else {
         let (used, total) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
-        let noun = if summary.workers == 1 {
-            "worker"
-        } else {
-            "workers"
-        };
+        let noun = if summary.workers == 1 { "worker" } else { "workers" };
         format!("{} {noun}, {used} of {total} cores", count(summary.workers))
     };
     let (box_left, box_top) = corner;
@@ -192,44 +164,23 @@ fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
     let end = left + width;
     let parts = site.project_loads.iter().map(|project_load| {
         let part_width = (width
-            * share(
-                project_load.load.cores_milli as f64,
-                summary.cores_milli as f64,
-            ))
+            * share(project_load.load.cores_milli as f64, summary.cores_milli as f64))
         .min(end - left);
         left += part_width;
-        rectangle(
-            &color_classes(project_load.project),
-            (left - part_width, top),
-            part_width,
-            10.0,
-        )
+        rectangle(&color_classes(project_load.project), (left - part_width, top), part_width, 10.0)
     });
-    all([
-        draw_box(corner, &[summary.site.clone(), size], has_warning),
-        track,
-        all(parts),
-    ])
+    all([draw_box(corner, &[summary.site.clone(), size], has_warning), track, all(parts)])
 }
 
 /// Draws the catalog replicas from (name, Raft role) pairs. An unreachable replica has no role.
 fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
     let boxes = replicas.iter().enumerate().map(|(number, (name, role))| {
         let (left, top) = (MARGIN_PX + number as f64 * 196.0, 30.0);
-        let class = if role.is_some() {
-            "node"
-        } else {
-            "node warned"
-        };
+        let class = if role.is_some() { "node" } else { "node warned" };
         all([
             rectangle(class, (left, top), 184.0, 52.0),
             label(left + 12.0, top + 22.0, "direct", &shorten(name, 20)),
-            label(
-                left + 12.0,
-                top + 41.0,
-                "tick",
-                role.unwrap_or("not reached"),
-            ),
+            label(left + 12.0, top + 41.0, "tick", role.unwrap_or("not reached")),
         ])
     });
     let title =
@@ -243,26 +194,11 @@ fn draw_box(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
     let (box_left, box_top) = corner;
     let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {
-        let (class, max_chars) = if row == 0 {
-            ("direct", 26)
-        } else {
-            ("tick", 36)
-        };
-        label(
-            box_left + 16.0,
-            box_top + 23.0 + 20.0 * row as f64,
-            class,
-            &shorten(line, max_chars),
-        )
+        let (class, max_chars) = if row == 0 { ("direct", 26) } else { ("tick", 36) };
+        label(box_left + 16.0, box_top + 23.0 + 20.0 * row as f64, class, &shorten(line, max_chars))
     });
-    let mark = has_warning.then(|| {
-        label(
-            box_left + BOX_WIDTH_PX - 18.0,
-            box_top + 23.0,
-            "warning",
-            "!",
-        )
-    });
+    let mark =
+        has_warning.then(|| label(box_left + BOX_WIDTH_PX - 18.0, box_top + 23.0, "warning", "!"));
     let frame = rectangle(class, corner, BOX_WIDTH_PX, BOX_HEIGHT_PX);
     all([frame].into_iter().chain(lines).chain(mark))
 }
@@ -272,20 +208,12 @@ fn heading((left, top): Corner, text: &str) -> Markup {
 }
 
 fn label(x: f64, y: f64, class: &str, text: &str) -> Markup {
-    tag("text")
-        .attr("class", class)
-        .coord("x", x)
-        .coord("y", y)
-        .text(text)
+    tag("text").attr("class", class).coord("x", x).coord("y", y).text(text)
 }
 
 fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
     let shape = tag("rect").attr("class", class).coord("x", x).coord("y", y);
-    shape
-        .coord("width", width)
-        .coord("height", height)
-        .coord("rx", 3.0)
-        .empty()
+    shape.coord("width", width).coord("height", height).coord("rx", 3.0).empty()
 }
 
 /// Returns the CSS classes for a project's colour.

@@ -18,22 +18,14 @@ use crate::table::Table;
 pub fn sites(project: &LiveProject) -> Markup {
     let status = &project.status;
     let foremen = status.sites.iter().map(|site| &site.peer.site);
-    let names: BTreeSet<&String> = status
-        .pools
-        .iter()
-        .map(|pool| &pool.site)
-        .chain(foremen)
-        .collect();
+    let names: BTreeSet<&String> =
+        status.pools.iter().map(|pool| &pool.site).chain(foremen).collect();
     let details = names.into_iter().take(ROWS_MAX);
     let details = details.map(|name| section(name, site(status, name).iter().map(Table::html)));
     all([
         section(
             "Sites",
-            [
-                site_table(project),
-                links(project, ROWS_MAX),
-                share_list(project.share_notes()),
-            ],
+            [site_table(project), links(project, ROWS_MAX), share_list(project.share_notes())],
         ),
         side_by_side(details),
     ])
@@ -54,10 +46,8 @@ pub fn files(project: &LiveProject) -> Markup {
             "damaged",
         ],
     );
-    let mut busiest = Table::new(
-        "Most requested files",
-        ["file", "site", "size", "wanted", "fetched"],
-    );
+    let mut busiest =
+        Table::new("Most requested files", ["file", "site", "size", "wanted", "fetched"]);
     for site in &project.status.sites {
         let cache = &site.cache;
         table.push([
@@ -96,25 +86,13 @@ pub(super) fn site_table(project: &LiveProject) -> Markup {
         table.link(row, 1, address("workers", &[name]));
         table.link(row, 3, address("tasks", &[("state", "running"), name]));
     }
-    if table.rows.is_empty() {
-        Markup::default()
-    } else {
-        table.html()
-    }
+    if table.rows.is_empty() { Markup::default() } else { table.html() }
 }
 
 /// Renders the workers and foremen that are connected to the master, ordered by descending slot
 /// count.
 pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
-    let columns = [
-        "site/name",
-        "role",
-        "slots",
-        "leased",
-        "sent",
-        "received",
-        "round trip",
-    ];
+    let columns = ["site/name", "role", "slots", "leased", "sent", "received", "round trip"];
     let mut table = Table::new("Linked to the master", columns);
     let children = project.status.links.iter().filter(|link| link.is_below);
     let mut links: Vec<&LinkStatus> = children.collect();

@@ -30,19 +30,13 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
         all([
             section(
                 &format!("Task {}", record.task.0),
-                [
-                    preformatted(&record.shown_command().join(" ")),
-                    details_table(record).html(),
-                ],
+                [preformatted(&record.shown_command().join(" ")), details_table(record).html()],
             ),
             all(streams.map(|(heading, text)| section(heading, [preformatted(text)]))),
         ])
     });
     let lines = history.iter().map(|line| tag("li").text(line));
-    all([
-        details.unwrap_or_default(),
-        section("Attempts and history", [tag("ul").holding(lines)]),
-    ])
+    all([details.unwrap_or_default(), section("Attempts and history", [tag("ul").holding(lines)])])
 }
 
 /// Renders preformatted text. Carriage returns become line breaks, so each update of a progress
@@ -59,21 +53,12 @@ fn details_table(record: &TaskRecord) -> Table {
         ("where", Some(place_of(record))),
         ("why", record.failure.as_ref().map(describe_failure)),
         ("run time", Some(run_time_of(record))),
-        (
-            "CPU time",
-            has_ended.then(|| seconds(record.cpu.as_secs_f64())),
-        ),
-        (
-            "memory",
-            has_ended.then(|| bytes(record.memory_bytes as f64)),
-        ),
+        ("CPU time", has_ended.then(|| seconds(record.cpu.as_secs_f64()))),
+        ("memory", has_ended.then(|| bytes(record.memory_bytes as f64))),
         ("attempts", Some(count(record.attempts.into()))),
         ("category", Some(record.category.clone())),
         ("submitted by", record.submitter.clone()),
-        (
-            "runs again as",
-            record.retried_as.map(|task| task.0.to_string()),
-        ),
+        ("runs again as", record.retried_as.map(|task| task.0.to_string())),
     ];
     let mut table = Table::new("Now", ["what", "value"]);
     for (name, value) in rows {
@@ -83,14 +68,7 @@ fn details_table(record: &TaskRecord) -> Table {
     }
     // Link the value in the "where" row (row 1, column 1) to the task's worker.
     if record.phase() == Phase::Running {
-        table.link(
-            1,
-            1,
-            address(
-                "workers",
-                &[("site", &record.site), ("words", &record.host)],
-            ),
-        );
+        table.link(1, 1, address("workers", &[("site", &record.site), ("words", &record.host)]));
     }
     table
 }

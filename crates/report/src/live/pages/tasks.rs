@@ -52,9 +52,7 @@ impl PhaseFilter {
     }
 
     fn all() -> impl Iterator<Item = PhaseFilter> {
-        [PhaseFilter::All, PhaseFilter::Open]
-            .into_iter()
-            .chain(Phase::ALL.map(PhaseFilter::In))
+        [PhaseFilter::All, PhaseFilter::Open].into_iter().chain(Phase::ALL.map(PhaseFilter::In))
     }
 }
 
@@ -90,9 +88,7 @@ impl TaskListFilter {
         };
         let locations = [(&self.site, &record.site), (&self.worker, &record.host)];
         phase_matches
-            && locations
-                .iter()
-                .all(|(expected, actual)| expected.is_empty() || expected == actual)
+            && locations.iter().all(|(expected, actual)| expected.is_empty() || expected == actual)
             && (self.words.split_whitespace()).all(|word| texts().any(|text| text.contains(word)))
     }
 
@@ -115,10 +111,7 @@ impl TaskListFilter {
     fn address(&self, from: u64) -> String {
         let (fields, from) = (self.fields(), from.to_string());
         let fields = fields.iter().map(|(name, value)| (*name, value.as_str()));
-        address(
-            "tasks",
-            &Vec::from_iter(fields.chain([("from", from.as_str())])),
-        )
+        address("tasks", &Vec::from_iter(fields.chain([("from", from.as_str())])))
     }
 
     /// Renders the links and the search form that change the filter.
@@ -130,19 +123,14 @@ impl TaskListFilter {
                 queued_with: None,
                 ..self.clone()
             };
-            let label = if let PhaseFilter::In(phase) = choice {
-                phase.label()
-            } else {
-                choice.name()
-            };
+            let label =
+                if let PhaseFilter::In(phase) = choice { phase.label() } else { choice.name() };
             nav_link(&other.address(1), label, choice == self.phase_filter)
         });
         let fields = self.fields();
         // The search form preserves every parameter except `words`, which the user types.
-        let preserved: Vec<(&str, &str)> = fields[..6]
-            .iter()
-            .map(|(name, value)| (*name, value.as_str()))
-            .collect();
+        let preserved: Vec<(&str, &str)> =
+            fields[..6].iter().map(|(name, value)| (*name, value.as_str())).collect();
         // These labels match the parameters after `state`, in the order of `fields`.
         let labels = [
             "site",
@@ -151,10 +139,8 @@ impl TaskListFilter {
             "tasks that failed like task",
             "tasks queued with task",
         ];
-        let active_filters = labels
-            .iter()
-            .zip(&preserved[1..])
-            .filter(|(_, (_, value))| !value.is_empty());
+        let active_filters =
+            labels.iter().zip(&preserved[1..]).filter(|(_, (_, value))| !value.is_empty());
         let active_filters: Vec<String> = active_filters
             .map(|(description, (_, value))| format!("{description} {value}"))
             .collect();
@@ -183,15 +169,10 @@ pub fn tasks(
     next: Option<u64>,
     notes: &[String],
 ) -> Markup {
-    let caption = format!(
-        "{}, starting at task {}",
-        counted(records.len(), "task"),
-        filter.from.max(1)
-    );
-    let mut table = Table::new(
-        caption,
-        ["task", "phase", "where", "run time", "attempts", "command"],
-    );
+    let caption =
+        format!("{}, starting at task {}", counted(records.len(), "task"), filter.from.max(1));
+    let mut table =
+        Table::new(caption, ["task", "phase", "where", "run time", "attempts", "command"]);
     for (row, record) in records.iter().enumerate() {
         let id = record.task.0.to_string();
         table.link(row, 0, address("task", &[("id", &id)]));
@@ -222,9 +203,5 @@ fn failure_summary(filter: &TaskListFilter, records: &[TaskRecord]) -> Markup {
     let mut history = History::default();
     records.iter().for_each(|record| history.add_ended(record));
     let caption = "Failures on this page, grouped by message".to_owned();
-    Table {
-        caption,
-        ..tables::failures(&history)
-    }
-    .html()
+    Table { caption, ..tables::failures(&history) }.html()
 }

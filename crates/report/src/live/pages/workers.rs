@@ -35,25 +35,15 @@ pub fn workers(filter: &WorkerListFilter, page: &WorkerPage) -> Markup {
             && worker_matches(worker, &filter.words)
     };
     let matching: Vec<&WorkerInfo> = page.workers.iter().filter(matches_filter).collect();
-    let on_page: Vec<&WorkerInfo> = matching
-        .iter()
-        .copied()
-        .skip(filter.skipped)
-        .take(ROWS_MAX)
-        .collect();
+    let on_page: Vec<&WorkerInfo> =
+        matching.iter().copied().skip(filter.skipped).take(ROWS_MAX).collect();
     let mut table = worker_table(on_page.iter().copied());
-    let site_suffix = if filter.site.is_empty() {
-        String::new()
-    } else {
-        format!(" at {}", filter.site)
-    };
+    let site_suffix =
+        if filter.site.is_empty() { String::new() } else { format!(" at {}", filter.site) };
     table.caption = format!("{}{site_suffix}", counted(matching.len(), "worker"));
     for (row, worker) in on_page.iter().enumerate() {
-        let fields = [
-            ("state", "open"),
-            ("site", &*worker.key.site),
-            ("worker", &*worker.key.name),
-        ];
+        let fields =
+            [("state", "open"), ("site", &*worker.key.site), ("worker", &*worker.key.name)];
         if !worker.tasks.is_empty() {
             table.link(row, WORKER_TASKS_COLUMN, address("tasks", &fields));
         }
@@ -61,11 +51,7 @@ pub fn workers(filter: &WorkerListFilter, page: &WorkerPage) -> Markup {
     let next = filter.skipped.saturating_add(ROWS_MAX);
     let next_link = (next < matching.len()).then(|| {
         let skip = next.to_string();
-        let fields = [
-            ("site", &*filter.site),
-            ("words", &*filter.words),
-            ("skip", &*skip),
-        ];
+        let fields = [("site", &*filter.site), ("words", &*filter.words), ("skip", &*skip)];
         tag("p").holding([link(&address("workers", &fields), "next workers")])
     });
     all([

@@ -58,11 +58,8 @@ impl LinkRate {
 
     /// Discards the measurements. Called after an outage, which would distort them.
     pub fn restart(&mut self, now: Time) {
-        *self = LinkRate {
-            pending_bytes: self.pending_bytes,
-            busy_since: now,
-            ..LinkRate::default()
-        };
+        *self =
+            LinkRate { pending_bytes: self.pending_bytes, busy_since: now, ..LinkRate::default() };
     }
 
     /// Whether there is no basis for predicting a transfer of `bytes`: the link has carried too
@@ -83,49 +80,30 @@ impl LinkRate {
             return Span::ZERO;
         }
         let unfinished_time = self.abandoned.time + self.busy_time(now);
-        let unfinished_bytes = self
-            .abandoned
-            .bytes
-            .saturating_add(self.pending_bytes)
-            .max(file_bytes);
+        let unfinished_bytes =
+            self.abandoned.bytes.saturating_add(self.pending_bytes).max(file_bytes);
         // If 1 GB is still not delivered after 10 s, the link is no faster than 0.1 GB/s, whatever
         // was measured earlier.
         let time_min = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
-        self.time_at_measured_rate(bytes, file_bytes)
-            .max(time_min)
-            .min(TIME_MAX)
+        self.time_at_measured_rate(bytes, file_bytes).max(time_min).min(TIME_MAX)
     }
 
     /// Estimates the time until all pending transfers have ended, with a 25 % margin. If the
     /// transfers are already late, assumes that they need as much time again as they have taken so
     /// far.
     pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
-        let expected = self
-            .time_at_measured_rate(self.pending_bytes, file_bytes)
-            .min(TIME_MAX);
+        let expected = self.time_at_measured_rate(self.pending_bytes, file_bytes).min(TIME_MAX);
         let (allowed, spent) = (expected + Span(expected.0 / 4), self.busy_time(now));
-        if spent < allowed {
-            allowed - spent
-        } else {
-            spent
-        }
+        if spent < allowed { allowed - spent } else { spent }
     }
 
     fn time_at_measured_rate(&self, bytes: u64, file_bytes: u64) -> Span {
-        let sample = if self.is_measured_for(file_bytes) {
-            self.finished
-        } else {
-            DEFAULT_RATE
-        };
+        let sample = if self.is_measured_for(file_bytes) { self.finished } else { DEFAULT_RATE };
         Span(scale(sample.time.0, bytes, sample.bytes))
     }
 
     fn busy_time(&self, now: Time) -> Span {
-        if self.pending_bytes > 0 {
-            now.since(self.busy_since)
-        } else {
-            Span::ZERO
-        }
+        if self.pending_bytes > 0 { now.since(self.busy_since) } else { Span::ZERO }
     }
 }
 
@@ -136,9 +114,6 @@ pub(in crate::scheduler) fn scale(value: u64, numerator: u64, denominator: u64) 
 }
 
 /// The rate that is assumed until a link is measured: 1 Gbit/s.
-const DEFAULT_RATE: RateSample = RateSample {
-    bytes: 125_000_000,
-    time: Span::secs(1),
-};
+const DEFAULT_RATE: RateSample = RateSample { bytes: 125_000_000, time: Span::secs(1) };
 /// Limits estimates to a year, so that their sums cannot overflow.
 const TIME_MAX: Span = Span::secs(365 * 86_400);

@@ -69,10 +69,7 @@ impl RecentRuns {
             let sum: i64 = side.iter().map(|run| run.log_run_time).sum();
             sum.checked_div(side.len() as i64)
         };
-        Neighbours {
-            earlier: mean_of_nearest(&mut earlier),
-            later: mean_of_nearest(&mut later),
-        }
+        Neighbours { earlier: mean_of_nearest(&mut earlier), later: mean_of_nearest(&mut later) }
     }
 }
 
@@ -91,10 +88,7 @@ mod tests {
     use super::*;
 
     fn key(task: u64) -> TaskKey {
-        TaskKey {
-            master: MasterId(1),
-            task: TaskId(task),
-        }
+        TaskKey { master: MasterId(1), task: TaskId(task) }
     }
 
     /// Returns a sample in which task `n` ended at time `n`, and has the logarithm `10 * n`.

@@ -25,11 +25,7 @@ fn c1_chaos_runs_are_linearizable_and_heal() {
 #[test]
 fn t1_the_same_seed_gives_the_same_chaos_run() {
     for seed in 3..6 {
-        assert_eq!(
-            run_seeds(seed..seed + 1),
-            run_seeds(seed..seed + 1),
-            "seed {seed}"
-        );
+        assert_eq!(run_seeds(seed..seed + 1), run_seeds(seed..seed + 1), "seed {seed}");
     }
 }
 

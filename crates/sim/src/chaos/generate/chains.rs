@@ -29,11 +29,7 @@ impl TopologyBuilder {
     ) -> Vec<UserAction> {
         let typical_run_us = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
         let (chain_count, step_count) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
-        let step_count = if typical_run_us < 1_000_000 {
-            5 * step_count
-        } else {
-            step_count
-        };
+        let step_count = if typical_run_us < 1_000_000 { 5 * step_count } else { step_count };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
         let mut template = self.draw_steered_template(rng, context, typical_run_us);
         let mut submits = Vec::new();
@@ -56,12 +52,7 @@ impl TopologyBuilder {
                 let previous_step = context.earlier.last().filter(|_| step > 0);
                 let dependencies = previous_step
                     .map(|previous| draw_step_dependencies(rng, &template, previous, chain));
-                tasks.push(draw_body(
-                    rng,
-                    &template,
-                    &task,
-                    dependencies.unwrap_or_default(),
-                ));
+                tasks.push(draw_body(rng, &template, &task, dependencies.unwrap_or_default()));
             }
             context.add_submit(&template, chain_count);
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
@@ -120,9 +111,8 @@ fn draw_step_dependencies(
     chain: u64,
 ) -> Vec<Dependency> {
     let predecessor = previous_step.first + chain;
-    let extra_predecessor = rng
-        .permille(150)
-        .then(|| rng.between(previous_step.first, previous_step.last));
+    let extra_predecessor =
+        rng.permille(150).then(|| rng.between(previous_step.first, previous_step.last));
     let to_dependency = |(dependency_index, task)| {
         let output_dependency =
             draw_output_dependency(rng, template, previous_step, dependency_index);
@@ -139,8 +129,5 @@ fn draw_step_dependencies(
             kind: output_dependency.unwrap_or(DependencyKind::Succeeded),
         }
     };
-    (0..)
-        .zip([predecessor].into_iter().chain(extra_predecessor))
-        .map(to_dependency)
-        .collect()
+    (0..).zip([predecessor].into_iter().chain(extra_predecessor)).map(to_dependency).collect()
 }

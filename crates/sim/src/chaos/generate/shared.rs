@@ -19,15 +19,10 @@ impl TopologyBuilder {
     pub(super) fn add_shared_foreman_topology(&mut self, rng: &mut Rng, profile: &Profile) {
         // Each call of `masters` adds between one and `masters_max` masters. Call it twice, because
         // a fairness test needs at least two.
-        let all_but_one_master = Profile {
-            masters_max: profile.masters_max - 1,
-            ..profile.clone()
-        };
+        let all_but_one_master =
+            Profile { masters_max: profile.masters_max - 1, ..profile.clone() };
         self.masters(rng, &all_but_one_master);
-        let last_master = Profile {
-            masters_max: 1,
-            ..profile.clone()
-        };
+        let last_master = Profile { masters_max: 1, ..profile.clone() };
         self.masters(rng, &last_master);
         let config = RoleConfig::Foreman {
             site: None,
@@ -55,11 +50,7 @@ impl TopologyBuilder {
         for (n, master) in self.masters.clone().into_iter().enumerate() {
             // The first user submits at once, and the others while that user's work is still
             // running.
-            let submit_time = if n == 0 {
-                0
-            } else {
-                rng.below(WORK_PER_MASTER.0 / 2)
-            };
+            let submit_time = if n == 0 { 0 } else { rng.below(WORK_PER_MASTER.0 / 2) };
             self.add_busy_user(rng, master, slots, Time(submit_time));
         }
     }
@@ -73,10 +64,7 @@ impl TopologyBuilder {
             environment: Vec::new(),
             inputs: Vec::new(),
             outputs: Vec::new(),
-            resources: Resources {
-                cores_milli: 1_000,
-                ..Resources::default()
-            },
+            resources: Resources { cores_milli: 1_000, ..Resources::default() },
             policy: Policy::default(),
             category: format!("c{}", master.0),
             ..Template::default()
@@ -86,11 +74,7 @@ impl TopologyBuilder {
             let task = ChaosTask::plain(self.tasks_generated, run_time_us);
             // Extend the test's deadline by the run time, with a margin.
             self.total_work += Span(2 * run_time_us);
-            TaskBody {
-                argv: task.to_argv().unwrap_or_default(),
-
-                ..TaskBody::default()
-            }
+            TaskBody { argv: task.to_argv().unwrap_or_default(), ..TaskBody::default() }
         });
         let tasks: Vec<TaskBody> = tasks.collect();
         // Allow for stragglers, which take ten times as long.
@@ -106,12 +90,7 @@ impl TopologyBuilder {
             fetches_site_outputs: false,
         };
         let latency_us = rng.between(500, 50_000);
-        self.add_actor(
-            Role::User,
-            RoleConfig::User(script),
-            vec![master],
-            latency_us,
-        );
+        self.add_actor(Role::User, RoleConfig::User(script), vec![master], latency_us);
     }
 }
 

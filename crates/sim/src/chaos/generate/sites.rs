@@ -65,12 +65,7 @@ impl TopologyBuilder {
             fetches_site_outputs: false,
         };
         let latency_us = rng.between(500, 50_000);
-        self.add_actor(
-            Role::User,
-            RoleConfig::User(script),
-            vec![master],
-            latency_us,
-        );
+        self.add_actor(Role::User, RoleConfig::User(script), vec![master], latency_us);
     }
 
     /// Generates a batch of single-core tasks. Some batches mix in a few long tasks, to test what
@@ -88,10 +83,7 @@ impl TopologyBuilder {
             // `play` is the simulated program. Its arguments describe how it behaves.
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
             resources: Resources::cores(1),
-            policy: Policy {
-                retries: *rng.pick(&[0, 0, 1]),
-                ..Policy::default()
-            },
+            policy: Policy { retries: *rng.pick(&[0, 0, 1]), ..Policy::default() },
             category: format!("c{}", self.tasks_generated),
             excluded: Vec::from_iter(excluded),
             ..Template::default()
@@ -105,18 +97,12 @@ impl TopologyBuilder {
             self.tasks_generated += 1;
             let task = ChaosTask {
                 quirk,
-                ..ChaosTask::plain(
-                    self.tasks_generated,
-                    rng.between(run_max_us / 2, run_max_us),
-                )
+                ..ChaosTask::plain(self.tasks_generated, rng.between(run_max_us / 2, run_max_us))
             };
             // `total_work` sets the test's deadline. Allow for stragglers, which take ten times as
             // long.
             self.total_work += Span(10 * run_max_us);
-            TaskBody {
-                argv: task.to_argv().unwrap_or_default(),
-                ..TaskBody::default()
-            }
+            TaskBody { argv: task.to_argv().unwrap_or_default(), ..TaskBody::default() }
         });
         let tasks = tasks.collect();
         self.total_work += Span::secs(200);

@@ -64,17 +64,9 @@ impl SubmitContext {
             template.in_place.is_none()
                 && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
         };
-        let outputs = template
-            .outputs
-            .iter()
-            .filter(is_returned)
-            .map(|output| output.name.clone())
-            .collect();
-        self.earlier.push(EarlierSubmit {
-            first,
-            last: first + count - 1,
-            outputs,
-        });
+        let outputs =
+            template.outputs.iter().filter(is_returned).map(|output| output.name.clone()).collect();
+        self.earlier.push(EarlierSubmit { first, last: first + count - 1, outputs });
     }
 }
 
@@ -89,11 +81,7 @@ impl TopologyBuilder {
         // Leave some submits unsteered, because some feature pairs need an ordinary submit as well.
         // For example, a task submitted with `sbatch` is retried only when an ordinary task that it
         // depends on is retried.
-        let template_focus = if self.tasks_generated % 4 == 3 {
-            Focus::default()
-        } else {
-            focus
-        };
+        let template_focus = if self.tasks_generated % 4 == 3 { Focus::default() } else { focus };
         let mut template = template_focus.redraw(template_favours, || {
             draw_template(rng, context, self.tasks_generated, typical_run_us)
         });
@@ -130,10 +118,8 @@ impl TopologyBuilder {
             let place = storage.as_ref().and_then(|storage| {
                 DataPlace::parse(&format!("{storage}/{}", self.tasks_generated))
             });
-            body.destinations.extend(place.map(|place| SiteDestination {
-                name: path(SITE_OUTPUT),
-                place,
-            }));
+            body.destinations
+                .extend(place.map(|place| SiteDestination { name: path(SITE_OUTPUT), place }));
             tasks.push(body);
         }
         context.add_submit(&template, count);
@@ -148,11 +134,8 @@ impl TopologyBuilder {
         template: &Template,
         run_time_us: u64,
     ) -> ChaosTask {
-        let focus = if self.tasks_generated.is_multiple_of(3) {
-            self.focus
-        } else {
-            Focus::default()
-        };
+        let focus =
+            if self.tasks_generated.is_multiple_of(3) { self.focus } else { Focus::default() };
         focus.redraw(program_favours, || {
             draw_program(rng, template, self.tasks_generated, run_time_us)
         })
@@ -163,21 +146,12 @@ impl TopologyBuilder {
 /// file.
 fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Option<String> {
     let rng = &mut Rng::new(seed);
-    let has_output = template
-        .outputs
-        .iter()
-        .any(|output| output.name.as_str() == SITE_OUTPUT);
+    let has_output = template.outputs.iter().any(|output| output.name.as_str() == SITE_OUTPUT);
     let uses_storage = has_output
         && template.command != Command::Noop
         && !context.sites.is_empty()
         && rng.permille(300);
-    uses_storage.then(|| {
-        format!(
-            "{}:{}",
-            rng.pick(&context.sites),
-            rng.pick(&["results", BUCKET])
-        )
-    })
+    uses_storage.then(|| format!("{}:{}", rng.pick(&context.sites), rng.pick(&["results", BUCKET])))
 }
 
 /// Draws the template of a submit whose tasks take about `typical_run_us`. Avoids the settings that
@@ -199,11 +173,7 @@ pub(super) fn draw_template(
         (draw_common_inputs(rng, data), draw_outputs(rng))
     };
     if checkpoint && !is_sbatch {
-        outputs.push(output(
-            STATE,
-            ReturnWhen::Checkpoint,
-            OutputLocation::Master,
-        ));
+        outputs.push(output(STATE, ReturnWhen::Checkpoint, OutputLocation::Master));
     }
     let resources = draw_request(rng, context.worker_resources);
     let counted = draw_counted(rng);
@@ -213,24 +183,16 @@ pub(super) fn draw_template(
         inputs,
         outputs,
         resources,
-        gpu_share_milli: if resources.gpus == 1 {
-            *rng.pick(&[0, 250, 400, 700])
-        } else {
-            0
-        },
+        gpu_share_milli: if resources.gpus == 1 { *rng.pick(&[0, 250, 400, 700]) } else { 0 },
         policy: draw_policy(rng, typical_run_us),
         // Give each submit its own category. In a shared category, tasks much slower than the rest
         // would always be aborted as stragglers.
         category: format!("c{submit_number}"),
-        grace: rng
-            .permille(500)
-            .then(|| Span::millis(*rng.pick(&[0, 200, 2_000, 30_000]))),
+        grace: rng.permille(500).then(|| Span::millis(*rng.pick(&[0, 200, 2_000, 30_000]))),
         streams: Vec::from_iter(rng.permille(100).then(|| "/dev/null".to_owned())),
         in_place: is_in_place.then(|| shared_directory(submit_number)),
         running_max: rng.permille(250).then(|| rng.between(1, 5) as u32),
-        start_interval: rng
-            .permille(200)
-            .then(|| Span::millis(*rng.pick(&[16, 400, 2_000]))),
+        start_interval: rng.permille(200).then(|| Span::millis(*rng.pick(&[16, 400, 2_000]))),
         checkpoint,
         excluded_paths: Vec::new(),
         checkpoint_interval: (checkpoint && !is_sbatch && rng.permille(400))
@@ -256,9 +218,7 @@ pub(super) fn draw_template(
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
         batch_job: is_sbatch.then(|| "{}".to_owned()),
         output_dir: draw_output_dir(rng),
-        submit: rng
-            .permille(700)
-            .then(|| SubmitKey(u128::from(submit_number).to_le_bytes())),
+        submit: rng.permille(700).then(|| SubmitKey(u128::from(submit_number).to_le_bytes())),
         ..Template::default()
     }
 }
@@ -335,11 +295,7 @@ pub(super) fn draw_program(
     run_time_us: u64,
 ) -> ChaosTask {
     let is_sbatch = template.batch_job.is_some();
-    let steps = if template.checkpoint && !is_sbatch {
-        rng.between(1, 6)
-    } else {
-        1
-    };
+    let steps = if template.checkpoint && !is_sbatch { rng.between(1, 6) } else { 1 };
     let stall_permille = match rng.below(25) {
         0 if template.checkpoint && !is_sbatch => 1_000,
         1..4 if template.checkpoint => 300,
@@ -370,17 +326,9 @@ pub(super) fn draw_program(
             _ => 400 << 20,
         },
         steps,
-        steps_per_run: if rng.permille(300) {
-            rng.between(2, 3)
-        } else {
-            steps
-        },
+        steps_per_run: if rng.permille(300) { rng.between(2, 3) } else { steps },
         stall_permille,
-        on_signal: if rng.permille(500) {
-            OnSignal::Saves
-        } else {
-            *rng.pick(&OnSignal::ALL)
-        },
+        on_signal: if rng.permille(500) { OnSignal::Saves } else { *rng.pick(&OnSignal::ALL) },
         quirk,
         has_other_bytes: rng.permille(700),
     }
@@ -418,11 +366,7 @@ fn draw_dependencies(
             ])
             .clone()
         };
-        dependencies.push(Dependency {
-            first: TaskId(first),
-            last: TaskId(last),
-            kind,
-        });
+        dependencies.push(Dependency { first: TaskId(first), last: TaskId(last), kind });
     }
     dependencies
 }
@@ -438,21 +382,14 @@ pub(super) fn draw_output_dependency(
     if submit.outputs.is_empty() || template.in_place.is_some() || !rng.permille(800) {
         return None;
     }
-    let at_site = submit
-        .outputs
-        .iter()
-        .find(|name| name.as_str() == SITE_OUTPUT);
+    let at_site = submit.outputs.iter().find(|name| name.as_str() == SITE_OUTPUT);
     let at_site = at_site.filter(|_| rng.permille(800));
     let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
     // `PACK` is an output that contains many files. Read one of them.
     if output.as_str() == PACK {
         output = path(&format!("{PACK}/7"));
     }
-    let name = if n > 0 || rng.permille(300) {
-        path(&format!("made{n}"))
-    } else {
-        output.clone()
-    };
+    let name = if n > 0 || rng.permille(300) { path(&format!("made{n}")) } else { output.clone() };
     Some(DependencyKind::of_output(output, name))
 }
 
@@ -469,16 +406,7 @@ fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
 /// Draws how many units a task needs of two custom resources: `CARD`, which workers provide, and
 /// `SEATS`, which the whole project shares.
 fn draw_counted(rng: &mut Rng) -> Counted {
-    let mut draw = |name| {
-        (
-            name,
-            if rng.permille(150) {
-                rng.between(1, 2) as u32
-            } else {
-                0
-            },
-        )
-    };
+    let mut draw = |name| (name, if rng.permille(150) { rng.between(1, 2) as u32 } else { 0 });
     Counted::from_iter([draw(CARD), draw(SEATS.0)])
 }
 
@@ -494,16 +422,9 @@ fn draw_common_inputs(rng: &mut Rng, data: Option<&RelPath>) -> Vec<InputFile> {
 
 /// Draws inputs from a small set of files, so that tasks share some.
 fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
-    let attributes = FileAttributes {
-        mode: 0o640,
-        modified_ns: 1,
-    };
-    let kinds = [
-        InputKind::Data,
-        InputKind::Program,
-        InputKind::Archive,
-        InputKind::File(attributes),
-    ];
+    let attributes = FileAttributes { mode: 0o640, modified_ns: 1 };
+    let kinds =
+        [InputKind::Data, InputKind::Program, InputKind::Archive, InputKind::File(attributes)];
     let count = *rng.pick(&[0, 0, 0, 1, 2]);
     let mut inputs = Vec::from_iter((0..count).map(|n| InputFile {
         name: path(&format!("{prefix}{n}")),
@@ -526,19 +447,12 @@ fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
 }
 
 fn draw_software(rng: &mut Rng) -> Box<InputFile> {
-    Box::new(InputFile {
-        name: path("software"),
-        file: draw_file(rng),
-        kind: InputKind::Data,
-    })
+    Box::new(InputFile { name: path("software"), file: draw_file(rng), kind: InputKind::Data })
 }
 
 fn draw_file(rng: &mut Rng) -> FileRef {
     let seed = rng.below(12);
-    FileRef {
-        digest: digest_from_seed(seed),
-        bytes: 1_000 + seed * 10_000,
-    }
+    FileRef { digest: digest_from_seed(seed), bytes: 1_000 + seed * 10_000 }
 }
 
 fn draw_outputs(rng: &mut Rng) -> Vec<OutputFile> {
@@ -553,27 +467,16 @@ fn draw_outputs(rng: &mut Rng) -> Vec<OutputFile> {
     let mut outputs = Vec::new();
     for (name, when, location, permille) in kinds {
         if rng.permille(permille) {
-            let need = *rng.pick(&[
-                OutputNeed::Required,
-                OutputNeed::Optional,
-                OutputNeed::Present,
-            ]);
-            outputs.push(OutputFile {
-                need,
-                ..output(name, when, location)
-            });
+            let need =
+                *rng.pick(&[OutputNeed::Required, OutputNeed::Optional, OutputNeed::Present]);
+            outputs.push(OutputFile { need, ..output(name, when, location) });
         }
     }
     outputs
 }
 
 fn output(name: &str, when: ReturnWhen, location: OutputLocation) -> OutputFile {
-    OutputFile {
-        name: path(name),
-        need: OutputNeed::Optional,
-        when,
-        location,
-    }
+    OutputFile { name: path(name), need: OutputNeed::Optional, when, location }
 }
 
 fn draw_output_dir(rng: &mut Rng) -> Option<Arc<OutputDir>> {

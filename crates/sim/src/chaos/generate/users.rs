@@ -39,23 +39,14 @@ impl TopologyBuilder {
             // Cancel one task in every `divisor`, at some time in the first 180 s.
             let divisor = rng.between(3, 9);
             let remainder = rng.below(divisor);
-            actions.push((
-                Time(rng.below(180_000_000)),
-                UserAction::Cancel { divisor, remainder },
-            ));
+            actions.push((Time(rng.below(180_000_000)), UserAction::Cancel { divisor, remainder }));
         }
         for _ in 0..draw_count(rng, &[Feature::Retry, Feature::Correction]) {
             let at = Time(rng.between(30_000_000, 200_000_000));
             actions.push((at, UserAction::Retry));
             // Sometimes cancel a quarter of the tasks within 10 s of the retry.
-            let cancel = UserAction::Cancel {
-                divisor: 4,
-                remainder: rng.below(4),
-            };
-            actions.extend(
-                rng.permille(200)
-                    .then(|| (at + Span(rng.below(10_000_000)), cancel)),
-            );
+            let cancel = UserAction::Cancel { divisor: 4, remainder: rng.below(4) };
+            actions.extend(rng.permille(200).then(|| (at + Span(rng.below(10_000_000)), cancel)));
         }
         if role == Role::User {
             for _ in 0..draw_count(rng, &[Feature::Drain]) {
@@ -75,9 +66,7 @@ impl TopologyBuilder {
         let user = self.add_actor(role, RoleConfig::User(script), vec![master], latency_us);
         if role == Role::Submitter {
             self.actors[user.0].peer.site = PEOPLE.to_owned();
-            self.actors_by_role
-                .submitters
-                .insert(user, self.actors[user.0].peer.name.clone());
+            self.actors_by_role.submitters.insert(user, self.actors[user.0].peer.name.clone());
         }
     }
 
@@ -89,30 +78,20 @@ impl TopologyBuilder {
         profile: &Profile,
         master: ActorId,
     ) -> Vec<(Time, UserAction)> {
-        let children = || {
-            self.actors
-                .iter()
-                .filter(|actor| actor.parents.contains(&master))
-        };
+        let children = || self.actors.iter().filter(|actor| actor.parents.contains(&master));
         // The master's first worker can run every task.
         let first_worker = children().find(|child| child.peer.role == Role::Worker);
         let foremen = children().filter(|child| child.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
         let workers_newest_first = self.actors_by_role.workers.iter().rev();
-        let last_worker = workers_newest_first
-            .map(|(actor, _)| &self.actors[actor.0].peer)
-            .next();
+        let last_worker = workers_newest_first.map(|(actor, _)| &self.actors[actor.0].peer).next();
         // Choose a site or host that submits may ask to avoid: the last worker's site, or else its
         // name. It must not match the first worker, or some tasks might have nowhere to run.
-        let excludable = last_worker
-            .zip(first_worker)
-            .and_then(|(last_worker, first_worker)| {
-                let site =
-                    (last_worker.site != first_worker.peer.site).then_some(&last_worker.site);
-                let host =
-                    (last_worker.name != first_worker.peer.name).then_some(&last_worker.name);
-                site.or(host).cloned()
-            });
+        let excludable = last_worker.zip(first_worker).and_then(|(last_worker, first_worker)| {
+            let site = (last_worker.site != first_worker.peer.site).then_some(&last_worker.site);
+            let host = (last_worker.name != first_worker.peer.name).then_some(&last_worker.name);
+            site.or(host).cloned()
+        });
         let mut context = SubmitContext {
             excludable,
             worker_resources: first_worker
@@ -143,10 +122,7 @@ impl TopologyBuilder {
                 ));
             }
             actions.push((at, self.draw_submit(rng, &mut context)));
-            if rng.permille(
-                self.focus
-                    .prefer(&[Feature::LeaseAhead], 1_000, CHAINS_PERMILLE),
-            ) {
+            if rng.permille(self.focus.prefer(&[Feature::LeaseAhead], 1_000, CHAINS_PERMILLE)) {
                 let steps = self.draw_chains(rng, &mut context);
                 actions.extend(steps.into_iter().map(|step| (at, step)));
             }
@@ -159,30 +135,17 @@ impl TopologyBuilder {
     fn draw_drain(&self, rng: &mut Rng, at: Time) -> Drains {
         let master = MasterId(0);
         if rng.permille(200) {
-            return Drains {
-                master,
-                change: DrainChange::Remove,
-                windows: Vec::new(),
-            };
+            return Drains { master, change: DrainChange::Remove, windows: Vec::new() };
         }
         let (worker, _) = rng.pick(&self.actors_by_role.workers);
         let peer = &self.actors[worker.0].peer;
-        let name = if rng.permille(500) {
-            &peer.name
-        } else {
-            &peer.site
-        }
-        .clone();
+        let name = if rng.permille(500) { &peer.name } else { &peer.site }.clone();
         let begins_ms = at.0 / 1_000 + rng.below(20_000);
         let ends_ms = begins_ms + rng.below(60_000);
         Drains {
             master,
             change: DrainChange::Add,
-            windows: vec![DrainWindow {
-                name,
-                begins_ms,
-                ends_ms,
-            }],
+            windows: vec![DrainWindow { name, begins_ms, ends_ms }],
         }
     }
 }

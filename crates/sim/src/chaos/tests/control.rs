@@ -23,20 +23,15 @@ use crate::user::{Script, UserAction};
 #[test]
 fn updates_holds_and_budgets_change_no_result_under_faults() {
     let report = run_seeds(0..25, &Profile::named("updates").unwrap());
-    assert!(
-        report.failures.is_empty(),
-        "{}",
-        super::describe_first_failure(&report)
-    );
+    assert!(report.failures.is_empty(), "{}", super::describe_first_failure(&report));
 }
 
 #[test]
 fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
     for seed in 0..SEEDS {
         // Tasks take 40 to 200 s, so many would fail unless the update raises this time limit.
-        let mut generated = generate_workload(seed, |template| {
-            template.policy.wall_max = Some(Span::secs(100))
-        });
+        let mut generated =
+            generate_workload(seed, |template| template.policy.wall_max = Some(Span::secs(100)));
         // Hold all tasks so that no more of them start, change their settings at 85 s, and then
         // release them. In `changes`, `Some(Some(x))` sets a limit to `x`.
         let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
@@ -106,33 +101,21 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
             world.kill_process(worker, Some(Span::secs(20)));
             world.run_until(at(60 * minute + 30));
             let foreman = *rng.pick(&roles.foremen);
-            world.kill_process(
-                *rng.pick(&[master, foreman]),
-                Some(Span::secs(rng.below(10))),
-            );
+            world.kill_process(*rng.pick(&[master, foreman]), Some(Span::secs(rng.below(10))));
         }
         run_to_completion(&mut world);
 
         let Some(RoleMachine::Master(master)) = world.state_machine(master) else {
             panic!("the master is not running")
         };
-        let recorded: f64 = master
-            .state()
-            .usage
-            .since(0)
-            .map(|(_, usage)| usage.core_time.as_secs_f64())
-            .sum();
+        let recorded: f64 =
+            master.state().usage.since(0).map(|(_, usage)| usage.core_time.as_secs_f64()).sum();
         let actual = core_seconds(world.observer.0.iter(), world.now());
         assert!(
             (recorded / actual - 1.0).abs() < 0.01,
             "seed {seed}: {recorded} s recorded, {actual} s used"
         );
-        lost_runs += world
-            .observer
-            .0
-            .iter()
-            .filter(|run| !run.has_succeeded)
-            .count();
+        lost_runs += world.observer.0.iter().filter(|run| !run.has_succeeded).count();
     }
     assert!(lost_runs > 100, "only {lost_runs} runs were evicted");
 }
@@ -160,11 +143,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
         world.kill_process(foreman, Some(Span::secs(1)));
         world.run_until(at(2_000));
 
-        let runs = world
-            .observer
-            .0
-            .iter()
-            .filter(|run| roles.parents[run.worker.0] == [foreman]);
+        let runs = world.observer.0.iter().filter(|run| roles.parents[run.worker.0] == [foreman]);
         // The site must use up its budget, but start no run after that (within one percent).
         let last_start = runs.clone().map(|run| run.spec.started).max().unwrap();
         assert!(
@@ -203,15 +182,9 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             let is_at_same_site =
                 |other: &&Run| roles.parents[other.worker.0] == roles.parents[run.worker.0];
             let failed_before = runs.iter().filter(is_at_same_site).filter(|other| {
-                other
-                    .end
-                    .is_some_and(|end| end + Span::secs(1) < run.spec.started)
+                other.end.is_some_and(|end| end + Span::secs(1) < run.spec.started)
             });
-            assert!(
-                failed_before.count() <= 3,
-                "seed {seed}: {}",
-                run.spec.attempt
-            );
+            assert!(failed_before.count() <= 3, "seed {seed}: {}", run.spec.attempt);
         }
         starts_without_master += runs.iter().filter(|run| run.spec.started > at(60)).count();
         run_to_completion(&mut world);
@@ -222,10 +195,7 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
             "seed {seed}"
         );
     }
-    assert!(
-        starts_without_master > 0,
-        "no site started a task while the master was down"
-    );
+    assert!(starts_without_master > 0, "no site started a task while the master was down");
 }
 
 const SEEDS: u64 = 20;
@@ -254,10 +224,8 @@ impl Observer for Runs {
             });
         } else if let Observation::RunEnded { actor, attempt, .. }
         | Observation::RunKilled { actor, attempt, .. } = observation
-            && let Some(run) = self
-                .0
-                .iter_mut()
-                .rfind(|run| (run.worker, run.spec.attempt) == (*actor, *attempt))
+            && let Some(run) =
+                self.0.iter_mut().rfind(|run| (run.worker, run.spec.attempt) == (*actor, *attempt))
         {
             run.end = Some(now);
             run.has_succeeded = matches!(observation, Observation::RunEnded { result, .. } if result.result.is_ok());
@@ -292,9 +260,8 @@ fn generate_workload(seed: u64, edit_template: impl Fn(&mut Template)) -> Genera
     edit_template(template);
     tasks.resize(TASKS as usize, Default::default());
     for (number, task) in (1..).zip(tasks) {
-        task.argv = ChaosTask::plain(number, rng.between(40_000_000, 200_000_000))
-            .to_argv()
-            .unwrap();
+        task.argv =
+            ChaosTask::plain(number, rng.between(40_000_000, 200_000_000)).to_argv().unwrap();
     }
     generated
 }
@@ -315,9 +282,7 @@ fn start(seed: u64, generated: &GeneratedWorld) -> World<RoleMachine, Runs> {
 }
 
 fn run_to_completion(world: &mut World<RoleMachine, Runs>) {
-    while !world
-        .actors()
-        .all(|actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle))
+    while !world.actors().all(|actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle))
     {
         assert!(world.now() < at(100_000), "the tasks do not finish");
         world.run_until(world.now() + Span::millis(54_321));
@@ -326,14 +291,7 @@ fn run_to_completion(world: &mut World<RoleMachine, Runs>) {
 }
 
 fn core_seconds<'a>(runs: impl Iterator<Item = &'a Run>, until: Time) -> f64 {
-    runs.map(|run| {
-        run.end
-            .unwrap_or(until)
-            .min(until)
-            .since(run.spec.started)
-            .as_secs_f64()
-    })
-    .sum()
+    runs.map(|run| run.end.unwrap_or(until).min(until).since(run.spec.started).as_secs_f64()).sum()
 }
 
 fn at(seconds: u64) -> Time {

@@ -40,11 +40,7 @@ fn missing_epoch_check_is_caught() {
 
 #[test]
 fn forgetting_a_held_result_on_reconnect_is_caught() {
-    assert_caught(
-        Mutant::LoseInventoryReports,
-        20,
-        &["nothing_left", "liveness"],
-    );
+    assert_caught(Mutant::LoseInventoryReports, 20, &["nothing_left", "liveness"]);
 }
 
 #[test]
@@ -74,11 +70,7 @@ fn skipping_grace_period_is_caught() {
 
 #[test]
 fn ignoring_a_cancellation_is_caught() {
-    assert_caught(
-        Mutant::IgnoreCancel,
-        20,
-        &["cancel", "cache", "nothing_left"],
-    );
+    assert_caught(Mutant::IgnoreCancel, 20, &["cancel", "cache", "nothing_left"]);
 }
 
 #[test]
@@ -190,11 +182,7 @@ fn x11_pinned_inputs_leaving_no_space_for_results_are_caught() {
 #[test]
 fn x11_site_outputs_that_fill_a_site_are_caught() {
     // Use a single site, so that the outputs of many tasks accumulate there.
-    let profile = Profile {
-        foremen_min: 1,
-        foremen_max: 1,
-        ..Profile::default()
-    };
+    let profile = Profile { foremen_min: 1, foremen_max: 1, ..Profile::default() };
     // A seed with "disks of 0 bytes" gets the minimum disk size, which fits only one task.
     let has_smallest_disks =
         |seed: &u64| crate::chaos::describe_seed(*seed, &profile).starts_with("disks of 0 ");
@@ -234,23 +222,12 @@ fn assert_caught_in(
     seeds: impl Iterator<Item = u64>,
     checkers: &[&str],
 ) {
-    let mutated = Profile {
-        mutant: Some(mutant),
-        ..*profile
-    };
+    let mutated = Profile { mutant: Some(mutant), ..*profile };
     let failures = seeds.filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
     let failure = { failures }
         .find(|failure| checkers.contains(&failure.checker.as_str()))
         .expect("an expected checker detects the mutant");
     let healthy = run_seeds(failure.seed..failure.seed + 1, profile);
-    assert!(
-        healthy.failures.is_empty(),
-        "{}",
-        describe_first_failure(&healthy)
-    );
-    println!(
-        "{mutant:?}: caught by {} with seed number {}",
-        failure.checker,
-        failure.seed + 1
-    );
+    assert!(healthy.failures.is_empty(), "{}", describe_first_failure(&healthy));
+    println!("{mutant:?}: caught by {} with seed number {}", failure.checker, failure.seed + 1);
 }

@@ -259,15 +259,12 @@ impl AttemptMetrics {
         worker: ActorId,
     ) {
         if self.worker_deaths.len() <= worker.0 {
-            self.worker_deaths
-                .resize(worker.0 + 1, (0, LossCause::Evicted));
+            self.worker_deaths.resize(worker.0 + 1, (0, LossCause::Evicted));
         }
         let deaths = self.worker_deaths[worker.0].0;
         // An attempt from a site's reserve has no lease from the master, so count it here.
         if self.reserved.contains(&key)
-            && self
-                .find_task(key)
-                .is_none_or(|open| open.attempt_no < attempt_no)
+            && self.find_task(key).is_none_or(|open| open.attempt_no < attempt_no)
         {
             self.attempt_leased(now, key, attempt_no);
         }
@@ -286,12 +283,7 @@ impl AttemptMetrics {
     }
 
     pub fn run_started(&mut self, actor: ActorId, attempt: AttemptId, run: ActiveRun) {
-        let ActiveRun {
-            since: now,
-            cores_milli,
-            groups,
-            ..
-        } = run;
+        let ActiveRun { since: now, cores_milli, groups, .. } = run;
         self.running.insert((attempt, actor), run);
         let submitted = self.submit_times.of(attempt.key);
         let mut waited = None;
@@ -299,9 +291,8 @@ impl AttemptMetrics {
             open.cores_milli = cores_milli;
             open.groups = Some(groups);
             open.started_at = Some(now);
-            waited = submitted
-                .filter(|_| !open.has_earlier_run)
-                .map(|submitted| now.since(submitted));
+            waited =
+                submitted.filter(|_| !open.has_earlier_run).map(|submitted| now.since(submitted));
             let start_delay = now.since(open.reached_worker_at);
             self.hop_latencies.worker_to_start.add(start_delay);
         }
@@ -325,10 +316,7 @@ impl AttemptMetrics {
     pub fn attempts_reported(&mut self, reports: &Reports, leave_cause: Option<LossCause>) {
         for report in &reports.reports {
             let attempt = AttemptId {
-                key: TaskKey {
-                    master: reports.master,
-                    task: report.task,
-                },
+                key: TaskKey { master: reports.master, task: report.task },
                 attempt_no: report.attempt_no,
             };
             if let AttemptEnd::Lost(loss) = &report.end
@@ -337,11 +325,8 @@ impl AttemptMetrics {
                 // An attempt without `groups` never started.
                 let is_returned =
                     matches!(loss, Loss::Evicted | Loss::Returned) && open.groups.is_none();
-                let cause = if is_returned {
-                    LossCause::Returned
-                } else {
-                    LossCause::Reported(*loss)
-                };
+                let cause =
+                    if is_returned { LossCause::Returned } else { LossCause::Reported(*loss) };
                 open.cause = open.cause.or(leave_cause).or(Some(cause));
             }
         }
@@ -354,10 +339,7 @@ impl AttemptMetrics {
     /// that count to `Cancelled`.
     pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
-            let key = TaskKey {
-                master: cancel.master,
-                task: *task,
-            };
+            let key = TaskKey { master: cancel.master, task: *task };
             let Some(open) = self.find_task(key) else {
                 continue;
             };
@@ -378,10 +360,7 @@ impl AttemptMetrics {
     /// Records outcomes that have reached their user.
     pub fn outcomes_received(&mut self, now: Time, master: MasterId, outcomes: &Outcomes) {
         for outcome in &outcomes.outcomes {
-            let key = TaskKey {
-                master,
-                task: outcome.task,
-            };
+            let key = TaskKey { master, task: outcome.task };
             self.reserved.remove(&key);
             let tasks = self.open.get_mut(&master);
             let is_new_dependency_failure =
@@ -417,9 +396,7 @@ impl AttemptMetrics {
         let task = outcome.task;
         let submitted = self.submit_times.of(TaskKey { master, task });
         let seconds = |time: Time| time.0 as f64 / 1e6;
-        let pool = open
-            .and_then(|open| open.groups)
-            .map(|[_, _, pool, _]| self.groups.name(pool));
+        let pool = open.and_then(|open| open.groups).map(|[_, _, pool, _]| self.groups.name(pool));
         let row = TaskRow {
             task: task.0,
             outcome: if outcome.is_done() { "done" } else { "failed" },
@@ -481,9 +458,7 @@ impl AttemptMetrics {
         if let Some(ended) = open.ended_at {
             self.hop_latencies.end_to_user.add(now.since(ended));
         }
-        self.hop_latencies
-            .lease_to_user
-            .add(now.since(open.leased_at));
+        self.hop_latencies.lease_to_user.add(now.since(open.leased_at));
     }
 
     /// Counts the core time of runs that are still running at the end.

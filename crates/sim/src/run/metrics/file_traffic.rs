@@ -31,19 +31,14 @@ impl FileTraffic {
                 .filter(|input| input.reader_count > 1 && input.writer.is_none())
             {
                 let input = named_input(work, file);
-                shared
-                    .entry(input.file.digest)
-                    .or_insert_with(|| FileReport {
-                        name: input.name.to_string(),
-                        bytes: input.file.bytes,
-                        ..FileReport::default()
-                    });
+                shared.entry(input.file.digest).or_insert_with(|| FileReport {
+                    name: input.name.to_string(),
+                    bytes: input.file.bytes,
+                    ..FileReport::default()
+                });
             }
         }
-        let aggregate = |name: &str| FileReport {
-            name: name.to_owned(),
-            ..FileReport::default()
-        };
+        let aggregate = |name: &str| FileReport { name: name.to_owned(), ..FileReport::default() };
         FileTraffic {
             shared,
             single_task_inputs: aggregate("inputs of single tasks"),
@@ -72,11 +67,7 @@ impl FileTraffic {
         level: ActorLevel,
         from_parent: bool,
     ) {
-        let aggregate = if from_parent {
-            &mut self.single_task_inputs
-        } else {
-            &mut self.results
-        };
+        let aggregate = if from_parent { &mut self.single_task_inputs } else { &mut self.results };
         let report = self.shared.get_mut(&digest).unwrap_or(aggregate);
         match level {
             ActorLevel::Worker { .. } => report.to_workers += 1,
@@ -90,10 +81,7 @@ impl FileTraffic {
 
     /// Returns the files that caused most traffic, at most [`REPORTED_MAX`].
     pub fn reports(&self) -> Vec<FileReport> {
-        let all = self
-            .shared
-            .values()
-            .chain([&self.single_task_inputs, &self.results]);
+        let all = self.shared.values().chain([&self.single_task_inputs, &self.results]);
         let transferred = all.filter(|file| file.crossed_bytes > 0);
         let mut transferred: Vec<FileReport> = transferred.cloned().collect();
         transferred.sort_by_key(|file| std::cmp::Reverse(file.crossed_bytes));

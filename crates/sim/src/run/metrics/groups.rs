@@ -60,11 +60,8 @@ struct Group {
 
 impl Groups {
     pub fn new(scenario: &Scenario) -> Self {
-        let mut groups = Self {
-            groups: Vec::new(),
-            index_by_name: BTreeMap::new(),
-            pool_groups: Vec::new(),
-        };
+        let mut groups =
+            Self { groups: Vec::new(), index_by_name: BTreeMap::new(), pool_groups: Vec::new() };
         for pool in &scenario.pools {
             let site = pool.site.as_ref().unwrap_or(&pool.name);
             let pool_and_site = [
@@ -151,9 +148,7 @@ impl Groups {
 
     /// Returns the mean run time of a category's successful runs in seconds, if it has any.
     pub fn mean_run_time_s(&self, category: &str) -> Option<f64> {
-        let index = self
-            .index_by_name
-            .get(&(GroupKind::Category, category.to_owned()))?;
+        let index = self.index_by_name.get(&(GroupKind::Category, category.to_owned()))?;
         let group = &self.groups[usize::from(*index)];
         (group.succeeded > 0).then(|| group.success_wall_us as f64 / 1e6 / group.succeeded as f64)
     }
@@ -173,11 +168,7 @@ impl Groups {
                 lost: group.runs.saturating_sub(group.succeeded + group.failed),
                 busy_core_days: days(group.success_core_us),
                 lost_core_days: days(group.run_core_us.saturating_sub(group.success_core_us)),
-                goodput: if useful_fraction.is_finite() {
-                    useful_fraction
-                } else {
-                    0.0
-                },
+                goodput: if useful_fraction.is_finite() { useful_fraction } else { 0.0 },
                 wait_p50_s: group.waits.permille(500),
                 wait_p95_s: group.waits.permille(950),
             }

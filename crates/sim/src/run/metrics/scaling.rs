@@ -25,11 +25,8 @@ pub(in crate::run) struct WatchedResources {
 /// Computes the throughput, loads and bottleneck of a finished simulation.
 pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
     let (metrics, attempts) = (&world.observer, &world.observer.attempts);
-    let makespan_s = world
-        .now()
-        .since(attempts.first_submit.unwrap_or_default())
-        .max(Span(1))
-        .as_secs_f64();
+    let makespan_s =
+        world.now().since(attempts.first_submit.unwrap_or_default()).max(Span(1)).as_secs_f64();
     let available_core_us =
         (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
     let load_of = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
@@ -39,9 +36,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
             .processors
             .iter()
             .filter(|(_, actor)| world.identity(*actor).role == role);
-        hosts
-            .map(|(_, actor)| load_of(world.processor_seconds(*actor)))
-            .fold(0.0, f64::max)
+        hosts.map(|(_, actor)| load_of(world.processor_seconds(*actor))).fold(0.0, f64::max)
     };
     let worker_load = (attempts.slot_core_us as f64 / available_core_us).min(1.0);
     let mut load_by_name = BTreeMap::from([(SLOTS, worker_load)]);
@@ -55,19 +50,15 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .channels
         .iter()
         .map(|(name, channel)| (name.as_str(), world.channel_seconds(*channel)));
-    for (name, busy_s) in processors
-        .chain(channels)
-        .chain(makespan_lower_bounds(scenario, metrics))
+    for (name, busy_s) in processors.chain(channels).chain(makespan_lower_bounds(scenario, metrics))
     {
         let load = load_by_name.entry(name).or_default();
         *load = load.max(load_of(busy_s));
     }
     // Omit loads below 1%.
     let notable = load_by_name.into_iter().filter(|(_, load)| *load >= 0.01);
-    let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
-        name: name.to_owned(),
-        load,
-    }));
+    let mut loads =
+        Vec::from_iter(notable.map(|(name, load)| ResourceLoad { name: name.to_owned(), load }));
     loads.sort_by(|a, b| b.load.total_cmp(&a.load));
     loads.truncate(LOADS_MAX);
     let most_loaded = loads
@@ -112,14 +103,10 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
         // A category that waits for another category ends one mean run time after it.
-        let predecessor_end_s = work
-            .after
-            .as_ref()
-            .and_then(|name| category_end_s.get(name).copied());
-        category_end_s.insert(
-            &work.category,
-            predecessor_end_s.unwrap_or(0.0) + mean_s(&work.category),
-        );
+        let predecessor_end_s =
+            work.after.as_ref().and_then(|name| category_end_s.get(name).copied());
+        category_end_s
+            .insert(&work.category, predecessor_end_s.unwrap_or(0.0) + mean_s(&work.category));
         // Sum the run times. Tasks are either generated or read from a job list. Generated tasks,
         // and listed jobs without a run time, get their category's mean.
         let generated = work.tasks - work.listed().len() as u64;
@@ -134,10 +121,8 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
             linked_jobs.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
         }
         // With at most `limit` tasks at a time, the work takes at least `total_s / limit`.
-        concurrency_bound_s = concurrency_bound_s.max(
-            work.running_max
-                .map_or(0.0, |limit| total_s / f64::from(limit)),
-        );
+        concurrency_bound_s = concurrency_bound_s
+            .max(work.running_max.map_or(0.0, |limit| total_s / f64::from(limit)));
     }
     // Find the critical path through the job lists. In topological order, each job starts when its
     // last predecessor ends. A job is identified by its `[[work]]` table and its number.
@@ -161,9 +146,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
         ),
         (
             "times of the submits",
-            (Time(0) + last_submit)
-                .since(attempts.first_submit.unwrap_or_default())
-                .as_secs_f64(),
+            (Time(0) + last_submit).since(attempts.first_submit.unwrap_or_default()).as_secs_f64(),
         ),
         ("limit of `jobs`", concurrency_bound_s),
     ]

@@ -73,10 +73,7 @@ pub(in crate::run) fn make_report(
         done: done_times(&metrics),
         groups: attempts.groups.reports(),
         is_complete,
-        ended_pools: pool_end_times_s
-            .into_iter()
-            .filter(|_| !is_complete)
-            .collect(),
+        ended_pools: pool_end_times_s.into_iter().filter(|_| !is_complete).collect(),
         links,
         // The masters are the top of the hierarchy.
         top: MastersLoad {
@@ -108,9 +105,8 @@ pub(in crate::run) fn make_report(
 
 /// Returns how many inputs all masters' state machines handled, and how many nanoseconds that took.
 fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> StateMachineCost {
-    let masters = world
-        .actors()
-        .filter(|actor| world.observer.level_of(*actor) == ActorLevel::Master);
+    let masters =
+        world.actors().filter(|actor| world.observer.level_of(*actor) == ActorLevel::Master);
     masters.map(|actor| world.state_machine_cost(actor)).fold(
         StateMachineCost::default(),
         |sum, cost| StateMachineCost {
@@ -121,10 +117,7 @@ fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> StateMachineCost {
 }
 
 fn state_machine_input_count(world: &World<RoleMachine, RunMetrics>) -> u64 {
-    world
-        .actors()
-        .map(|actor| world.state_machine_cost(actor).inputs)
-        .sum()
+    world.actors().map(|actor| world.state_machine_cost(actor).inputs).sum()
 }
 
 fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
@@ -132,11 +125,7 @@ fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let available_core_us = metrics.present_core_us(now) - metrics.core_us_before_submit;
     CoreDays {
         busy: core_us_to_days(attempts.success_core_us),
-        lost: core_us_to_days(
-            attempts
-                .run_core_us
-                .saturating_sub(attempts.success_core_us),
-        ),
+        lost: core_us_to_days(attempts.run_core_us.saturating_sub(attempts.success_core_us)),
         idle: core_us_to_days(available_core_us.saturating_sub(attempts.run_core_us)),
     }
 }
@@ -154,10 +143,7 @@ fn mean_and_sd(sum: f64, squares: f64, count: u64) -> MeanAndDeviation {
     }
     let mean = sum / count as f64;
     let variance = (squares / count as f64 - mean * mean).max(0.0);
-    MeanAndDeviation {
-        mean: mean / 60.0,
-        sd: variance.sqrt() / 60.0,
-    }
+    MeanAndDeviation { mean: mean / 60.0, sd: variance.sqrt() / 60.0 }
 }
 
 /// Counts the lost attempts by cause. Unfinished attempts are listed under `open`.
@@ -200,10 +186,8 @@ fn done_times(metrics: &RunMetrics) -> DoneTimes {
     let attempts = &metrics.attempts;
     // Clamp to the last outcome, because a quantile is rounded up to the end of its histogram
     // bucket.
-    let last_s = attempts
-        .latest_outcome
-        .since(attempts.first_submit.unwrap_or_default())
-        .as_secs_f64();
+    let last_s =
+        attempts.latest_outcome.since(attempts.first_submit.unwrap_or_default()).as_secs_f64();
     let done = &attempts.completion_times;
     DoneTimes {
         p50_s: done.permille(500).min(last_s),
@@ -280,10 +264,7 @@ impl RunMetrics {
             .actors
             .iter()
             .filter_map(|actor| {
-                Some(core_microseconds(
-                    actor.cores_milli,
-                    now.since(actor.up_since?),
-                ))
+                Some(core_microseconds(actor.cores_milli, now.since(actor.up_since?)))
             })
             .sum();
         self.present_core_us + still_up
@@ -293,9 +274,5 @@ impl RunMetrics {
 /// Returns the fraction of the running time that was not lost.
 fn goodput(busy_days: f64, lost_days: f64) -> f64 {
     let running_days = busy_days + lost_days;
-    if running_days > 0.0 {
-        busy_days / running_days
-    } else {
-        0.0
-    }
+    if running_days > 0.0 { busy_days / running_days } else { 0.0 }
 }

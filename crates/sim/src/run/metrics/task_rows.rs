@@ -35,10 +35,7 @@ struct SubmittedRows {
 
 impl TaskRows {
     pub fn add_submit(&mut self, user: ActorId, master_name: &str, submit: &Submit) {
-        let positions = submit
-            .tasks
-            .iter()
-            .filter_map(|task| TaskModel::job_from_argv(&task.argv));
+        let positions = submit.tasks.iter().filter_map(|task| TaskModel::job_from_argv(&task.argv));
         let rows = SubmittedRows {
             template: Arc::clone(&submit.template),
             positions: positions.collect(),

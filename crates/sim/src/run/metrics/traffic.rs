@@ -45,8 +45,7 @@ impl Traffic {
         if self.kinds.len() < KINDS_MAX {
             self.kinds.push(kind);
         }
-        self.pairs
-            .resize_with(KINDS_MAX * KINDS_MAX, LinkReport::default);
+        self.pairs.resize_with(KINDS_MAX * KINDS_MAX, LinkReport::default);
         (self.kinds.len() - 1) as u16
     }
 

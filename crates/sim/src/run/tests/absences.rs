@@ -53,10 +53,8 @@ fn f8_site_runs_its_reserve_then_releases_its_batch_jobs() {
         ..Campaign::default()
     };
     // Ask for a 12-hour reserve, and suspend the master for almost the whole day.
-    let report = campaign.simulate_day(
-        12,
-        "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
-    );
+    let report = campaign
+        .simulate_day(12, "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'");
 
     // The master is suspended before it has measured any run time, so it cannot convert 12 hours to
     // a number of tasks. The reserve then defaults to 32 tasks for each of the 8 slots.
@@ -93,19 +91,13 @@ impl Campaign {
         let reference = self.simulate_day(0, "");
         let finished_share =
             |report: &RunReport| report.received as f64 / reference.received as f64;
-        assert!(
-            finished_share(&self.simulate_day(0, outage)) < 0.8,
-            "{self:?}"
-        );
+        assert!(finished_share(&self.simulate_day(0, outage)) < 0.8, "{self:?}");
 
         // With a 12-hour reserve: no outage, the master's outage, and one site cut off.
         for (events, min_finished_share) in [
             ("", 0.98),
             (outage, 0.95),
-            (
-                "[[event]],at = '3h',do = 'cut',site = 's0',lasts = '8h'",
-                0.95,
-            ),
+            ("[[event]],at = '3h',do = 'cut',site = 's0',lasts = '8h'", 0.95),
         ] {
             let report = self.simulate_day(12, events);
             let core_days = &report.core_days;
@@ -157,11 +149,6 @@ impl Campaign {
 
 /// Returns the bytes that the master has sent to its sites.
 fn sent_bytes(report: &RunReport) -> f64 {
-    let to_sites = report
-        .links
-        .iter()
-        .filter(|link| link.upper == "m" && link.lower != "users");
-    to_sites
-        .map(|link| (link.bytes_down + link.files_down) as f64)
-        .sum()
+    let to_sites = report.links.iter().filter(|link| link.upper == "m" && link.lower != "users");
+    to_sites.map(|link| (link.bytes_down + link.files_down) as f64).sum()
 }

@@ -31,10 +31,7 @@ const RUNS: [(&str, &str, &str); 10] = recorded!(
 
 #[test]
 fn simulated_times_are_within_a_tenth_of_the_measured_times() {
-    let errors = Vec::from_iter(
-        RUNS.iter()
-            .flat_map(|(name, ..)| prediction_errors(name, "")),
-    );
+    let errors = Vec::from_iter(RUNS.iter().flat_map(|(name, ..)| prediction_errors(name, "")));
     assert!(errors.is_empty(), "{errors:#?}");
 }
 
@@ -49,10 +46,7 @@ fn the_comparison_rejects_a_wrong_model() {
         ("sized-pool", "size_jobs=false"),
         ("link", "bandwidth=1Gbit/s"),
     ] {
-        assert!(
-            !prediction_errors(name, change).is_empty(),
-            "{name} with {change}"
-        );
+        assert!(!prediction_errors(name, change).is_empty(), "{name} with {change}");
     }
 }
 
@@ -63,10 +57,7 @@ fn prediction_errors(name: &str, overrides: &str) -> Vec<String> {
     let report = simulate_with_overrides(scenario, overrides);
     assert_eq!(real["results"], report.received, "{name}");
     let simulated_ends_s = mean_completion_times_s(
-        report
-            .tasks
-            .iter()
-            .map(|task| (&*task.category, task.submitted_s..task.ended_s)),
+        report.tasks.iter().map(|task| (&*task.category, task.submitted_s..task.ended_s)),
     );
     let real_ends_s = real["mean_ends_s"].as_object().unwrap().iter();
     real_ends_s

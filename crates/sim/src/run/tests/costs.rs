@@ -36,18 +36,10 @@ fn bottleneck_limits_throughput_and_is_reported() {
         ("costs.task=200ms costs.connection=10ms", 2.6, "processor"),
         // 1 MB per task at 5 MB/s.
         ("output=1MB costs.disk_rate=5MB/s", 5.0, "disk"),
-        (
-            "own_input=1MB costs.transfer_rate=5MB/s",
-            5.0,
-            "transfer rate",
-        ),
+        ("own_input=1MB costs.transfer_rate=5MB/s", 5.0, "transfer rate"),
         // Only 95% of a link's bandwidth carries payload, which leaves 4.75 MB/s.
         ("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
-        (
-            "own_input=1MB site.s.link.bandwidth=5MB/s site.s.count=4 shares_link=true",
-            4.75,
-            "link",
-        ),
+        ("own_input=1MB site.s.link.bandwidth=5MB/s site.s.count=4 shares_link=true", 4.75, "link"),
         // 6 tasks at a time / 2 s.
         ("jobs=6", 3.0, "jobs"),
     ] {
@@ -112,13 +104,7 @@ fn input_and_output_transfers_overlap() {
     // 190 kB take 2 s in each direction. That gives 0.5 tasks per second only if both directions
     // are used at once.
     let overrides = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
-    assert_near(
-        simulate_with_overrides(CAMPUS, overrides)
-            .scaling
-            .throughput_per_s,
-        0.5,
-        0.05,
-    );
+    assert_near(simulate_with_overrides(CAMPUS, overrides).scaling.throughput_per_s, 0.5, 0.05);
 }
 
 #[test]

@@ -50,10 +50,7 @@ fn a_shared_file_crosses_to_each_site_once() {
     let sites_to_workers = link_report(&report, "campus", "p");
     // Two workers of each site fetch the shared file from the foreman, and the others from their
     // peers.
-    assert_eq!(
-        sites_to_workers.files_down,
-        4 * 100_000_000 + 80 * 1_000_000
-    );
+    assert_eq!(sites_to_workers.files_down, 4 * 100_000_000 + 80 * 1_000_000);
     assert_eq!(sites_to_workers.files_up, output_bytes);
     assert_eq!(link_report(&report, "p", "p").files_down, 4 * 100_000_000);
     let copy_counts = |file: &FileReport| (file.to_masters, file.to_foremen, file.to_workers);
@@ -63,25 +60,14 @@ fn a_shared_file_crosses_to_each_site_once() {
         [(0, 2, 8), (80, 80, 0), (0, input_transfers, 80)],
         "shared, results, own inputs"
     );
-    let bytes_by_file = report
-        .files
-        .iter()
-        .map(|file| file.crossed_bytes)
-        .sum::<u64>();
-    let bytes_by_link = report
-        .links
-        .iter()
-        .map(|link| link.files_down + link.files_up);
+    let bytes_by_file = report.files.iter().map(|file| file.crossed_bytes).sum::<u64>();
+    let bytes_by_link = report.links.iter().map(|link| link.files_down + link.files_up);
     assert_eq!(bytes_by_file, bytes_by_link.sum::<u64>());
     let foreman = report.caches.iter().find(|cache| cache.level == "foreman");
     let foreman = foreman.expect("foremen have caches");
     assert_eq!(foreman.misses, 2 + input_transfers);
     // Transferring 100 MB at 10 MB/s delays the first start, and 10 rounds of 30 s follow.
-    assert!(
-        (310.0..335.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((310.0..335.0).contains(&report.makespan_s), "{}", report.makespan_s);
     assert_attempts_add_up(&report);
 }
 
@@ -98,11 +84,7 @@ fn foreman_forwards_a_file_while_it_arrives() {
     let report = simulate(&text, 3);
     assert!(report.is_complete);
     // Expect 10 s to transfer the input through the foreman, plus 30 s of work.
-    assert!(
-        (40.0..42.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((40.0..42.0).contains(&report.makespan_s), "{}", report.makespan_s);
     assert_attempts_add_up(&report);
 }
 
@@ -123,10 +105,7 @@ fn broadcast_time_barely_grows_with_worker_count() {
             );
         let report = simulate(&text, 3);
         assert!(report.is_complete);
-        assert_eq!(
-            link_report(&report, "campus", "p").files_down,
-            2 * 100_000_000
-        );
+        assert_eq!(link_report(&report, "campus", "p").files_down, 2 * 100_000_000);
         assert_attempts_add_up(&report);
         report.makespan_s
     };
@@ -142,20 +121,13 @@ fn sites_share_the_link_of_their_master() {
     let text = SITES
         .replace("100MB/s", "15MB/s")
         .replace("shared_inputs = [\"100MB\"]\n", "")
-        .replace(
-            "own_input = \"1MB\"\noutput = \"2MB\"",
-            "own_input = \"150MB\"",
-        )
+        .replace("own_input = \"1MB\"\noutput = \"2MB\"", "own_input = \"150MB\"")
         .replace("tasks = 80", "tasks = 2")
         .replace("at_once = 4", "at_once = 1");
     let report = simulate(&text, 3);
     // Each site could fetch its 150 MB in 15 s, but the master sends only 15 MB/s in total. The two
     // files therefore take 20 s, and the tasks another 30 s.
-    assert!(
-        (50.0..51.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((50.0..51.0).contains(&report.makespan_s), "{}", report.makespan_s);
 }
 
 #[test]

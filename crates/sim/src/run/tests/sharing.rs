@@ -31,9 +31,7 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     };
     // Relative to the reference, the whole workload may take 115% of the time, and the tasks of
     // each submit may take 150% on average.
-    compare("the last task".to_owned(), 115, &|ends| {
-        *ends.iter().flatten().max().unwrap()
-    });
+    compare("the last task".to_owned(), 115, &|ends| *ends.iter().flatten().max().unwrap());
     for (number, submit) in workload.submits.iter().enumerate() {
         // The mean time from the submit to the end of a task.
         let mean = |ends: &[Vec<u64>]| {
@@ -55,38 +53,21 @@ fn find_waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         .clone()
         .map(|submit| submit.run_times_s.len().saturating_sub(submit.stage_width))
         .sum();
-    let urgent_count: usize = submits
-        .filter(|submit| submit.priority > 0)
-        .map(|submit| submit.run_times_s.len())
-        .sum();
+    let urgent_count: usize =
+        submits.filter(|submit| submit.priority > 0).map(|submit| submit.run_times_s.len()).sum();
     // Each dependent task may be returned twice, and once more per four urgent tasks.
     let extra_assignments = (dependent_count * (2 + urgent_count / 4)) as u64;
     // Count the bytes that the masters send down to the sites.
-    let links = report
-        .links
-        .iter()
-        .filter(|link| link.upper.starts_with("project"));
+    let links = report.links.iter().filter(|link| link.upper.starts_with("project"));
     let sent_mb = links.map(|link| link.files_down).sum::<u64>() / 1_000_000;
     // The pool named `sized` requests batch jobs that match the waiting tasks. It should reuse each
     // job (one worker) for about four tasks or more.
     let in_sized_jobs = report.tasks.iter().filter(|task| task.pool == "sized");
     let jobs = BTreeSet::from_iter(in_sized_jobs.clone().map(|task| &task.worker));
     [
-        (
-            "assignments",
-            report.assigned,
-            report.submitted * 5 / 4 + extra_assignments,
-        ),
-        (
-            "MB of inputs",
-            sent_mb,
-            report.submitted * INPUT_MB * 13 / 10,
-        ),
-        (
-            "batch jobs",
-            jobs.len() as u64,
-            8 + in_sized_jobs.count() as u64 / 4,
-        ),
+        ("assignments", report.assigned, report.submitted * 5 / 4 + extra_assignments),
+        ("MB of inputs", sent_mb, report.submitted * INPUT_MB * 13 / 10),
+        ("batch jobs", jobs.len() as u64, 8 + in_sized_jobs.count() as u64 / 4),
     ]
     .iter()
     .filter(|(_, actual, limit)| actual > limit)
@@ -172,10 +153,8 @@ fn a_task_fails_at_its_time_limit() {
 
 #[test]
 fn a_worker_starts_no_task_that_would_outlast_its_job() {
-    let report = simulate_with_overrides(
-        ONE_WORKER,
-        "tasks=24 time_limit=61min walltime=90min stays=1d",
-    );
+    let report =
+        simulate_with_overrides(ONE_WORKER, "tasks=24 time_limit=61min walltime=90min stays=1d");
     // A 90-minute job has time for one round of tasks. A second round would be cut off and rerun.
     assert_eq!(report.received, 24);
     assert!(report.tasks.iter().all(|task| task.attempts == 1));
@@ -185,10 +164,7 @@ fn a_worker_starts_no_task_that_would_outlast_its_job() {
 fn a_time_limit_that_no_job_offers_is_reported() {
     let note_count = |limit: &str| {
         let text = ONE_WORKER.replace("gpus = 2", "walltime = '2h'");
-        Scenario::parse(&format!("{text}time_limit = '{limit}'"))
-            .unwrap()
-            .notes
-            .len()
+        Scenario::parse(&format!("{text}time_limit = '{limit}'")).unwrap().notes.len()
     };
     // A 2-hour batch job cannot give a task the full 2 hours, so that limit gets a note.
     assert_eq!((note_count("90min"), note_count("2h")), (0, 1));
@@ -202,14 +178,8 @@ fn gpu_and_time_limit_columns_need_task_prefix() {
         let kind = &scenario.work[1].kinds()[0];
         (kind.gpus, kind.time_limit.is_some())
     };
-    assert_eq!(
-        gpus_and_has_limit("run_time,gpus,Time Limit\n5,9,UNLIMITED"),
-        (0, false)
-    );
-    assert_eq!(
-        gpus_and_has_limit("run_time,task_gpus,task_time_limit\n5,2,60"),
-        (2, true)
-    );
+    assert_eq!(gpus_and_has_limit("run_time,gpus,Time Limit\n5,9,UNLIMITED"), (0, false));
+    assert_eq!(gpus_and_has_limit("run_time,task_gpus,task_time_limit\n5,2,60"), (2, true));
 }
 
 #[test]
@@ -242,10 +212,7 @@ fn last_minute(report: &RunReport, category: &str) -> u64 {
 #[test]
 fn a_wide_task_that_fits_only_scarce_workers_keeps_its_priority() {
     let report = simulate_one_site(
-        &[
-            "at_once = 1,cores = 4,memory = '64GB'",
-            "at_once = 4,cores = 2",
-        ],
+        &["at_once = 1,cores = 4,memory = '64GB'", "at_once = 4,cores = 2"],
         &[
             "tasks = 80,run = '10min',memory = '16GB'",
             "tasks = 1,run = '1min',cores = 4,priority = 1,at = '5min'",
@@ -291,10 +258,7 @@ fn a_pool_does_not_grow_for_tasks_that_end_before_new_jobs_would_start() {
         &["tasks = 1000,run = '5s'"],
     );
     let paid_hours = 24.0 * (report.core_days.busy + report.core_days.idle);
-    assert!(
-        paid_hours < 2.5,
-        "{paid_hours} core-hours for 1.4 hours of work"
-    );
+    assert!(paid_hours < 2.5, "{paid_hours} core-hours for 1.4 hours of work");
 }
 
 #[test]
@@ -323,8 +287,5 @@ fn s4_a_site_with_a_slow_uplink_gets_only_as_many_tasks_as_it_uploads() {
     // Adding the far site must slow the work down by less than 10%.
     let together = last_minute(&simulate_with_overrides(&format!("{near}{far}"), ""), "c");
 
-    assert!(
-        10 * together < 11 * alone,
-        "{together} min against {alone} min"
-    );
+    assert!(10 * together < 11 * alone, "{together} min against {alone} min");
 }

@@ -19,17 +19,10 @@ fn stated_result(text: &str, unit: &str) -> f64 {
 fn campuses_matches_description() {
     let text = shipped("campuses").unwrap();
     let report = simulate_with_overrides(text, "");
-    assert_near(
-        report.makespan_s,
-        stated_result(text, "days") * 24.0 * HOUR,
-        0.1,
-    );
+    assert_near(report.makespan_s, stated_result(text, "days") * 24.0 * HOUR, 0.1);
     for master in ["chemistry", "physics", "biology"] {
-        let ends = report
-            .tasks
-            .iter()
-            .filter(|task| task.master == master)
-            .map(|task| task.ended_s);
+        let ends =
+            report.tasks.iter().filter(|task| task.master == master).map(|task| task.ended_s);
         assert_near(ends.fold(0.0, f64::max), report.makespan_s, 0.1);
     }
     // Each of the three shared 200 MiB files is sent to four foremen.
@@ -41,12 +34,7 @@ fn campuses_matches_description() {
 fn cluster_pools_matches_description() {
     let report = simulate_with_overrides(shipped("cluster-pools").unwrap(), "");
     assert!(report.is_complete && report.pool_times.len() == 2);
-    assert!(
-        report
-            .pool_times
-            .iter()
-            .all(|time| time.used_h > time.idle_h + time.lost_h)
-    );
+    assert!(report.pool_times.iter().all(|time| time.used_h > time.idle_h + time.lost_h));
 }
 
 #[test]
@@ -67,39 +55,20 @@ fn flat_vs_hierarchy_matches_description() {
     // each other. With foremen, it sends one copy to each of the 8.
     for (overrides, expected) in [(flat, 1..=4), ("", 8..=8)] {
         let report = simulate_with_overrides(text, overrides);
-        assert_near(
-            report.makespan_s,
-            stated_result(text, "minutes") * 60.0,
-            0.02,
-        );
+        assert_near(report.makespan_s, stated_result(text, "minutes") * 60.0, 0.02);
         assert!(report.scaling.bottleneck.contains("slots"));
-        assert!(
-            expected.contains(&copies_from_master(&report)),
-            "{}",
-            copies_from_master(&report)
-        );
+        assert!(expected.contains(&copies_from_master(&report)), "{}", copies_from_master(&report));
     }
     let report = simulate_with_overrides(text, &format!("{flat} tasks=8000 peer_transfers=false"));
-    assert_eq!(
-        copies_from_master(&report) as f64,
-        stated_result(text, "copies")
-    );
+    assert_eq!(copies_from_master(&report) as f64, stated_result(text, "copies"));
 }
 
 #[test]
 fn scaled_down_folding_wide_matches_description() {
     let text = shipped("folding-wide").unwrap();
     let report = simulate_with_overrides(text, "tasks=12214 machines=500 at_once=500");
-    assert_near(
-        report.assigned as f64 / 12_214.0,
-        stated_result(text, "assignments"),
-        0.1,
-    );
-    assert_near(
-        report.done.p95_s,
-        stated_result(text, "days") * 24.0 * HOUR,
-        0.1,
-    );
+    assert_near(report.assigned as f64 / 12_214.0, stated_result(text, "assignments"), 0.1);
+    assert_near(report.done.p95_s, stated_result(text, "days") * 24.0 * HOUR, 0.1);
     assert!(report.makespan_s > report.done.p95_s + 48.0 * HOUR);
 }
 
@@ -118,18 +87,9 @@ fn replica_exchange_matches_description() {
     assert_near(report.makespan_s, stated_result(text, "hours") * HOUR, 0.1);
     assert!(report.goodput > 1.0 - stated_result(text, "%") / 100.0);
     // `(hours since the start, running workers)`.
-    for (hours, expected) in [
-        (0.9, 100.0),
-        (1.9, 250.0),
-        (3.4, 400.0),
-        (4.4, 300.0),
-        (5.5, 150.0),
-    ] {
-        let point = report
-            .timeline
-            .iter()
-            .find(|point| point.at_s as f64 >= hours * HOUR)
-            .unwrap();
+    for (hours, expected) in [(0.9, 100.0), (1.9, 250.0), (3.4, 400.0), (4.4, 300.0), (5.5, 150.0)]
+    {
+        let point = report.timeline.iter().find(|point| point.at_s as f64 >= hours * HOUR).unwrap();
         assert_near(point.workers.iter().sum::<u32>().into(), expected, 0.05);
     }
 }
@@ -138,17 +98,10 @@ fn replica_exchange_matches_description() {
 /// description names their source.
 #[test]
 fn the_published_figures_of_a_month_are_reproduced() {
-    let scenario = Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| {
-        Err(String::new())
-    })
-    .unwrap();
-    let report = run(
-        &scenario,
-        &RunOptions {
-            seed: 1,
-            ..RunOptions::default()
-        },
-    );
+    let scenario =
+        Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| Err(String::new()))
+            .unwrap();
+    let report = run(&scenario, &RunOptions { seed: 1, ..RunOptions::default() });
 
     assert_near(report.assigned as f64, 283_830.0, 0.02);
     assert_near(report.received as f64, 122_141.0, 0.02);

@@ -9,10 +9,7 @@ pub(super) fn simulate_with_files(text: &str, files: &[(&str, &str)]) -> RunRepo
         text.ok_or_else(|| "there is none".to_owned())
     };
     let scenario = Scenario::load(text, &[], &mut read).expect("the scenario is valid");
-    let options = RunOptions {
-        lists_tasks: true,
-        ..RunOptions::default()
-    };
+    let options = RunOptions { lists_tasks: true, ..RunOptions::default() };
     run(&scenario, &options)
 }
 
@@ -36,28 +33,12 @@ fn each_job_of_a_list_runs_once_at_its_time() {
     assert!(report.is_complete);
     let rows = report.tasks.iter().map(|task| {
         let started = task.started_s.expect("the task has started");
-        (
-            &*task.category,
-            task.cores,
-            started.round(),
-            task.ended_s.round(),
-        )
+        (&*task.category, task.cores, started.round(), task.ended_s.round())
     });
     // Each row is `(category, cores, start in seconds, end in seconds)`.
     let rows: Vec<_> = rows.collect();
-    assert_eq!(
-        rows,
-        [
-            ("a", 1.0, 0.0, 60.0),
-            ("b", 4.0, 100.0, 130.0),
-            ("a", 1.0, 130.0, 220.0)
-        ]
-    );
-    assert!(
-        (219.0..222.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert_eq!(rows, [("a", 1.0, 0.0, 60.0), ("b", 4.0, 100.0, 130.0), ("a", 1.0, 130.0, 220.0)]);
+    assert!((219.0..222.0).contains(&report.makespan_s), "{}", report.makespan_s);
     let output = report.links.iter().map(|link| link.files_up).sum::<u64>();
     assert_eq!(output, 1_000_000);
 }
@@ -72,11 +53,7 @@ fn workers_run_only_while_their_host_is_available() {
     assert!(report.is_complete);
     // One task runs on `a` until 100 s, and one on `b` until 150 s. The third task is evicted from
     // `a` at 150 s and from `b` at 170 s. It finally runs on `a` from 300 s to 400 s.
-    assert!(
-        (399.0..402.0).contains(&report.makespan_s),
-        "{}",
-        report.makespan_s
-    );
+    assert!((399.0..402.0).contains(&report.makespan_s), "{}", report.makespan_s);
     assert_eq!(report.losses["evicted"], 2);
     assert_eq!((report.workers, report.machines), (2, 2));
 }
@@ -99,10 +76,7 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
     let run_pool = |size_jobs: bool| {
         let keys =
             format!("machines = 2\nmax_workers = 2\nmemory = '16GB'\nsize_jobs = {size_jobs}");
-        simulate_with_files(
-            &format!("{JOB_LIST_SCENARIO}{keys}"),
-            &[("jobs.csv", &jobs)],
-        )
+        simulate_with_files(&format!("{JOB_LIST_SCENARIO}{keys}"), &[("jobs.csv", &jobs)])
     };
 
     // Two whole 4-core machines run the eight 2-core tasks in two rounds. Two batch jobs sized to 2
@@ -123,10 +97,7 @@ fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
 
     let report = simulate_with_files(&text, &[("jobs.csv", "run_time,cores\n1h,4\n1h,4\n1h,4\n")]);
 
-    let ends = report
-        .tasks
-        .iter()
-        .map(|task| (task.ended_s as u64 / 600, task.attempts));
+    let ends = report.tasks.iter().map(|task| (task.ended_s as u64 / 600, task.attempts));
     // Each pair is `(end time in units of 10 minutes, attempts)`. The first result arrives after
     // 1 h, the second when the master wakes up at 9.5 h, and the third an hour later.
     assert_eq!(Vec::from_iter(ends), [(6, 1), (57, 1), (63, 1)]);

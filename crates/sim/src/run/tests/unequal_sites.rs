@@ -11,27 +11,16 @@ use crate::run::RunReport;
 fn s4_slow_site_delays_neither_later_nor_speculative_submits() {
     // The far site has either slow CPUs, or a slow link that must carry large outputs.
     for (slow_site, keys) in [
-        (
-            site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"),
-            "",
-        ),
-        (
-            site_toml("far", "5Mbit/s", "at_once = 1"),
-            "output = '500MB'",
-        ),
+        (site_toml("far", "1Gbit/s", "at_once = 1,speed.mean = 0.1"), ""),
+        (site_toml("far", "5Mbit/s", "at_once = 1"), "output = '500MB'"),
     ] {
         let submit_keys = format!("tasks = 64,run = '10min',{keys}");
         let sites = site_toml("near", "1Gbit/s", "at_once = 2") + &slow_site;
-        let report = simulate_submits(
-            &sites,
-            &[&submit_keys, &format!("{submit_keys},at = '10h'")],
-        );
+        let report =
+            simulate_submits(&sites, &[&submit_keys, &format!("{submit_keys},at = '10h'")]);
         // The near site alone would need four rounds of 10 minutes per submit. During the first
         // submit (`c0`), the far site is not yet known to be slow. By the second (`c1`), it is.
-        assert!(
-            makespan_minutes(&report, "c0") > 90,
-            "the slow site delays the first submit"
-        );
+        assert!(makespan_minutes(&report, "c0") > 90, "the slow site delays the first submit");
         assert!(makespan_minutes(&report, "c1") < 50, "{keys}");
         let report = simulate_submits(&sites, &[&format!("{submit_keys},speculate = 2")]);
         // With speculation, slow tasks get a second attempt, so even the first submit is quick.
@@ -41,15 +30,10 @@ fn s4_slow_site_delays_neither_later_nor_speculative_submits() {
 
 #[test]
 fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
-    let sites = ["a", "b"]
-        .map(|name| site_toml(name, "1Gbit/s", "at_once = 1"))
-        .concat();
+    let sites = ["a", "b"].map(|name| site_toml(name, "1Gbit/s", "at_once = 1")).concat();
     // Eight tasks, of which two take 720 s and the others 60 s.
     let uneven = "cores = 4,at = '1min',list = ''',run_time,60,60,720,720,60,60,60,60,'''";
-    let report = simulate_submits(
-        &sites,
-        &[uneven, "cores = 4,tasks = 16,run = '3min',at = '1h'"],
-    );
+    let report = simulate_submits(&sites, &[uneven, "cores = 4,tasks = 16,run = '3min',at = '1h'"]);
     // Both sites are still used: 16 tasks on 4 slots take four rounds of 3 minutes.
     assert_eq!(makespan_minutes(&report, "c1"), 12);
 }
@@ -66,14 +50,8 @@ fn s1_sorted_tasks_take_as_long_at_equal_sites_as_at_one_site() {
     let workloads: [(&str, Vec<u64>); 5] = [
         ("rising", rising(3 * SLOTS).collect()),
         ("falling", rising(3 * SLOTS).rev().collect()),
-        (
-            "rising, then constant",
-            rising(SLOTS).chain([1_200; 2 * SLOTS as usize]).collect(),
-        ),
-        (
-            "falling from a heavy tail",
-            (0..3 * SLOTS).map(|task| 24_000 / (task + 20)).collect(),
-        ),
+        ("rising, then constant", rising(SLOTS).chain([1_200; 2 * SLOTS as usize]).collect()),
+        ("falling from a heavy tail", (0..3 * SLOTS).map(|task| 24_000 / (task + 20)).collect()),
         ("a parameter sweep", sweep.concat()),
     ];
     let mut too_slow = Vec::new();
@@ -83,10 +61,7 @@ fn s1_sorted_tasks_take_as_long_at_equal_sites_as_at_one_site() {
         let minutes_at = |site_count: u64| {
             let workers = format!("at_once = {}", WORKERS / site_count);
             let sites = (0..site_count).map(|n| site_toml(&format!("s{n}"), "1Gbit/s", &workers));
-            makespan_minutes(
-                &simulate_submits(&String::from_iter(sites), &[&submit]),
-                "c0",
-            )
+            makespan_minutes(&simulate_submits(&String::from_iter(sites), &[&submit]), "c0")
         };
         let reference = minutes_at(1);
         for site_count in [2, 4, 8] {
@@ -119,10 +94,7 @@ fn slow_site_is_detected_although_tasks_are_sorted() {
 fn s4_an_empty_pool_starts_workers_for_tasks_behind_a_slow_link() {
     let sites = site_toml("near", "1Gbit/s", "max_workers = 4,queue = '1min'")
         + &site_toml("far", "1Mbit/s", "at_once = 4");
-    let report = simulate_submits(
-        &sites,
-        &["tasks = 32,run = '10min',shared_inputs = ['10GB']"],
-    );
+    let report = simulate_submits(&sites, &["tasks = 32,run = '10min',shared_inputs = ['10GB']"]);
     assert!(makespan_minutes(&report, "c0") < 20);
     // Each task is assigned twice: first to the far site, and then to the near site.
     assert_eq!(report.assigned, 2 * 32);
@@ -163,11 +135,7 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
     // 32 one-minute tasks that request 200, 210, ..., 510 MiB. A semicolon separates CSV columns.
     let rows = String::from_iter((20..52).map(|row| format!("60;{row}0MiB\n")));
     let report = simulate_submits(
-        &site_toml(
-            "s",
-            "1Gbit/s",
-            "max_workers = 4,queue = '1min',size_jobs = true",
-        ),
+        &site_toml("s", "1Gbit/s", "max_workers = 4,queue = '1min',size_jobs = true"),
         &[&format!("list = \"\"\"\nrun_time;memory\n{rows}\"\"\"")],
     );
     assert!(report.workers <= 8, "{}", report.workers);
@@ -180,16 +148,10 @@ fn a_table_with_rising_memory_needs_few_batch_jobs() {
 fn later_submit_waits_in_the_batch_queue_only_once() {
     let report = simulate_submits(
         &site_toml("s", "1Gbit/s", "max_workers = 8,queue = '20min'"),
-        &[
-            "tasks = 64,run = '30min'",
-            "tasks = 64,run = '30min',at = '4h'",
-        ],
+        &["tasks = 64,run = '30min'", "tasks = 64,run = '30min',at = '4h'"],
     );
     assert_eq!(
-        (
-            makespan_minutes(&report, "c0") / 10,
-            makespan_minutes(&report, "c1") / 10
-        ),
+        (makespan_minutes(&report, "c0") / 10, makespan_minutes(&report, "c1") / 10),
         (7, 5)
     );
 }

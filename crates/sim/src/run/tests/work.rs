@@ -32,14 +32,11 @@ type GraphTask = (u64, Vec<u64>);
 /// Writes a graph as CSV, in reverse order, with the predecessors in `column`. Each task writes a
 /// file named like the task, so `column` may be `after` or `inputs`.
 fn as_table(graph: &[GraphTask], column: &str) -> String {
-    let rows = graph
-        .iter()
-        .enumerate()
-        .map(|(n, (seconds, predecessors))| {
-            let predecessors =
-                Vec::from_iter(predecessors.iter().map(|task| format!("n{task}"))).join(" ");
-            format!("n{n},{seconds},{predecessors},n{n}=1kB\n")
-        });
+    let rows = graph.iter().enumerate().map(|(n, (seconds, predecessors))| {
+        let predecessors =
+            Vec::from_iter(predecessors.iter().map(|task| format!("n{task}"))).join(" ");
+        format!("n{n},{seconds},{predecessors},n{n}=1kB\n")
+    });
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
@@ -47,10 +44,8 @@ fn as_table(graph: &[GraphTask], column: &str) -> String {
 fn as_wfformat(graph: &[GraphTask]) -> String {
     let (mut tasks, mut runs) = (Vec::new(), Vec::new());
     for (n, (seconds, predecessors)) in graph.iter().enumerate() {
-        let (id, parents) = (
-            n.to_string(),
-            Vec::from_iter(predecessors.iter().map(u64::to_string)),
-        );
+        let (id, parents) =
+            (n.to_string(), Vec::from_iter(predecessors.iter().map(u64::to_string)));
         tasks.push(json!({"id": id, "name": "step", "parents": parents}));
         runs.push(json!({"id": id, "runtimeInSeconds": seconds}));
     }
@@ -76,16 +71,10 @@ fn graph_makespan_is_critical_path_or_serial_time() {
             );
             graph.push((seconds, predecessors));
         }
-        let (critical_path, serial_s) = (
-            earliest_ends_s.into_iter().max().unwrap(),
-            graph.iter().map(|step| step.0).sum(),
-        );
+        let (critical_path, serial_s) =
+            (earliest_ends_s.into_iter().max().unwrap(), graph.iter().map(|step| step.0).sum());
         let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
-        for list in [
-            as_table(&graph, "after"),
-            as_table(&graph, "inputs"),
-            as_wfformat(&graph),
-        ] {
+        for list in [as_table(&graph, "after"), as_table(&graph, "inputs"), as_wfformat(&graph)] {
             // With the scenario's 40 workers, none of the 20 tasks waits for a worker. With the 40
             // replaced by 1, the tasks run one after another.
             for (workers, expected_s) in [("40", critical_path), ("1", serial_s)] {
@@ -100,10 +89,7 @@ fn graph_makespan_is_critical_path_or_serial_time() {
 
 #[test]
 fn a_graph_with_a_cycle_or_an_unknown_task_is_refused() {
-    for (rows, expected_text) in [
-        ("a,1,b\nb,1,a", "wait for each other"),
-        ("a,1,gone", "gone"),
-    ] {
+    for (rows, expected_text) in [("a,1,b\nb,1,a", "wait for each other"), ("a,1,gone", "gone")] {
         let error = Scenario::parse(&format!("{SITES}list = '''\nid,run_time,after\n{rows}'''"))
             .unwrap_err();
         assert!(error.to_string().contains(expected_text), "{error}");
@@ -124,21 +110,14 @@ fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
     // A task writes `f0`. Each of 300 further tasks reads `f0` and the previous task's output.
     let chain_rows =
         String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
-    assert_eq!(
-        run_rows(&format!("0,0.001,,f0=10\n{chain_rows}")).received,
-        301
-    );
+    assert_eq!(run_rows(&format!("0,0.001,,f0=10\n{chain_rows}")).received, 301);
 }
 
 #[test]
 fn after_key_waits_for_named_category() {
     let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
     // The tasks of `c` run for an hour, and then the tasks of `d` for another hour.
-    assert_near(
-        simulate_with_overrides(&text, "tasks=3 run=1h").makespan_s,
-        7_200.0,
-        0.01,
-    );
+    assert_near(simulate_with_overrides(&text, "tasks=3 run=1h").makespan_s, 7_200.0, 0.01);
 }
 
 #[test]
@@ -185,19 +164,11 @@ fn a_preference_or_a_policy_chooses_the_site() {
     let text = format!("{SITES}tasks = 15\nrun = '1min'\n[[site]]\nname = 't'\n[[pool]]\nname = 'q'\nsite = 't'\ntotal_workers = 20").replace("count = 2", "");
     for site in ["s", "t"] {
         assert_eq!(
-            results_from_site(
-                &simulate_with_overrides(&text, &format!("prefer=['{site}']")),
-                site
-            ),
+            results_from_site(&simulate_with_overrides(&text, &format!("prefer=['{site}']")), site),
             15
         );
-        let options = RunOptions {
-            placement: Some(Arc::new(PreferSite(site))),
-            ..RunOptions::default()
-        };
-        assert_eq!(
-            results_from_site(&run(&Scenario::parse(&text).unwrap(), &options), site),
-            15
-        );
+        let options =
+            RunOptions { placement: Some(Arc::new(PreferSite(site))), ..RunOptions::default() };
+        assert_eq!(results_from_site(&run(&Scenario::parse(&text).unwrap(), &options), site), 15);
     }
 }

@@ -14,11 +14,7 @@ fn simulated_tasks_match_the_job_list() {
 
         let report = simulate_with_files(SCENARIO, &[("jobs.csv", &to_table(&rows))]);
 
-        assert_eq!(
-            (report.submitted, report.received),
-            (count, count),
-            "seed {seed}"
-        );
+        assert_eq!((report.submitted, report.received), (count, count), "seed {seed}");
         let sum = |field: fn(&Row) -> u64| rows.iter().map(field).sum::<u64>();
         let core_s = sum(|row| row.cores * row.run_s);
         assert_near(report.core_days.busy * 86_400.0, core_s as f64, 1e-9);
@@ -38,11 +34,7 @@ fn simulated_tasks_match_the_job_list() {
                     task.cores as u64,
                     task.memory_bytes
                 ))),
-                Vec::from_iter(
-                    expected
-                        .iter()
-                        .map(|row| (&row.id, row.cores, row.memory_bytes))
-                ),
+                Vec::from_iter(expected.iter().map(|row| (&row.id, row.cores, row.memory_bytes))),
                 "seed {seed}"
             );
             for (task, row) in actual.iter().zip(expected) {
@@ -65,22 +57,14 @@ fn row_is_submitted_right_after_a_predecessor_listed_later() {
     tasks.sort_unstable_by_key(|task| task.task);
     assert_eq!(
         Vec::from_iter(tasks.iter().map(|task| (&*task.id, task.outcome))),
-        [
-            ("b", "done"),
-            ("c", "failed"),
-            ("a", "failed"),
-            ("d", "done")
-        ]
+        [("b", "done"), ("c", "failed"), ("a", "failed"), ("d", "done")]
     );
 }
 
 #[test]
 fn people_who_take_turns_to_submit_get_all_their_results() {
     let rows = (0..900).map(|row| format!("{row},5,{}\n", PEOPLE[row % 3]));
-    let table = format!(
-        "submit,run_time,task_submitter\n{}",
-        String::from_iter(rows)
-    );
+    let table = format!("submit,run_time,task_submitter\n{}", String::from_iter(rows));
 
     let report = simulate_with_files(SCENARIO, &[("jobs.csv", &table)]);
 

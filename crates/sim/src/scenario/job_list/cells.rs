@@ -23,9 +23,7 @@ pub(in crate::scenario) fn parse_instant(text: &str) -> Option<Span> {
 pub(super) fn parse_bytes(text: &str) -> Option<u64> {
     quantity::parse_bytes(text).ok().or_else(|| {
         let bytes: f64 = text.parse().ok()?;
-        (0.0..=BYTES_MAX as f64)
-            .contains(&bytes)
-            .then_some(bytes as u64)
+        (0.0..=BYTES_MAX as f64).contains(&bytes).then_some(bytes as u64)
     })
 }
 
@@ -40,11 +38,7 @@ pub(super) fn seconds_to_span(seconds: f64) -> Option<Span> {
 /// If `first` is above one year, the times are taken to be dates, and `first` becomes time zero.
 /// Otherwise the times are already relative to the start, and the offset is zero.
 pub(in crate::scenario) fn time_origin(first: Span) -> Span {
-    if first > Span::secs(365 * 86_400) {
-        first
-    } else {
-        Span::ZERO
-    }
+    if first > Span::secs(365 * 86_400) { first } else { Span::ZERO }
 }
 
 /// Parses a date with TOML's parser, because this crate must not depend on a library with a clock.

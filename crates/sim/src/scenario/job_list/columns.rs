@@ -60,9 +60,7 @@ pub(super) struct Row {
 impl Row {
     /// Returns a cell, which is empty if there is no such column.
     pub fn text(&self, column: Column) -> &str {
-        column
-            .and_then(|column| self.cells.get(column))
-            .unwrap_or_default()
+        column.and_then(|column| self.cells.get(column)).unwrap_or_default()
     }
 
     /// Parses a cell, unless it is empty. `expected` describes a valid value for the error message.
@@ -74,18 +72,12 @@ impl Row {
     ) -> Result<Option<T>, InvalidJobs> {
         match self.text(column) {
             "" => Ok(None),
-            cell => parse(cell)
-                .map(Some)
-                .ok_or_else(|| self.invalid(expected, cell)),
+            cell => parse(cell).map(Some).ok_or_else(|| self.invalid(expected, cell)),
         }
     }
 
     pub fn invalid(&self, expected: &'static str, found: &str) -> InvalidJobs {
-        InvalidJobs::InvalidRow {
-            row: self.number,
-            wanted: expected,
-            found: found.to_owned(),
-        }
+        InvalidJobs::InvalidRow { row: self.number, wanted: expected, found: found.to_owned() }
     }
 }
 
@@ -97,10 +89,7 @@ pub(super) fn split_unquoted<'a>(
     free_text: &str,
 ) -> impl Iterator<Item = StringRecord> + use<'a> {
     let names = Vec::from_iter(text.lines().next().unwrap_or_default().split(separator));
-    let (width, free_text_column) = (
-        names.len(),
-        names.iter().position(|name| *name == free_text),
-    );
+    let (width, free_text_column) = (names.len(), names.iter().position(|name| *name == free_text));
     text.lines().map(move |line| {
         let joined;
         let mut cells = Vec::from_iter(line.split(separator));

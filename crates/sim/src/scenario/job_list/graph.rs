@@ -68,16 +68,12 @@ pub(super) fn link(jobs: &mut [ParsedJob]) -> Result<(), InvalidJobs> {
     if jobs.iter().all(|parsed| parsed.names.is_none()) {
         return Ok(());
     }
-    let names = Vec::from_iter(
-        jobs.iter_mut()
-            .map(|parsed| *parsed.names.take().unwrap_or_default()),
-    );
+    let names =
+        Vec::from_iter(jobs.iter_mut().map(|parsed| *parsed.names.take().unwrap_or_default()));
     let mut links = resolve(&names)?;
     let mut successors = vec![Vec::new(); jobs.len()];
     for task in &links {
-        task.after
-            .iter()
-            .for_each(|predecessor| successors[*predecessor].push(task.number));
+        task.after.iter().for_each(|predecessor| successors[*predecessor].push(task.number));
     }
     // Sort topologically with Kahn's algorithm, always taking the earliest ready row.
     let mut unmet_counts = Vec::from_iter(links.iter().map(|task| task.after.len()));
@@ -129,10 +125,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
             let file = files[name].clone();
             // Several tasks may write outputs with the same name but different sizes, as long as no
             // task reads that name. In that case, use the size that this task states.
-            LinkedFile {
-                bytes: bytes.filter(|_| file.reader_count == 0).or(file.bytes),
-                ..file
-            }
+            LinkedFile { bytes: bytes.filter(|_| file.reader_count == 0).or(file.bytes), ..file }
         }))
     };
     let link = |(number, task): (usize, &TaskNames)| {
@@ -145,12 +138,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
         Ok(TaskLinks {
             number,
             order: 0,
-            after: task
-                .after
-                .iter()
-                .map(number_of)
-                .chain(writers)
-                .collect::<Result<_, _>>()?,
+            after: task.after.iter().map(number_of).chain(writers).collect::<Result<_, _>>()?,
             inputs,
             outputs: resolve_files(&[&*task.outputs, &task.site_outputs].concat()),
         })
@@ -168,10 +156,7 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
             let file = register_file(&mut files, output);
             // The site outputs come after the ordinary outputs in this loop.
             file.stays_at_site = index >= task.outputs.len();
-            if file
-                .writer
-                .replace(number)
-                .is_some_and(|writer| writer != number)
+            if file.writer.replace(number).is_some_and(|writer| writer != number)
                 && file.reader_count > 0
             {
                 return Err(InvalidJobs::SeveralWriters(output.name.clone()));

@@ -16,10 +16,7 @@ pub(super) fn is_unquoted(text: &str) -> bool {
 }
 
 pub(super) fn has_columns(header: &Header) -> bool {
-    header
-        .find(&["Seq"])
-        .and(header.find(&["JobRuntime"]))
-        .is_some()
+    header.find(&["Seq"]).and(header.find(&["JobRuntime"])).is_some()
 }
 
 pub(super) fn read(
@@ -30,12 +27,8 @@ pub(super) fn read(
 ) -> Result<ParsedJobs, InvalidJobs> {
     columns.id = header.take(&["Seq"], "identifier and order");
     columns.run_time = header.take(&["JobRuntime"], RUN_TIME_MEANING);
-    columns.input = columns
-        .input
-        .or_else(|| header.take(&["Send"], INPUT_MEANING));
-    columns.output = columns
-        .output
-        .or_else(|| header.take(&["Receive"], OUTPUT_MEANING));
+    columns.input = columns.input.or_else(|| header.take(&["Send"], INPUT_MEANING));
+    columns.output = columns.output.or_else(|| header.take(&["Receive"], OUTPUT_MEANING));
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
     // `latest` holds the last logged run of each task, by sequence number and command.
@@ -52,10 +45,7 @@ pub(super) fn read(
         // scenario's sizes apply.
         entry.job.input_bytes.take_if(|bytes| *bytes == 0);
         entry.job.output_bytes.take_if(|bytes| *bytes == 0);
-        if latest
-            .insert((number, row.text(command).to_owned()), (entry, has_failed))
-            .is_some()
-        {
+        if latest.insert((number, row.text(command).to_owned()), (entry, has_failed)).is_some() {
             parsed.count_row("earlier runs of repeated tasks skipped");
         }
     }

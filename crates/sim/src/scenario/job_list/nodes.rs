@@ -9,11 +9,7 @@ impl JobList {
     /// list, and divide its resources among them.
     pub(in crate::scenario) fn split_by_node(&mut self, fits: &dyn Fn(&JobKind) -> bool) {
         let is_too_wide = |job: &ListedTask, kind: &JobKind| job.nodes > 1 && !fits(kind);
-        let count = self
-            .jobs
-            .iter()
-            .filter(|job| is_too_wide(job, &self.kinds[job.kind]))
-            .count();
+        let count = self.jobs.iter().filter(|job| is_too_wide(job, &self.kinds[job.kind])).count();
         // Leave a list with dependencies (`links`) unchanged. They refer to positions in the list,
         // which splitting would shift.
         if count == 0 || self.jobs.iter().any(|job| job.links.is_some()) {
@@ -22,11 +18,7 @@ impl JobList {
         let kinds = std::mem::take(&mut self.kinds);
         let tasks = std::mem::take(&mut self.jobs).into_iter().flat_map(|job| {
             let kind = &kinds[job.kind];
-            let nodes = if is_too_wide(&job, kind) {
-                job.nodes.min(kind.cores)
-            } else {
-                1
-            };
+            let nodes = if is_too_wide(&job, kind) { job.nodes.min(kind.cores) } else { 1 };
             (0..nodes).map(move |node| (share_of_node(kind, node, nodes), job.clone()))
         });
         self.fill(tasks);

@@ -97,23 +97,14 @@ impl SlurmColumns {
         };
         let job_id = take(true, &["JobID", "JobIDRaw"], "identifier");
         generic.id = generic.id.or(job_id);
-        generic.run_time = generic
-            .run_time
-            .or_else(|| take(true, &["ElapsedRaw"], RUN_TIME_MEANING));
-        generic.cores = generic
-            .cores
-            .or_else(|| take(true, &["AllocCPUS", "ReqCPUS"], "cores"));
-        generic.category = generic
-            .category
-            .or_else(|| take(true, &["JobName"], "category"));
+        generic.run_time =
+            generic.run_time.or_else(|| take(true, &["ElapsedRaw"], RUN_TIME_MEANING));
+        generic.cores = generic.cores.or_else(|| take(true, &["AllocCPUS", "ReqCPUS"], "cores"));
+        generic.category = generic.category.or_else(|| take(true, &["JobName"], "category"));
         generic.submitter = generic
             .submitter
             .or_else(|| take(defaults.submitter.is_none(), &["User", "UID"], "person"));
-        let end = take(
-            generic.run_time.is_none(),
-            &["End"],
-            "end of the run time, a date",
-        );
+        let end = take(generic.run_time.is_none(), &["End"], "end of the run time, a date");
         let start = take(
             true,
             &["Start"],
@@ -125,11 +116,7 @@ impl SlurmColumns {
         }
         let needs_limit = generic.time_limit.is_none() && defaults.time_limit.is_none();
         let time_limit = take(needs_limit, &["Timelimit"], "time limit, [D-]HH:MM:SS");
-        let memory = take(
-            generic.memory.is_none(),
-            &["ReqMem"],
-            "memory, MiB or with a unit",
-        );
+        let memory = take(generic.memory.is_none(), &["ReqMem"], "memory, MiB or with a unit");
         Ok(SlurmColumns {
             empty_for_steps: take(
                 job_id.is_none(),
@@ -188,9 +175,7 @@ impl SlurmColumns {
         let granted = row.value(self.resources, "a list such as cpu=4,mem=8G", |text| {
             with_resources(text, defaults)
         })?;
-        let mut parsed = self
-            .generic
-            .job(row, granted.as_ref().unwrap_or(defaults))?;
+        let mut parsed = self.generic.job(row, granted.as_ref().unwrap_or(defaults))?;
         if self.end.is_some() {
             let [start, end] = [self.start, self.end].map(|column| {
                 let text = row.text(column);
@@ -222,10 +207,7 @@ impl SlurmColumns {
 
     fn time_limit(&self, row: &Row) -> Result<Option<Span>, InvalidJobs> {
         let column = self.time_limit.or(self.time_limit_minutes);
-        if matches!(
-            row.text(column),
-            "UNLIMITED" | "Partition_Limit" | "INVALID"
-        ) {
+        if matches!(row.text(column), "UNLIMITED" | "Partition_Limit" | "INVALID") {
             return Ok(None);
         }
         row.value(column, "a time limit", |text| match self.time_limit {

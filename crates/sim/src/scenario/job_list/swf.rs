@@ -18,10 +18,8 @@ pub(super) fn is_swf(text: &str) -> bool {
 
 /// Reads the jobs that ran.
 pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, InvalidJobs> {
-    let mut parsed = ParsedJobs {
-        column_notes: describe_fields(defaults),
-        ..ParsedJobs::default()
-    };
+    let mut parsed =
+        ParsedJobs { column_notes: describe_fields(defaults), ..ParsedJobs::default() };
     for (row, line) in (1..).zip(text.lines()) {
         let line = line.split(';').next().unwrap_or_default().trim();
         if line.is_empty() {
@@ -29,11 +27,8 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, Invalid
         }
         let fields = line.split_ascii_whitespace().map(str::parse);
         let fields: Result<Vec<f64>, _> = fields.collect();
-        let invalid = || InvalidJobs::InvalidRow {
-            row,
-            wanted: "18 numbers",
-            found: line.to_owned(),
-        };
+        let invalid =
+            || InvalidJobs::InvalidRow { row, wanted: "18 numbers", found: line.to_owned() };
         let fields = fields.map_err(|_| invalid())?;
         let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
         match parse_job(&fields, defaults) {

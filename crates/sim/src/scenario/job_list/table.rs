@@ -24,15 +24,8 @@ const RUN_TIME: [&str; 9] = [
     "elapsed",
     "duration",
 ];
-const SUBMIT: [&str; 7] = [
-    "submit",
-    "submitted",
-    "submit_time",
-    "at",
-    "arrival",
-    "arrival_time",
-    "time",
-];
+const SUBMIT: [&str; 7] =
+    ["submit", "submitted", "submit_time", "at", "arrival", "arrival_time", "time"];
 const CORES: [&str; 5] = ["cores", "cpus", "processors", "ncpus", "threads"];
 const MEMORY: [&str; 3] = ["memory", "mem", "memory_bytes"];
 const CATEGORY: [&str; 4] = ["category", "kind", "program", "name"];
@@ -57,10 +50,7 @@ const UNTIMED: &str = "?";
 pub fn write_table(jobs: &[ParsedJob]) -> String {
     let mut text = WRITTEN_HEADER.to_owned();
     let file = |file: &NamedFile| {
-        file.bytes.map_or_else(
-            || file.name.clone(),
-            |bytes| format!("{}={bytes}", file.name),
-        )
+        file.bytes.map_or_else(|| file.name.clone(), |bytes| format!("{}={bytes}", file.name))
     };
     let files = |named_files: &[NamedFile]| Vec::from_iter(named_files.iter().map(file)).join(" ");
     for ParsedJob { kind, job, names } in jobs {
@@ -83,9 +73,7 @@ pub fn write_table(jobs: &[ParsedJob]) -> String {
             files(&names.outputs),
             files(&names.site_outputs),
             kind.gpus.to_string(),
-            kind.time_limit
-                .map(|limit| limit.as_secs_f64().to_string())
-                .unwrap_or_default(),
+            kind.time_limit.map(|limit| limit.as_secs_f64().to_string()).unwrap_or_default(),
             kind.submitter.clone().unwrap_or_default(),
         ];
         text += &(cells.join(",") + "\n");
@@ -132,10 +120,7 @@ fn read_plain(
     rows: impl Iterator<Item = Row>,
     defaults: &JobKind,
 ) -> Result<ParsedJobs, InvalidJobs> {
-    columns.run_time.ok_or(InvalidJobs::NoColumn {
-        wanted: "run times",
-        example: RUN_TIME[0],
-    })?;
+    columns.run_time.ok_or(InvalidJobs::NoColumn { wanted: "run times", example: RUN_TIME[0] })?;
     let (mut parsed, mut undated, mut dates) = (ParsedJobs::default(), Vec::new(), Vec::new());
     for row in rows {
         let entry = columns.job(&row, defaults)?;
@@ -214,19 +199,15 @@ impl Columns {
     /// Parses the job in one row. `defaults` supplies the values for empty cells.
     pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<ParsedJob, InvalidJobs> {
         let is_untimed = row.text(self.run_time) == UNTIMED;
-        let run_time = row.value(
-            self.run_time,
-            "a run time, in seconds or with a unit,",
-            |text| parse_span(if is_untimed { "0" } else { text }),
-        )?;
+        let run_time =
+            row.value(self.run_time, "a run time, in seconds or with a unit,", |text| {
+                parse_span(if is_untimed { "0" } else { text })
+            })?;
         if self.run_time.is_some() && run_time.is_none() {
             return Err(row.invalid("a run time", ""));
         }
-        let at = row.value(
-            self.submit,
-            "a time or a date such as 2026-05-31T14:00:00",
-            parse_instant,
-        )?;
+        let at =
+            row.value(self.submit, "a time or a date such as 2026-05-31T14:00:00", parse_instant)?;
         Ok(ParsedJob {
             kind: self.kind(row, defaults)?,
             job: ListedTask {
@@ -248,11 +229,8 @@ impl Columns {
         let cores = row.value(self.cores, "a number of cores", parse_cores)?;
         let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
         let memory = row.value(self.memory, EXPECTED_SIZE, parse_bytes)?;
-        let time_limit = row.value(
-            self.time_limit,
-            "a time, in seconds or with a unit,",
-            parse_span,
-        )?;
+        let time_limit =
+            row.value(self.time_limit, "a time, in seconds or with a unit,", parse_span)?;
         let priority = row.value(self.priority, "a priority", |text| text.parse().ok())?;
         let submitter = row.value(self.submitter, "a name of at most 64 bytes", |name| {
             (name.len() <= SUBMITTER_BYTES_MAX).then(|| name.to_owned())
@@ -265,9 +243,7 @@ impl Columns {
             cores: cores.unwrap_or(defaults.cores),
             gpus: gpus.unwrap_or(defaults.gpus),
             memory_bytes: memory.unwrap_or(defaults.memory_bytes),
-            time_limit: time_limit
-                .or(defaults.time_limit)
-                .filter(|limit| limit.0 > 0),
+            time_limit: time_limit.or(defaults.time_limit).filter(|limit| limit.0 > 0),
             priority: priority.unwrap_or(0),
             submitter: submitter
                 .or_else(|| defaults.submitter.clone())
@@ -286,29 +262,18 @@ impl Columns {
             return Ok(None);
         }
         let file = |token: &str| {
-            let (name, size) = token
-                .rsplit_once('=')
-                .map_or((token, None), |(name, size)| (name, Some(size)));
+            let (name, size) =
+                token.rsplit_once('=').map_or((token, None), |(name, size)| (name, Some(size)));
             let bytes =
                 size.map(|size| parse_bytes(size).ok_or_else(|| row.invalid("NAME=SIZE", token)));
-            Ok(NamedFile {
-                name: name.to_owned(),
-                bytes: bytes.transpose()?,
-            })
+            Ok(NamedFile { name: name.to_owned(), bytes: bytes.transpose()? })
         };
-        let [inputs, outputs, site_outputs] = self.files.map(|column| {
-            row.text(column)
-                .split_whitespace()
-                .map(file)
-                .collect::<Result<_, _>>()
-        });
+        let [inputs, outputs, site_outputs] = self
+            .files
+            .map(|column| row.text(column).split_whitespace().map(file).collect::<Result<_, _>>());
         Ok(Some(Box::new(TaskNames {
             id: row.text(self.id).to_owned(),
-            after: row
-                .text(self.after)
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect(),
+            after: row.text(self.after).split_whitespace().map(str::to_owned).collect(),
             inputs: inputs?,
             outputs: outputs?,
             site_outputs: site_outputs?,

@@ -6,12 +6,7 @@
 use super::*;
 
 fn default_kind() -> JobKind {
-    JobKind {
-        priority: 0,
-        category: "jobs".to_owned(),
-        cores: 1,
-        ..JobKind::default()
-    }
+    JobKind { priority: 0, category: "jobs".to_owned(), cores: 1, ..JobKind::default() }
 }
 
 /// Parses a job list and formats each job. For example, `7 dock 4 1024: 10+60` is job 7 in the
@@ -30,8 +25,7 @@ fn describe_jobs(text: &str) -> Vec<String> {
             job.input_bytes.map(|bytes| format!(" in={bytes}")),
             job.output_bytes.map(|bytes| format!(" out={bytes}")),
             (kind.gpus > 0).then(|| format!(" gpus={}", kind.gpus)),
-            kind.time_limit
-                .map(|limit| format!(" limit={}", limit.as_secs_f64())),
+            kind.time_limit.map(|limit| format!(" limit={}", limit.as_secs_f64())),
             kind.submitter.as_ref().map(|name| format!(" by {name}")),
         ];
         parts.into_iter().flatten().collect()
@@ -41,10 +35,7 @@ fn describe_jobs(text: &str) -> Vec<String> {
 
 #[test]
 fn columns_are_matched_by_header_name() {
-    assert_eq!(
-        describe_jobs("run\n60\n1.5\n"),
-        ["1 jobs 1 0: 0+60", "2 jobs 1 0: 0+1.5"]
-    );
+    assert_eq!(describe_jobs("run\n60\n1.5\n"), ["1 jobs 1 0: 0+60", "2 jobs 1 0: 0+1.5"]);
     let text = "\
 id, Submit Time, Run time, Cores, Memory, Category, Input, Output
 # measured in May
@@ -115,10 +106,7 @@ fn transactions_logs_of_work_queue_are_read() {
 9500000 77 TASK 1 RETRIEVED SUCCESS 0  {} {\"wq_input_size\":[3,\"MB\"],\"wq_output_size\":[1,\"MB\"]}
 9600000 77 TASK 1 DONE SUCCESS 0  {} {}
 ";
-    assert_eq!(
-        describe_jobs(text),
-        ["1 dock 2 100000000: 2+6 in=3000000 out=1000000"]
-    );
+    assert_eq!(describe_jobs(text), ["1 dock 2 100000000: 2+6 in=3000000 out=1000000"]);
 }
 
 #[test]
@@ -140,19 +128,10 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
         "4 wrap 1 3072: 86460+0 by second",
     ];
     assert_eq!(describe_jobs(text), expected);
-    assert_eq!(
-        describe_jobs(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
-        expected
-    );
+    assert_eq!(describe_jobs(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))), expected);
     let description = read("t", text, &default_kind()).unwrap().description;
-    assert!(
-        description[0].contains("AllocCPUS (cores)"),
-        "{description:?}"
-    );
-    assert_eq!(
-        description[1..3],
-        ["t: columns ignored: MaxRSS", "t: job steps skipped: 2"]
-    );
+    assert!(description[0].contains("AllocCPUS (cores)"), "{description:?}");
+    assert_eq!(description[1..3], ["t: columns ignored: MaxRSS", "t: job steps skipped: 2"]);
 }
 
 #[test]
@@ -166,15 +145,9 @@ fn accounting_records_may_have_other_columns() {
     }
     let error = |text| read("t", text, &default_kind()).unwrap_err();
     assert_eq!(error("JobID|AllocCPUS\n1|4\n"), InvalidJobs::NoElapsed);
-    assert_eq!(
-        error("JobName|Elapsed\na|1\nbatch|1\n"),
-        InvalidJobs::UnknownSteps
-    );
+    assert_eq!(error("JobName|Elapsed\na|1\nbatch|1\n"), InvalidJobs::UnknownSteps);
     // This table is not from `sacct`, so `7.0` is not skipped as a step.
-    assert_eq!(
-        describe_jobs("JobID,run_time,User\n7.0,5,first\n"),
-        ["1 jobs 1 0: 0+5"]
-    );
+    assert_eq!(describe_jobs("JobID,run_time,User\n7.0,5,first\n"), ["1 jobs 1 0: 0+5"]);
 }
 
 #[test]
@@ -185,34 +158,21 @@ fn a_job_log_gives_the_last_run_of_each_task_in_the_order_of_submission() {
         9\tw\t1790000000.0\t     2.000\t0\t7\t0\t0\tfit 9\n\
         11\tw\t17900\n\
         10\tw\t1790000100.0\t     3.000\t0\t0\t0\t0\t\"fit\t10\n";
-    assert_eq!(
-        describe_jobs(text),
-        ["9 jobs 1 0: 0+2 out=7", "10 jobs 1 0: 0+3"]
-    );
+    assert_eq!(describe_jobs(text), ["9 jobs 1 0: 0+2 out=7", "10 jobs 1 0: 0+3"]);
 }
 
 #[test]
 fn the_first_date_is_time_zero() {
-    assert_eq!(
-        parse_instant("2001-09-09T03:46:40+02:00"),
-        Some(Span::secs(1_000_000_000))
-    );
+    assert_eq!(parse_instant("2001-09-09T03:46:40+02:00"), Some(Span::secs(1_000_000_000)));
     assert_eq!(
         describe_jobs("submit,run\n2026-05-02 00:00:01,1e1\n,1:30\n2026-05-01,0\n"),
-        [
-            "1 jobs 1 0: 86401+10",
-            "2 jobs 1 0: 0+90",
-            "3 jobs 1 0: 0+0"
-        ]
+        ["1 jobs 1 0: 86401+10", "2 jobs 1 0: 0+90", "3 jobs 1 0: 0+0"]
     );
 }
 
 #[test]
 fn counts_may_have_the_decimal_point_that_pandas_writes() {
-    assert_eq!(
-        describe_jobs("run,cores,task_gpus\n60,4.0,2.0\n"),
-        ["1 jobs 4 0: 0+60 gpus=2"]
-    );
+    assert_eq!(describe_jobs("run,cores,task_gpus\n60,4.0,2.0\n"), ["1 jobs 4 0: 0+60 gpus=2"]);
     assert!(read("t", "run,cores\n60,4.5\n", &default_kind()).is_err());
 }
 
@@ -225,10 +185,7 @@ fn ignored_columns_suggest_the_task_prefix() {
 
 #[test]
 fn settings_that_the_rows_override_or_lack_are_reported() {
-    let wide = JobKind {
-        cores: 2,
-        ..default_kind()
-    };
+    let wide = JobKind { cores: 2, ..default_kind() };
     let last_line = |text| read("t", text, &wide).unwrap().description.pop().unwrap();
     assert_eq!(
         last_line("run,cores\n5,1\n5,2\n5,\n"),
@@ -247,10 +204,7 @@ fn a_job_on_several_nodes_is_divided_only_if_it_fits_no_worker() {
         let kind = &list.kinds[job.kind];
         (&*job.id, kind.cores, kind.memory_bytes >> 30)
     });
-    assert_eq!(
-        Vec::from_iter(tasks),
-        [("1", 7, 4), ("1", 6, 4), ("2", 4, 1)]
-    );
+    assert_eq!(Vec::from_iter(tasks), [("1", 7, 4), ("1", 6, 4), ("2", 4, 1)]);
     assert_eq!(list.kinds.len(), 3);
 }
 
@@ -261,14 +215,6 @@ fn likely_mistakes_are_reported() {
         describe("JobID  Elapsed\n------ -------\n1  1:00\n"),
         Err(InvalidJobs::AlignedSacct)
     );
-    assert!(
-        describe("run,memory\n5,4000\n")
-            .unwrap()
-            .contains("less than 1 MB")
-    );
-    assert!(
-        describe("Seq,JobRuntime,Exitval\n1,5,2\n")
-            .unwrap()
-            .contains("failed tasks")
-    );
+    assert!(describe("run,memory\n5,4000\n").unwrap().contains("less than 1 MB"));
+    assert!(describe("Seq,JobRuntime,Exitval\n1,5,2\n").unwrap().contains("failed tasks"));
 }

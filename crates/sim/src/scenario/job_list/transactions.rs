@@ -48,17 +48,11 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<ParsedJob> {
         let (Some(Ok(task)), Some(state)) = (fields.next().map(str::parse), fields.next()) else {
             continue;
         };
-        let details = line
-            .split_once(state)
-            .map_or("", |(_, details)| details.trim());
-        tasks
-            .entry(task)
-            .or_default()
-            .apply_state_change(time, state, details);
+        let details = line.split_once(state).map_or("", |(_, details)| details.trim());
+        tasks.entry(task).or_default().apply_state_change(time, state, details);
     }
     let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
-    jobs.filter_map(|(number, task)| task.job(number, defaults))
-        .collect()
+    jobs.filter_map(|(number, task)| task.job(number, defaults)).collect()
 }
 
 impl LoggedTask {
@@ -95,10 +89,7 @@ impl LoggedTask {
 
     fn read_file_sizes(&mut self, details: &str) {
         for measured in json_objects(details) {
-            for (bytes, key) in self
-                .file_bytes
-                .iter_mut()
-                .zip(["wq_input_size", "wq_output_size"])
+            for (bytes, key) in self.file_bytes.iter_mut().zip(["wq_input_size", "wq_output_size"])
             {
                 *bytes = amount(&measured, key).map_or(*bytes, megabytes_to_bytes);
             }

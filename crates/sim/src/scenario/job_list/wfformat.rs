@@ -68,18 +68,10 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<ParsedJob>, Inv
     let Document { workflow } =
         document.map_err(|error| InvalidJobs::Workflow(error.to_string()))?;
     let sizes = BTreeMap::from_iter(
-        workflow
-            .specification
-            .files
-            .iter()
-            .map(|file| (&file.id, file.size_in_bytes)),
+        workflow.specification.files.iter().map(|file| (&file.id, file.size_in_bytes)),
     );
     let measurements = BTreeMap::from_iter(
-        workflow
-            .execution
-            .tasks
-            .iter()
-            .map(|measured| (&measured.id, measured)),
+        workflow.execution.tasks.iter().map(|measured| (&measured.id, measured)),
     );
     let job = |task: &Task, id: &String| {
         let measured = measurements.get(id).copied().unwrap_or(task);
@@ -93,19 +85,16 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<ParsedJob>, Inv
                 .map(|file| (&file.id, Some(file.size_in_bytes)));
             listed
                 .chain(inline)
-                .map(|(name, bytes)| NamedFile {
-                    name: name.clone(),
-                    bytes,
-                })
+                .map(|(name, bytes)| NamedFile { name: name.clone(), bytes })
                 .collect()
         };
         let run_time = measured.runtime_in_seconds.and_then(seconds_to_span);
         ParsedJob {
             kind: JobKind {
                 category: category_of(task).unwrap_or_else(|| defaults.category.clone()),
-                cores: measured.core_count.map_or(defaults.cores, |cores| {
-                    cores.ceil().clamp(1.0, 10_000.0) as u32
-                }),
+                cores: measured
+                    .core_count
+                    .map_or(defaults.cores, |cores| cores.ceil().clamp(1.0, 10_000.0) as u32),
                 memory_bytes: measured
                     .memory_in_bytes
                     .map_or(defaults.memory_bytes, |bytes| bytes as u64),

@@ -25,36 +25,23 @@ impl<'d> TableReader<'_, 'd> {
         };
         let mut entries = table.iter();
         let (Some((kind, parameters)), None) = (entries.next(), entries.next()) else {
-            let problem = format!(
-                "must name one distribution, of {}",
-                DISTRIBUTIONS.join(", ")
-            );
+            let problem = format!("must name one distribution, of {}", DISTRIBUTIONS.join(", "));
             return Err(self.error(found.location, key, &problem));
         };
         let location = self.context.locate(found.location, kind.span());
-        let Some(kind) = DISTRIBUTIONS
-            .into_iter()
-            .find(|name| name == kind.get_ref())
-        else {
+        let Some(kind) = DISTRIBUTIONS.into_iter().find(|name| name == kind.get_ref()) else {
             let suggestion = suggest(kind.get_ref(), DISTRIBUTIONS.into_iter());
-            let problem = format!(
-                "names the unknown distribution `{}`; {suggestion}",
-                kind.get_ref()
-            );
+            let problem =
+                format!("names the unknown distribution `{}`; {suggestion}", kind.get_ref());
             return Err(self.error(location, key, &problem));
         };
-        let inner = FoundValue {
-            value: parameters.get_ref(),
-            location,
-        };
+        let inner = FoundValue { value: parameters.get_ref(), location };
         // The short form `{ trace = "FILE" }` has no table of parameters.
         if kind == "trace" && inner.value.is_str() {
             let file = inner.value.as_str().unwrap_or_default();
             return self.measured_dist(key, location, file, None).map(Some);
         }
-        self.parameters(key, kind, inner)?
-            .parse_dist(kind)
-            .map(Some)
+        self.parameters(key, kind, inner)?.parse_dist(kind).map(Some)
     }
 
     /// Returns a reader for a distribution's parameters.
@@ -93,9 +80,9 @@ impl<'d> TableReader<'_, 'd> {
                 }
                 Dist::Uniform { low, high }
             }
-            "exponential" => Dist::Exponential {
-                mean: self.require("mean", Self::nonzero_duration)?,
-            },
+            "exponential" => {
+                Dist::Exponential { mean: self.require("mean", Self::nonzero_duration)? }
+            }
             "weibull" => Dist::Weibull {
                 mean: self.require("mean", Self::nonzero_duration)?,
                 shape: self
@@ -140,11 +127,7 @@ impl<'d> TableReader<'_, 'd> {
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
         trace.map(Dist::Measured).map_err(|cause| {
-            self.error(
-                location,
-                key,
-                &format!("needs the trace `{file}`, which {cause}"),
-            )
+            self.error(location, key, &format!("needs the trace `{file}`, which {cause}"))
         })
     }
 }

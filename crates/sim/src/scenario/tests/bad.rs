@@ -11,10 +11,7 @@ fn each_error_has_its_message() {
     // The first block is the file's introduction.
     let blocks = ERRORS.split("\n\n").skip(1);
     for block in blocks {
-        let lines: Vec<String> = block
-            .lines()
-            .map(|line| line.replace("\\n", "\n"))
-            .collect();
+        let lines: Vec<String> = block.lines().map(|line| line.replace("\\n", "\n")).collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         let (text, set, message) = match lines[..] {
             [old, new, message] => {
@@ -24,11 +21,7 @@ fn each_error_has_its_message() {
             }
             [set, message] => {
                 let set = set.strip_prefix("set ").and_then(|set| set.split_once('='));
-                (
-                    SMALL.to_owned(),
-                    to_overrides(&[set.expect(block)]),
-                    message,
-                )
+                (SMALL.to_owned(), to_overrides(&[set.expect(block)]), message)
             }
             _ => panic!("{block}"),
         };

@@ -124,12 +124,7 @@ impl<'s> MonthModel<'s> {
                 if self.now > Time(0) {
                     self.request_pilot();
                 }
-                let interval = self
-                    .pool
-                    .request_interval
-                    .as_ref()
-                    .unwrap()
-                    .draw(&mut self.rng);
+                let interval = self.pool.request_interval.as_ref().unwrap().draw(&mut self.rng);
                 self.schedule_in(interval, ModelEvent::Request);
             }
             ModelEvent::Begin { pilot } => {
@@ -151,14 +146,10 @@ impl<'s> MonthModel<'s> {
                 if self.pilots[pilot].generation == generation =>
             {
                 let (task, since) = self.pilots[pilot].task.take().unwrap();
-                if self
-                    .rng
-                    .permille((self.work.failure_probability * 1e3) as u64)
-                {
+                if self.rng.permille((self.work.failure_probability * 1e3) as u64) {
                     self.retry_stack.push(task)
                 } else {
-                    self.run_minutes
-                        .push(self.now.since(since).as_secs_f64() / 60.0)
+                    self.run_minutes.push(self.now.since(since).as_secs_f64() / 60.0)
                 }
                 self.assign(pilot);
             }
@@ -168,17 +159,8 @@ impl<'s> MonthModel<'s> {
     }
 
     fn request_pilot(&mut self) {
-        let lifetime = self
-            .pool
-            .restart_period
-            .as_ref()
-            .unwrap()
-            .draw(&mut self.rng);
-        self.pilots.push(Pilot {
-            restarts_until: self.now + lifetime,
-            generation: 0,
-            task: None,
-        });
+        let lifetime = self.pool.restart_period.as_ref().unwrap().draw(&mut self.rng);
+        self.pilots.push(Pilot { restarts_until: self.now + lifetime, generation: 0, task: None });
         self.enqueue_pilot(self.pilots.len() - 1);
     }
 
@@ -192,20 +174,14 @@ impl<'s> MonthModel<'s> {
             self.last_new_task += 1;
             self.last_new_task
         });
-        assert!(
-            task <= self.work.tasks,
-            "the scenario has enough tasks for the whole month"
-        );
+        assert!(task <= self.work.tasks, "the scenario has enough tasks for the whole month");
         self.assignment_count += 1;
         self.pilots[pilot].generation += 1;
         self.pilots[pilot].task = Some((task, self.now));
         // Seed by task, so that all attempts of a task have the same run time.
         let mut rng = Rng::new(mix(mix(task) ^ self.seed));
         let generation = self.pilots[pilot].generation;
-        self.schedule_in(
-            self.work.run_time.draw(&mut rng),
-            ModelEvent::Done { pilot, generation },
-        );
+        self.schedule_in(self.work.run_time.draw(&mut rng), ModelEvent::Done { pilot, generation });
     }
 
     fn schedule_in(&mut self, after: Span, event: ModelEvent) {

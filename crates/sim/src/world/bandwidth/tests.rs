@@ -9,10 +9,7 @@ use super::*;
 type PlannedTransfer = (u64, u64, Path);
 
 fn path(channels: &[ChannelId]) -> Path {
-    Path {
-        channels: channels.to_vec(),
-        transfer_bytes_per_s_max: None,
-    }
+    Path { channels: channels.to_vec(), transfer_bytes_per_s_max: None }
 }
 
 /// Runs the transfers to completion and returns their end times in microseconds.
@@ -46,22 +43,15 @@ fn a_channel_is_shared_evenly_by_its_transfers() {
         let mut bandwidth = Bandwidth::default();
         let channel = bandwidth.add_channel(1_000_000);
         let planned = transfers.iter();
-        let planned: Vec<PlannedTransfer> = planned
-            .map(|(at, bytes)| (*at, *bytes, path(&[channel])))
-            .collect();
+        let planned: Vec<PlannedTransfer> =
+            planned.map(|(at, bytes)| (*at, *bytes, path(&[channel]))).collect();
         ends(&mut bandwidth, &planned)
     };
     assert_eq!(ends(&[(0, 1_000_000)]), [1_000_000]);
-    assert_eq!(
-        ends(&[(0, 1_000_000), (0, 1_000_000)]),
-        [2_000_000, 2_000_000]
-    );
+    assert_eq!(ends(&[(0, 1_000_000), (0, 1_000_000)]), [2_000_000, 2_000_000]);
     // The second transfer starts when the first is half done. Both share the channel for 1 s, and
     // then the remaining transfer has the whole channel.
-    assert_eq!(
-        ends(&[(0, 1_000_000), (500_000, 1_000_000)]),
-        [1_500_000, 2_000_000]
-    );
+    assert_eq!(ends(&[(0, 1_000_000), (500_000, 1_000_000)]), [1_500_000, 2_000_000]);
     assert_eq!(ends(&[(0, 0)]), [0]);
 }
 
@@ -81,15 +71,9 @@ fn unused_bandwidth_goes_to_other_transfers() {
     let mut bandwidth = Bandwidth::default();
     let master = bandwidth.add_channel(1_000);
     let slow = bandwidth.add_channel(100);
-    let rate_limited = Path {
-        transfer_bytes_per_s_max: Some(200),
-        ..path(&[master])
-    };
-    let planned = [
-        (0, 1_000, path(&[master, slow])),
-        (0, 2_000, rate_limited),
-        (0, 7_000, path(&[master])),
-    ];
+    let rate_limited = Path { transfer_bytes_per_s_max: Some(200), ..path(&[master]) };
+    let planned =
+        [(0, 1_000, path(&[master, slow])), (0, 2_000, rate_limited), (0, 7_000, path(&[master]))];
     // The rates are 100, 200 and the remaining 700 bytes/s, so each transfer takes 10 s.
     assert_eq!(ends(&mut bandwidth, &planned), [10_000_000; 3]);
 }
@@ -119,9 +103,8 @@ fn rates_are_max_min_fair() {
     let mut rng = Rng::new(5);
     for _ in 0..300 {
         let mut bandwidth = Bandwidth::default();
-        let channels: Vec<ChannelId> = (0..=rng.below(7))
-            .map(|_| bandwidth.add_channel(1 + rng.below(1_000_000)))
-            .collect();
+        let channels: Vec<ChannelId> =
+            (0..=rng.below(7)).map(|_| bandwidth.add_channel(1 + rng.below(1_000_000))).collect();
         let mut started = Vec::new();
         for transfer in 0..rng.below(40) {
             let mut crossed = channels.clone();
@@ -134,10 +117,7 @@ fn rates_are_max_min_fair() {
                 transfer_bytes_per_s_max: (rng.below(4) == 0).then(|| 1 + rng.below(200_000)),
             };
             let bytes = 1_000_000_000;
-            started.push((
-                transfer,
-                bandwidth.start_transfer(Time(0), path, transfer, bytes),
-            ));
+            started.push((transfer, bandwidth.start_transfer(Time(0), path, transfer, bytes)));
             if rng.below(3) == 0 {
                 // Recompute only sometimes, so that some computations handle several changes.
                 bandwidth.recompute_rates(Time(0));
@@ -161,9 +141,8 @@ fn check_fairness(bandwidth: &Bandwidth) {
     let crossing =
         |channel: ChannelId| active().filter(move |path| path.path.channels.contains(&channel));
     let is_saturated = |channel: ChannelId| {
-        let used: f64 = crossing(channel)
-            .map(|path| rate(path) * path.transfers.len() as f64)
-            .sum();
+        let used: f64 =
+            crossing(channel).map(|path| rate(path) * path.transfers.len() as f64).sum();
         let bytes_per_s = bandwidth.channels[channel.0 as usize].bytes_per_s as f64;
         assert!(used <= bytes_per_s * 1.000_001, "{used} of {bytes_per_s}");
         used >= bytes_per_s * 0.999_999

@@ -44,10 +44,7 @@ impl Segments {
             CompactionNeed::Urgent => dead_bytes(segment) > 0,
         };
         let index = lock(&self.index);
-        let candidates = index
-            .segments
-            .iter()
-            .filter(|(_, segment)| is_worthwhile(segment));
+        let candidates = index.segments.iter().filter(|(_, segment)| is_worthwhile(segment));
         // A segment without live entries comes first, because deleting it needs no free space.
         candidates
             .max_by_key(|(_, segment)| (segment.live_bytes == 0, dead_bytes(segment)))
@@ -60,21 +57,14 @@ impl Segments {
         let open_files = lock(&self.open_files).clone();
         for (number, file) in open_files {
             let is_stale = |error: io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
-            if file
-                .metadata()
-                .map_or_else(is_stale, |metadata| metadata.nlink() == 0)
-            {
+            if file.metadata().map_or_else(is_stale, |metadata| metadata.nlink() == 0) {
                 self.with_segment(number, |segment| segment.is_broken = true);
             }
         }
     }
 
     pub(in crate::content) fn compact(&self, number: u64, need: CompactionNeed) -> io::Result<()> {
-        let step_bytes = if need == CompactionNeed::Urgent {
-            SMALL_STEP_BYTES
-        } else {
-            STEP_BYTES
-        };
+        let step_bytes = if need == CompactionNeed::Urgent { SMALL_STEP_BYTES } else { STEP_BYTES };
         self.move_entries_and_delete(&mut lock(&self.appender), number, step_bytes)
     }
 
@@ -122,12 +112,7 @@ impl Segments {
     fn live_entries(&self, number: u64) -> Vec<(Digest, EntryLocation)> {
         let index = lock(&self.index);
         let mut by_offset = BTreeMap::new();
-        for digest in index
-            .segments
-            .get(&number)
-            .iter()
-            .flat_map(|segment| &segment.digests)
-        {
+        for digest in index.segments.get(&number).iter().flat_map(|segment| &segment.digests) {
             if let Some(location) = index.entries.get(digest)
                 && location.segment == number
             {
@@ -151,11 +136,8 @@ impl Segments {
                 None => drop(self.remove(digest)),
             }
         }
-        let files = Vec::from_iter(
-            intact
-                .iter()
-                .map(|(digest, contents)| (*digest, &contents[..])),
-        );
+        let files =
+            Vec::from_iter(intact.iter().map(|(digest, contents)| (*digest, &contents[..])));
         let mut rest = &files[..];
         while !rest.is_empty() {
             let locations = self.write_entries(appender, rest)?;

@@ -19,9 +19,7 @@ use crate::publish::Durability;
 fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
     for seed in 0..40_u64 {
         let dir = tempfile::tempdir().unwrap();
-        let mut random = blake3::Hasher::new()
-            .update(&seed.to_le_bytes())
-            .finalize_xof();
+        let mut random = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
         let mut random_below = |bound: u8| {
             let mut byte = [0];
             random.fill(&mut byte);
@@ -40,21 +38,12 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
             // Store (0-2), sync (3-4), remove (5), compact (6-7) or cut the power (8).
             // `fault::with` returns the operation's result and the number of disk calls.
             match random_below(9) {
-                0..3 if fault::with(plan, errno, || store.store_all(&files))
-                    .0
-                    .is_ok() =>
-                {
+                0..3 if fault::with(plan, errno, || store.store_all(&files)).0.is_ok() => {
                     stored.extend(files)
                 }
-                3..5 if fault::with(plan, errno, || store.make_durable(&digests))
-                    .0
-                    .is_ok() =>
-                {
-                    durable.extend(
-                        digests
-                            .into_iter()
-                            .filter(|digest| stored.contains_key(digest)),
-                    );
+                3..5 if fault::with(plan, errno, || store.make_durable(&digests)).0.is_ok() => {
+                    durable
+                        .extend(digests.into_iter().filter(|digest| stored.contains_key(digest)));
                 }
                 5 => {
                     for digest in &digests {
@@ -63,9 +52,7 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
                         durable.remove(digest);
                     }
                 }
-                6..8 => drop(fault::with(plan, errno, || {
-                    store.compact(CompactionNeed::Urgent)
-                })),
+                6..8 => drop(fault::with(plan, errno, || store.compact(CompactionNeed::Urgent))),
                 8 => {
                     cut_power(&store);
                     store = open(dir.path());
@@ -82,10 +69,8 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
         }
         let store = open(dir.path());
         while store.compact(CompactionNeed::Urgent).unwrap() {}
-        let live_bytes: u64 = store
-            .list()
-            .map(|file| file.unwrap().size + HEADER_BYTES as u64)
-            .sum();
+        let live_bytes: u64 =
+            store.list().map(|file| file.unwrap().size + HEADER_BYTES as u64).sum();
         assert_eq!(segment_bytes(dir.path()), live_bytes, "seed {seed}");
     }
 }
@@ -99,10 +84,7 @@ fn x5_corrupt_byte_loses_only_its_own_entry() {
     // three bytes of contents.
     let path = segment_path(dir.path(), 1);
     let segment = fs::read(&path).unwrap();
-    assert_eq!(
-        segment[..43],
-        [b"MSe1\x03\0\0\0", &files[0].0.0[..], b"one"].concat()
-    );
+    assert_eq!(segment[..43], [b"MSe1\x03\0\0\0", &files[0].0.0[..], b"one"].concat());
 
     for offset in 0..segment.len() {
         let mut damaged = segment.clone();
@@ -123,9 +105,7 @@ fn batch_costs_one_write_and_one_sync() {
     let files = Vec::from_iter((0..100).map(|number| (digest_of(&[number]), vec![number])));
     let add = || {
         store.store_all(&files).unwrap();
-        store
-            .make_durable(&files.iter().map(|(digest, _)| *digest).collect())
-            .unwrap();
+        store.make_durable(&files.iter().map(|(digest, _)| *digest).collect()).unwrap();
     };
 
     // Count the disk calls, with a fault that never fires. Adding the same files again needs none.
@@ -140,11 +120,7 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
     let (store, digests) = (open(dir.path()), BTreeSet::from([sample_file(1).0]));
     store.store_all(&[sample_file(1)]).unwrap();
 
-    assert!(
-        fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&digests))
-            .0
-            .is_err()
-    );
+    assert!(fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&digests)).0.is_err());
     store.make_durable(&digests).unwrap();
     // The retry has moved the object from segment 1 to the new segment 2.
     assert_eq!(list_segments(dir.path()).unwrap(), [2]);
@@ -207,12 +183,8 @@ fn sample_file(number: u8) -> (Digest, Vec<u8>) {
 /// Simulates a power cut by discarding all unsynced bytes.
 fn cut_power(store: &ContentStore) {
     for (number, segment) in &lock(&store.segments.as_ref().unwrap().index).segments {
-        let file = File::options()
-            .write(true)
-            .open(segment_path(store.root(), *number))
-            .unwrap();
-        file.set_len(segment.synced_bytes.min(segment.bytes))
-            .unwrap();
+        let file = File::options().write(true).open(segment_path(store.root(), *number)).unwrap();
+        file.set_len(segment.synced_bytes.min(segment.bytes)).unwrap();
     }
 }
 

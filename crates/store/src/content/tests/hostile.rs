@@ -5,10 +5,7 @@
 //!
 //! In the case names, "link" means a symbolic link, and "another name" means a hard link.
 
-#![expect(
-    clippy::single_range_in_vec_init,
-    reason = "a list with one range of groups"
-)]
+#![expect(clippy::single_range_in_vec_init, reason = "a list with one range of groups")]
 
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
@@ -56,9 +53,7 @@ fn object_cases() -> Vec<Case> {
         ("store/object-is-a-dangling-link", |world, _| {
             assert_planted_object_is_ignored(world, |path| symlink("nowhere", path).unwrap());
         }),
-        ("store/object-is-a-pipe", |world, _| {
-            assert_planted_object_is_ignored(world, create_fifo)
-        }),
+        ("store/object-is-a-pipe", |world, _| assert_planted_object_is_ignored(world, create_fifo)),
         ("store/object-is-a-socket", |world, _| {
             assert_planted_object_is_ignored(world, |path| {
                 // Bind through a short path, because socket paths have a length limit.
@@ -75,16 +70,10 @@ fn object_cases() -> Vec<Case> {
             fs::create_dir(&path).unwrap();
             symlink(protected, path.join("link")).unwrap();
             assert_absent(world, digest);
-            assert!(matches!(
-                world.store.remove(digest),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(world.store.remove(digest), Err(ContentError::Disk(_))));
             let mut writer = world.store.writer(8).unwrap();
             writer.write_all(CONTENTS).unwrap();
-            assert!(matches!(
-                writer.finish(Some(digest)),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(writer.finish(Some(digest)), Err(ContentError::Disk(_))));
         }),
     ]
 }
@@ -95,9 +84,7 @@ fn checkout_cases() -> Vec<Case> {
             let (digest, path) = prepare_object_path(world);
             fs::hard_link(protected.join("precious"), &path).unwrap();
             let target = world.dir.path().join("placed");
-            let refused = world
-                .store
-                .checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
+            let refused = world.store.checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
             assert!(matches!(refused, Err(ContentError::WrongDigest { .. })));
             assert!(!world.store.verify(digest).unwrap());
             assert_eq!(world.store.contains(digest), None);
@@ -109,22 +96,14 @@ fn checkout_cases() -> Vec<Case> {
             symlink(protected.join("program"), &path).unwrap();
             let target = world.dir.path().join("placed");
             let refused =
-                world
-                    .store
-                    .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Program);
+                world.store.checkout(digest, &target, CheckoutMode::HardLink, FileUse::Program);
             assert!(matches!(refused, Err(ContentError::Absent { .. })));
             assert!(target.symlink_metadata().is_err(), "no target file remains");
-            assert!(
-                !world.store.verify(digest).unwrap(),
-                "the object is corrupt"
-            );
+            assert!(!world.store.verify(digest).unwrap(), "the object is corrupt");
         }),
         ("store/placed-upon-a-link", |world, protected| {
             let (digest, _) = world.put(CONTENTS);
-            for (n, to) in [protected.join("precious"), protected.join("new")]
-                .iter()
-                .enumerate()
-            {
+            for (n, to) in [protected.join("precious"), protected.join("new")].iter().enumerate() {
                 let target = world.dir.path().join(format!("placed-{n}"));
                 symlink(to, &target).unwrap();
                 for how in [CheckoutMode::Copy, CheckoutMode::HardLink] {
@@ -152,58 +131,33 @@ fn partial_file_cases() -> Vec<Case> {
                 fs::hard_link(protected.join("precious"), path).unwrap()
             });
         }),
-        ("store/partial-is-a-pipe", |world, _| {
-            assert_partial_is_replaced(world, create_fifo)
-        }),
-        ("store/partial-is-a-device", |world, _| {
-            assert_partial_is_replaced(world, create_device)
-        }),
+        ("store/partial-is-a-pipe", |world, _| assert_partial_is_replaced(world, create_fifo)),
+        ("store/partial-is-a-device", |world, _| assert_partial_is_replaced(world, create_device)),
         ("store/partial-is-a-directory", |world, protected| {
             let tree = large_file_hash_tree();
             let path = world.store.partial_dir().join(tree.digest.to_string());
             fs::create_dir(&path).unwrap();
             symlink(protected, path.join("link")).unwrap();
-            assert!(matches!(
-                world.store.open_partial(tree),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(world.store.open_partial(tree), Err(ContentError::Disk(_))));
             assert!(world.store.remove_partial(tree.digest).is_err());
         }),
-        (
-            "store/old-partials-are-links-and-pipes",
-            |world, protected| {
-                let partials = world.store.partial_dir();
-                symlink(
-                    protected.join("precious"),
-                    partials.join(digest_of(b"1").to_string()),
-                )
+        ("store/old-partials-are-links-and-pipes", |world, protected| {
+            let partials = world.store.partial_dir();
+            symlink(protected.join("precious"), partials.join(digest_of(b"1").to_string()))
                 .unwrap();
-                symlink(
-                    protected.join("pipe"),
-                    partials.join(digest_of(b"2").to_string()),
-                )
+            symlink(protected.join("pipe"), partials.join(digest_of(b"2").to_string())).unwrap();
+            symlink(protected, partials.join(digest_of(b"3").to_string())).unwrap();
+            create_fifo(&partials.join(digest_of(b"4").to_string()));
+            fs::hard_link(protected.join("twin"), partials.join(digest_of(b"5").to_string()))
                 .unwrap();
-                symlink(protected, partials.join(digest_of(b"3").to_string())).unwrap();
-                create_fifo(&partials.join(digest_of(b"4").to_string()));
-                fs::hard_link(
-                    protected.join("twin"),
-                    partials.join(digest_of(b"5").to_string()),
-                )
-                .unwrap();
-                assert_eq!(world.store.remove_old_partials(Duration::ZERO).unwrap(), 5);
-                assert_eq!(fs::read_dir(partials).unwrap().count(), 0);
-            },
-        ),
+            assert_eq!(world.store.remove_old_partials(Duration::ZERO).unwrap(), 5);
+            assert_eq!(fs::read_dir(partials).unwrap().count(), 0);
+        }),
         ("store/length-that-no-disk-has", |world, _| {
             for bytes in [1 << 62, 1 << 63, u64::MAX] {
-                let refused = world.store.open_partial(HashTree {
-                    bytes,
-                    ..large_file_hash_tree()
-                });
-                assert!(
-                    matches!(refused, Err(ContentError::Disk(_))),
-                    "{bytes}: {refused:?}"
-                );
+                let refused =
+                    world.store.open_partial(HashTree { bytes, ..large_file_hash_tree() });
+                assert!(matches!(refused, Err(ContentError::Disk(_))), "{bytes}: {refused:?}");
                 assert_eq!(world.store.contains(large_file_hash_tree().digest), None);
             }
         }),
@@ -218,18 +172,11 @@ fn proof_cases() -> Vec<Case> {
                 symlink(protected.join("precious"), path).unwrap()
             });
         }),
-        ("store/proof-is-a-pipe", |world, _| {
-            assert_proof_is_recomputed(world, create_fifo)
-        }),
-        ("store/proof-is-a-device", |world, _| {
-            assert_proof_is_recomputed(world, create_device)
-        }),
+        ("store/proof-is-a-pipe", |world, _| assert_proof_is_recomputed(world, create_fifo)),
+        ("store/proof-is-a-device", |world, _| assert_proof_is_recomputed(world, create_device)),
         ("store/proof-lies", |world, _| {
             let tree = store_large_file(world);
-            world
-                .store
-                .open_parts(tree.digest, &[0..tree.groups()])
-                .unwrap();
+            world.store.open_parts(tree.digest, &[0..tree.groups()]).unwrap();
             let path = world.store.proof_path(tree.digest);
             fs::remove_file(&path).unwrap();
             fs::write(&path, vec![7; tree.pairs_bytes() as usize]).unwrap();
@@ -264,27 +211,21 @@ fn temp_file_cases() -> Vec<Case> {
 
 fn directory_cases() -> Vec<Case> {
     vec![
-        (
-            "store/directories-are-links-at-the-start",
-            |world, protected| {
-                for name in ["tmp", "partial", "objects", "objects-x", "proofs"] {
-                    let path = world.store.root().join(name);
-                    fs::remove_dir(&path).unwrap();
-                    symlink(protected, &path).unwrap();
-                    let refused = ContentStore::open(world.store.root());
-                    assert!(matches!(refused, Err(ContentError::Disk(_))), "{name}");
-                    fs::remove_file(&path).unwrap();
-                    fs::create_dir(&path).unwrap();
-                }
-            },
-        ),
+        ("store/directories-are-links-at-the-start", |world, protected| {
+            for name in ["tmp", "partial", "objects", "objects-x", "proofs"] {
+                let path = world.store.root().join(name);
+                fs::remove_dir(&path).unwrap();
+                symlink(protected, &path).unwrap();
+                let refused = ContentStore::open(world.store.root());
+                assert!(matches!(refused, Err(ContentError::Disk(_))), "{name}");
+                fs::remove_file(&path).unwrap();
+                fs::create_dir(&path).unwrap();
+            }
+        }),
         ("store/drafts-become-a-link", |world, protected| {
             replace_by_link(&world.store.temp_dir(), &protected.join("tmp"));
             assert!(matches!(world.store.writer(8), Err(ContentError::Disk(_))));
-            assert!(matches!(
-                world.store.remove_leftovers(),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(world.store.remove_leftovers(), Err(ContentError::Disk(_))));
         }),
         ("store/partials-become-a-link", |world, protected| {
             replace_by_link(&world.store.partial_dir(), &protected.join("partial"));
@@ -292,12 +233,7 @@ fn directory_cases() -> Vec<Case> {
                 world.store.open_partial(large_file_hash_tree()),
                 Err(ContentError::Disk(_))
             ));
-            assert!(
-                world
-                    .store
-                    .remove_partial(large_file_hash_tree().digest)
-                    .is_err()
-            );
+            assert!(world.store.remove_partial(large_file_hash_tree().digest).is_err());
             assert!(world.store.remove_old_partials(Duration::ZERO).is_err());
         }),
         ("store/objects-become-a-link", |world, protected| {
@@ -306,28 +242,16 @@ fn directory_cases() -> Vec<Case> {
             symlink(protected.join("objects/0"), path.parent().unwrap()).unwrap();
             let mut writer = world.store.writer(8).unwrap();
             writer.write_all(CONTENTS).unwrap();
-            assert!(matches!(
-                writer.finish(Some(digest)),
-                Err(ContentError::Disk(_))
-            ));
-            assert!(matches!(
-                world.store.remove(digest),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(writer.finish(Some(digest)), Err(ContentError::Disk(_))));
+            assert!(matches!(world.store.remove(digest), Err(ContentError::Disk(_))));
             world.assert_no_temp_files();
         }),
         ("store/proofs-become-a-link", |world, protected| {
             let tree = store_large_file(world);
-            replace_by_link(
-                &world.store.root().join("proofs"),
-                &protected.join("objects"),
-            );
+            replace_by_link(&world.store.root().join("proofs"), &protected.join("objects"));
             let refused = world.store.open_parts(tree.digest, &[0..1]);
             assert!(matches!(refused, Err(ContentError::Disk(_))), "{refused:?}");
-            assert!(matches!(
-                world.store.remove(tree.digest),
-                Err(ContentError::Disk(_))
-            ));
+            assert!(matches!(world.store.remove(tree.digest), Err(ContentError::Disk(_))));
         }),
     ]
 }
@@ -336,33 +260,24 @@ fn directory_cases() -> Vec<Case> {
 fn adopt_cases() -> Vec<Case> {
     vec![
         ("store/adopted-link", |world, protected| {
-            assert_not_adopted(world, |path| {
-                symlink(protected.join("precious"), path).unwrap()
-            });
+            assert_not_adopted(world, |path| symlink(protected.join("precious"), path).unwrap());
         }),
-        ("store/adopted-pipe", |world, _| {
-            assert_not_adopted(world, create_fifo)
-        }),
-        ("store/adopted-device", |world, _| {
-            assert_not_adopted(world, create_device)
-        }),
+        ("store/adopted-pipe", |world, _| assert_not_adopted(world, create_fifo)),
+        ("store/adopted-device", |world, _| assert_not_adopted(world, create_device)),
         ("store/adopted-directory", |world, protected| {
             assert_not_adopted(world, |path| {
                 fs::create_dir(path).unwrap();
                 symlink(protected, path.join("link")).unwrap();
             });
         }),
-        (
-            "store/adopted-file-with-another-name",
-            |world, protected| {
-                let path = world.dir.path().join("output");
-                fs::hard_link(protected.join("precious"), &path).unwrap();
-                let (digest, _) = world.store.adopt(&path).unwrap();
-                assert!(path.symlink_metadata().is_err());
-                let object = fs::metadata(world.store.path(digest)).unwrap();
-                assert_eq!(object.nlink(), 1, "the object is a copy, not a hard link");
-            },
-        ),
+        ("store/adopted-file-with-another-name", |world, protected| {
+            let path = world.dir.path().join("output");
+            fs::hard_link(protected.join("precious"), &path).unwrap();
+            let (digest, _) = world.store.adopt(&path).unwrap();
+            assert!(path.symlink_metadata().is_err());
+            let object = fs::metadata(world.store.path(digest)).unwrap();
+            assert_eq!(object.nlink(), 1, "the object is a copy, not a hard link");
+        }),
         ("store/adopted-file-with-set-id-bits", |world, _| {
             let path = world.file("output", CONTENTS);
             fs::set_permissions(&path, fs::Permissions::from_mode(0o6777)).unwrap();
@@ -370,11 +285,7 @@ fn adopt_cases() -> Vec<Case> {
             assert_eq!(mode(&world.store.path(digest)), 0o444);
         }),
         ("store/imported-pipe-and-device", |world, protected| {
-            for path in [
-                protected.join("pipe"),
-                "/dev/zero".into(),
-                protected.to_owned(),
-            ] {
+            for path in [protected.join("pipe"), "/dev/zero".into(), protected.to_owned()] {
                 let refused = world.store.import(&path);
                 assert!(matches!(refused, Err(ContentError::NotAFile { .. })));
             }
@@ -388,10 +299,7 @@ fn assert_planted_object_is_ignored(world: &TestStore, plant: impl Fn(&Path)) {
     let (digest, path) = prepare_object_path(world);
     plant(&path);
     assert_absent(world, digest);
-    assert!(
-        !world.store.verify(digest).unwrap(),
-        "the planted entry fails verification"
-    );
+    assert!(!world.store.verify(digest).unwrap(), "the planted entry fails verification");
     // The failed verification has removed the entry.
     assert!(path.symlink_metadata().is_err());
     plant(&path);
@@ -406,13 +314,9 @@ fn assert_absent(world: &TestStore, digest: Digest) {
     assert!(absent(world.store.open_object(digest).unwrap_err()));
     assert!(absent(world.store.open_parts(digest, &[0..1]).unwrap_err()));
     let target = world.dir.path().join("placed");
-    let copied = world
-        .store
-        .checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
+    let copied = world.store.checkout(digest, &target, CheckoutMode::Copy, FileUse::Data);
     assert!(absent(copied.unwrap_err()));
-    let linked = world
-        .store
-        .checkout(digest, &target, CheckoutMode::HardLink, FileUse::Data);
+    let linked = world.store.checkout(digest, &target, CheckoutMode::HardLink, FileUse::Data);
     assert!(linked.is_err());
     assert!(target.symlink_metadata().is_err(), "nothing is placed");
 }
@@ -452,14 +356,8 @@ fn assert_not_adopted(world: &TestStore, plant: impl Fn(&Path)) {
     let path = world.dir.path().join("output");
     plant(&path);
     let result = world.store.adopt(&path);
-    assert!(
-        matches!(result, Err(ContentError::NotAFile { .. })),
-        "{result:?}"
-    );
-    assert!(
-        path.symlink_metadata().is_ok(),
-        "a rejected path is not removed"
-    );
+    assert!(matches!(result, Err(ContentError::NotAFile { .. })), "{result:?}");
+    assert!(path.symlink_metadata().is_ok(), "a rejected path is not removed");
     assert_eq!(world.list_objects(), []);
 }
 
@@ -479,10 +377,7 @@ fn store_large_file(world: &TestStore) -> HashTree {
 }
 
 fn large_file_hash_tree() -> HashTree {
-    HashTree {
-        digest: digest_of(&[7; 100_000]),
-        bytes: 100_000,
-    }
+    HashTree { digest: digest_of(&[7; 100_000]), bytes: 100_000 }
 }
 
 fn create_fifo(path: &Path) {

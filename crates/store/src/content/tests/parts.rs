@@ -1,10 +1,7 @@
 //! Tests for files that are transferred in parts. A file is divided into *groups* of 16 KiB, which
 //! are the leaves of a hash tree. A part is a range of groups. It is sent with its proof: the pairs
 //! of sibling hashes that connect those groups to the tree's root.
-#![expect(
-    clippy::single_range_in_vec_init,
-    reason = "a list with one range of groups"
-)]
+#![expect(clippy::single_range_in_vec_init, reason = "a list with one range of groups")]
 
 use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -35,11 +32,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let reserved_bytes = || target.store.reserved_bytes.load(Ordering::Relaxed);
-        assert_eq!(
-            reserved_bytes(),
-            tree.bytes,
-            "space is reserved for the whole file"
-        );
+        assert_eq!(reserved_bytes(), tree.bytes, "space is reserved for the whole file");
         let groups = tree.groups();
         // Send the file in thirds, starting with the last third. Skip thirds that are empty.
         let boundaries = [groups, groups * 2 / 3, groups / 3, 0];
@@ -55,10 +48,7 @@ fn out_of_order_parts_complete_files_of_any_length() {
         assert!(target.store.verify(tree.digest).unwrap());
         // The hash pairs were received too, so the contents can be served at once.
         let all_groups = [0..groups];
-        assert_eq!(
-            target.encode_parts(tree, &all_groups),
-            source.encode_parts(tree, &all_groups)
-        );
+        assert_eq!(target.encode_parts(tree, &all_groups), source.encode_parts(tree, &all_groups));
         assert!(target.store.remove(tree.digest).unwrap());
         assert_eq!(target.count_files(), 0, "length {length}");
     }
@@ -73,10 +63,8 @@ fn separately_received_data_and_proofs_complete_the_file() {
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
         let mut rest = &bytes[..];
         for groups in [0..tree.groups() / 3, tree.groups() / 3..tree.groups()] {
-            let reader = source
-                .store
-                .open_parts(tree.digest, std::slice::from_ref(&groups))
-                .unwrap();
+            let reader =
+                source.store.open_parts(tree.digest, std::slice::from_ref(&groups)).unwrap();
             let pairs = reader.pairs().unwrap().unwrap();
             let mut interleaver = ProofInterleaver::new(tree, &groups, pairs);
             let (mut encoded, _) = interleaver.add(&[]);
@@ -85,10 +73,7 @@ fn separately_received_data_and_proofs_complete_the_file() {
                 encoded.extend(stream);
                 rest = &rest[consumed..];
             }
-            assert_eq!(
-                encoded,
-                source.encode_parts(tree, std::slice::from_ref(&groups))
-            );
+            assert_eq!(encoded, source.encode_parts(tree, std::slice::from_ref(&groups)));
             receive(&partial, &[groups], &encoded).unwrap();
         }
         assert_eq!(rest, []);
@@ -120,10 +105,7 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     let error = receive(&partial, &[0..40], &encoded).unwrap_err();
     assert!(matches!(error, ContentError::NotProved { .. }));
     let missing = partial.missing();
-    assert!(
-        missing[0].start >= 18 && missing[0].start <= 20,
-        "{missing:?}"
-    );
+    assert!(missing[0].start >= 18 && missing[0].start <= 20, "{missing:?}");
     assert!(target.store.publish(&partial).is_err());
     assert_eq!(target.store.contains(tree.digest), None);
 
@@ -165,10 +147,7 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
     let missing = partial.missing();
     assert_eq!(missing, [0..10, 20..50, 60..61]);
     let encoded = source.encode_parts(tree, &missing);
-    assert!(
-        encoded.len() < 42 * GROUP_BYTES as usize,
-        "only the 41 missing groups are sent"
-    );
+    assert!(encoded.len() < 42 * GROUP_BYTES as usize, "only the 41 missing groups are sent");
     receive(&partial, &missing, &encoded).unwrap();
     target.store.publish(&partial).unwrap();
     assert_eq!(fs::read(target.store.path(tree.digest)).unwrap(), bytes);
@@ -204,11 +183,7 @@ fn partial_contents_are_served_before_the_rest_arrives() {
     let tree = source.store_bytes(&pattern(64 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut reader = PartsReader::partial(Arc::clone(&partial), &[0..64]);
-    assert_eq!(
-        reader.read(1 << 20).unwrap(),
-        [],
-        "no group has arrived yet"
-    );
+    assert_eq!(reader.read(1 << 20).unwrap(), [], "no group has arrived yet");
     let mut served = Vec::new();
     for range in [0..30, 40..64, 30..40] {
         let ranges = [range];

@@ -52,17 +52,15 @@ fn a_journal_may_become_empty_or_fill_many_segments() {
 fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = journal_with_records(dir.path(), &OLD);
-    let (_, step_count) = fault::with(NO_FAULTS, Errno::IO, || {
-        journal.rewrite(to_payloads(&NEW)).unwrap()
-    });
+    let (_, step_count) =
+        fault::with(NO_FAULTS, Errno::IO, || journal.rewrite(to_payloads(&NEW)).unwrap());
     // How often the old and the new records survived. Both cases must occur.
     let mut old_and_new_counts = [0; 2];
     for step in 0..=step_count {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = journal_with_records(dir.path(), &OLD);
-        let (result, _) = fault::with(Plan::From(step), Errno::IO, || {
-            journal.rewrite(to_payloads(&NEW))
-        });
+        let (result, _) =
+            fault::with(Plan::From(step), Errno::IO, || journal.rewrite(to_payloads(&NEW)));
         drop(journal);
         assert_eq!(
             result.is_err(),
@@ -86,10 +84,7 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
         drop(journal);
         assert_eq!(replay_records(dir.path()).len(), records.len() + 1);
     }
-    assert!(
-        old_and_new_counts[0] > 5 && old_and_new_counts[1] > 1,
-        "{old_and_new_counts:?}"
-    );
+    assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 1, "{old_and_new_counts:?}");
 }
 
 #[test]
@@ -97,43 +92,24 @@ fn journal_stays_usable_after_failed_rewrite() {
     for step in 0.. {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = journal_with_records(dir.path(), &OLD);
-        let (result, step_count) = fault::with(Plan::Once(step), Errno::NOSPC, || {
-            journal.rewrite(to_payloads(&NEW))
-        });
+        let (result, step_count) =
+            fault::with(Plan::Once(step), Errno::NOSPC, || journal.rewrite(to_payloads(&NEW)));
         if step >= step_count {
             break;
         }
         journal.append(b"after the failure");
         let last = journal.commit().unwrap();
-        let old = || {
-            [
-                with_numbers(&OLD, 1),
-                with_numbers(&["after the failure"], last.0),
-            ]
-            .concat()
-        };
-        let new = || {
-            [
-                with_numbers(&NEW, 5),
-                with_numbers(&["after the failure"], last.0),
-            ]
-            .concat()
-        };
+        let old = || [with_numbers(&OLD, 1), with_numbers(&["after the failure"], last.0)].concat();
+        let new = || [with_numbers(&NEW, 5), with_numbers(&["after the failure"], last.0)].concat();
         let copy = copy_journal(dir.path());
         let records = replay_records(copy.path());
         assert!(
             records == new() || (result.is_err() && records == old()),
             "step {step}: {records:?}"
         );
-        assert_eq!(
-            journal.rewrite(to_payloads(&["again"])).unwrap().0,
-            last.0 + 1
-        );
+        assert_eq!(journal.rewrite(to_payloads(&["again"])).unwrap().0, last.0 + 1);
         drop(journal);
-        assert_eq!(
-            replay_records(dir.path()),
-            [format!("{} again", last.0 + 1)]
-        );
+        assert_eq!(replay_records(dir.path()), [format!("{} again", last.0 + 1)]);
     }
 }
 
@@ -156,10 +132,7 @@ fn records_that_are_appended_during_a_compaction_keep_their_numbers() {
     journal.commit().unwrap();
     let bytes = journal.live_bytes();
     drop(journal);
-    assert_eq!(
-        replay_records(dir.path()),
-        ["4 all four", "5 five", "6 six", "7 seven", "8 eight"]
-    );
+    assert_eq!(replay_records(dir.path()), ["4 all four", "5 five", "6 six", "7 seven", "8 eight"]);
     assert_eq!(verify(dir.path()).unwrap().bytes, bytes);
 }
 
@@ -196,10 +169,7 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
             drop(journal);
             assert_eq!(replay_records(dir.path()).last().unwrap(), "6 afterwards");
         }
-        assert!(
-            old_and_new_counts[0] > 5 && old_and_new_counts[1] > 0,
-            "{old_and_new_counts:?}"
-        );
+        assert!(old_and_new_counts[0] > 5 && old_and_new_counts[1] > 0, "{old_and_new_counts:?}");
     }
 }
 
@@ -233,10 +203,7 @@ fn truncated_compacted_journal_is_reported_as_damaged() {
         std::fs::write(&file, &segment[..kept_bytes]).unwrap();
         let error = verify(dir.path()).unwrap_err();
         assert!(
-            matches!(
-                error,
-                JournalError::Gap { .. } | JournalError::Corrupt { .. }
-            ),
+            matches!(error, JournalError::Gap { .. } | JournalError::Corrupt { .. }),
             "{error}"
         );
     }
@@ -258,8 +225,5 @@ fn to_payloads(records: &[&str]) -> impl Iterator<Item = Vec<u8>> {
 
 /// Formats records as `replay_records` does, numbering them from `first`.
 fn with_numbers(records: &[&str], first: u64) -> Vec<String> {
-    (first..)
-        .zip(records)
-        .map(|(lsn, record)| format!("{lsn} {record}"))
-        .collect()
+    (first..).zip(records).map(|(lsn, record)| format!("{lsn} {record}")).collect()
 }

@@ -13,10 +13,7 @@ use super::*;
 #[test]
 fn torn_last_frame_is_truncated_and_reported() {
     let source = tempfile::tempdir().unwrap();
-    drop(journal_with_records(
-        source.path(),
-        &["first", "second", "the last one"],
-    ));
+    drop(journal_with_records(source.path(), &["first", "second", "the last one"]));
     let segment = read_trimmed(&last_segment(source.path()));
     let frame_bytes = FRAME_HEADER_BYTES + "the last one".len();
     let last_frame_at = segment.len() - frame_bytes;
@@ -26,11 +23,7 @@ fn torn_last_frame_is_truncated_and_reported() {
             let file = last_segment(dir.path());
             fs::write(
                 &file,
-                [
-                    &segment[..last_frame_at + kept_bytes],
-                    &vec![0; trailing_zeros],
-                ]
-                .concat(),
+                [&segment[..last_frame_at + kept_bytes], &vec![0; trailing_zeros]].concat(),
             )
             .unwrap();
             let torn = (kept_bytes > 0).then(|| Torn {
@@ -38,27 +31,13 @@ fn torn_last_frame_is_truncated_and_reported() {
                 at: last_frame_at as u64,
                 bytes: length_without_trailing_zeros(&segment, last_frame_at, kept_bytes),
             });
-            assert_eq!(
-                verify(dir.path()).unwrap().torn,
-                torn,
-                "{kept_bytes} bytes kept"
-            );
+            assert_eq!(verify(dir.path()).unwrap().torn, torn, "{kept_bytes} bytes kept");
             let (mut journal, recovery) = open(dir.path());
-            assert_eq!(
-                recovery,
-                Recovery {
-                    records: 2,
-                    last: Lsn(2),
-                    torn
-                }
-            );
+            assert_eq!(recovery, Recovery { records: 2, last: Lsn(2), torn });
             journal.append(b"after the crash");
             journal.commit().unwrap();
             drop(journal);
-            assert_eq!(
-                replay_records(dir.path()),
-                ["1 first", "2 second", "3 after the crash"]
-            );
+            assert_eq!(replay_records(dir.path()), ["1 first", "2 second", "3 after the crash"]);
         }
     }
 }
@@ -72,11 +51,7 @@ fn flipped_byte_fails_open_unless_in_last_frame() {
     );
     append_all(
         &mut journal,
-        &[
-            "four is long enough too, so that there are three",
-            "five of a batch",
-            "six of it",
-        ],
+        &["four is long enough too, so that there are three", "five of a batch", "six of it"],
     );
     journal.commit().unwrap();
     drop(journal);
@@ -116,10 +91,7 @@ fn flipped_byte_fails_open_unless_in_last_frame() {
                     let (_, recovery) = open(copy.path());
                     assert_eq!(recovery.records, intact_count, "{context}");
                     assert!(recovery.torn.is_some(), "{context}");
-                    assert_eq!(
-                        replay_records(copy.path()),
-                        all_records[..intact_count as usize]
-                    );
+                    assert_eq!(replay_records(copy.path()), all_records[..intact_count as usize]);
                 }
             }
         }
@@ -130,9 +102,7 @@ fn flipped_byte_fails_open_unless_in_last_frame() {
 #[test]
 fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
     let source = tempfile::tempdir().unwrap();
-    let large_segments = Limits {
-        segment_bytes: 1 << 20,
-    };
+    let large_segments = Limits { segment_bytes: 1 << 20 };
     let (mut journal, _) = Journal::open(source.path(), large_segments, |_, _| {}).unwrap();
     let mut batch_offsets = Vec::new();
     for _ in 0..2 {
@@ -144,40 +114,26 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
     // Zero one sector at a time: all sectors of the first batch, and three of the last batch.
     for sector in 0..batch_offsets[1] / 512 + 3 {
         let dir = copy_journal(source.path());
-        let file = fs::OpenOptions::new()
-            .write(true)
-            .open(last_segment(dir.path()))
-            .unwrap();
+        let file = fs::OpenOptions::new().write(true).open(last_segment(dir.path())).unwrap();
         // The last batch starts at `batch_offsets[1]`. In the 512-byte sector that contains this
         // offset, zero only the last batch's bytes, because a crash preserves data that was already
         // durable.
         let (from, end) = (sector * 512, sector * 512 + 512);
         let from = if from < batch_offsets[1] {
-            from.max(if end > batch_offsets[1] {
-                batch_offsets[1]
-            } else {
-                0
-            })
+            from.max(if end > batch_offsets[1] { batch_offsets[1] } else { 0 })
         } else {
             from
         };
-        file.write_all_at(&vec![0; (end - from) as usize], from)
-            .unwrap();
+        file.write_all_at(&vec![0; (end - from) as usize], from).unwrap();
         if end <= batch_offsets[1] {
             let error = expect_open_error(dir.path());
             assert!(
-                matches!(
-                    error,
-                    JournalError::Corrupt { .. } | JournalError::Foreign { .. }
-                ),
+                matches!(error, JournalError::Corrupt { .. } | JournalError::Foreign { .. }),
                 "{error}"
             );
         } else {
             let (_, recovery) = open(dir.path());
-            assert!(
-                (100..=200).contains(&recovery.records),
-                "sector {sector}: {recovery:?}"
-            );
+            assert!((100..=200).contains(&recovery.records), "sector {sector}: {recovery:?}");
             assert_eq!(replay_records(dir.path()).len() as u64, recovery.records);
         }
     }
@@ -191,21 +147,11 @@ fn truncated_bytes_do_not_reappear_behind_later_records() {
     append_all(&mut journal, &[&lost, &lost, &lost]);
     journal.commit().unwrap();
     drop(journal);
-    let file = fs::OpenOptions::new()
-        .write(true)
-        .open(last_segment(dir.path()))
-        .unwrap();
+    let file = fs::OpenOptions::new().write(true).open(last_segment(dir.path())).unwrap();
     // Zero the first record. The other two stay intact, but are truncated with it.
-    file.write_all_at(
-        &vec![0; FRAME_HEADER_BYTES + lost.len()],
-        FILE_HEADER_BYTES as u64,
-    )
-    .unwrap();
+    file.write_all_at(&vec![0; FRAME_HEADER_BYTES + lost.len()], FILE_HEADER_BYTES as u64).unwrap();
     let (mut journal, recovery) = open(dir.path());
-    assert!(
-        recovery.records == 0 && recovery.torn.is_some(),
-        "{recovery:?}"
-    );
+    assert!(recovery.records == 0 && recovery.torn.is_some(), "{recovery:?}");
     // The new record ends exactly where the old second record began.
     let next = "x".repeat(lost.len());
     journal.append(next.as_bytes());
@@ -241,10 +187,7 @@ fn forged_frame_in_payload_is_ignored() {
     *bytes.last_mut().unwrap() ^= 1;
     bytes[FILE_HEADER_BYTES + FRAME_HEADER_BYTES + "first".len() + 4] ^= 1;
     fs::write(&file, bytes).unwrap();
-    assert!(
-        open(dir.path()).1.torn.is_some(),
-        "a forged frame made a torn tail look like damage"
-    );
+    assert!(open(dir.path()).1.torn.is_some(), "a forged frame made a torn tail look like damage");
 }
 
 #[test]
@@ -259,40 +202,20 @@ fn missing_or_misplaced_file_fails_open() {
     for number in 1..=segments {
         let dir = copy_journal(source.path());
         fs::remove_file(segment_path(dir.path(), 1, number)).unwrap();
-        assert!(matches!(
-            expect_open_error(dir.path()),
-            JournalError::Missing { .. }
-        ));
+        assert!(matches!(expect_open_error(dir.path()), JournalError::Missing { .. }));
     }
     let dir = copy_journal(source.path());
     fs::remove_file(manifest_path(dir.path())).unwrap();
-    assert!(matches!(
-        expect_open_error(dir.path()),
-        JournalError::Missing { .. }
-    ));
+    assert!(matches!(expect_open_error(dir.path()), JournalError::Missing { .. }));
 
     let dir = copy_journal(source.path());
-    fs::copy(
-        segment_path(dir.path(), 1, 1),
-        segment_path(dir.path(), 1, 2),
-    )
-    .unwrap();
-    assert!(matches!(
-        expect_open_error(dir.path()),
-        JournalError::Foreign { .. }
-    ));
+    fs::copy(segment_path(dir.path(), 1, 1), segment_path(dir.path(), 1, 2)).unwrap();
+    assert!(matches!(expect_open_error(dir.path()), JournalError::Foreign { .. }));
 
     let (dir, other) = (copy_journal(source.path()), tempfile::tempdir().unwrap());
     drop(journal_with_records(other.path(), &["another journal"]));
-    fs::copy(
-        segment_path(other.path(), 1, 1),
-        segment_path(dir.path(), 1, 1),
-    )
-    .unwrap();
-    assert!(matches!(
-        expect_open_error(dir.path()),
-        JournalError::Foreign { .. }
-    ));
+    fs::copy(segment_path(other.path(), 1, 1), segment_path(dir.path(), 1, 1)).unwrap();
+    assert!(matches!(expect_open_error(dir.path()), JournalError::Foreign { .. }));
 }
 
 #[test]
@@ -308,10 +231,7 @@ fn truncated_earlier_segment_fails_open() {
         fs::write(segment_path(dir.path(), 1, 1), &segment[..kept_bytes]).unwrap();
         let error = expect_open_error(dir.path());
         assert!(
-            matches!(
-                error,
-                JournalError::Gap { .. } | JournalError::Corrupt { .. }
-            ),
+            matches!(error, JournalError::Gap { .. } | JournalError::Corrupt { .. }),
             "{error}"
         );
     }
@@ -327,10 +247,7 @@ fn newer_format_version_is_reported() {
         // The format version follows the 8-byte magic number.
         newer_version[8] = 3;
         fs::write(&file, newer_version).unwrap();
-        assert!(matches!(
-            expect_open_error(dir.path()),
-            JournalError::Newer { version: 3, .. }
-        ));
+        assert!(matches!(expect_open_error(dir.path()), JournalError::Newer { version: 3, .. }));
         fs::write(&file, original).unwrap();
     }
     assert_eq!(replay_records(dir.path()), ["1 a"]);
@@ -354,22 +271,14 @@ fn an_impossible_length_is_refused_without_allocating() {
 
 #[test]
 fn headers_do_not_decode_from_too_few_bytes() {
-    let header = FileHeader {
-        salt: 1,
-        generation: 1,
-        number: 1,
-        lsn: Lsn(1),
-    };
+    let header = FileHeader { salt: 1, generation: 1, number: 1, lsn: Lsn(1) };
     let bytes = header.encode(FileKind::Segment);
     for kept_bytes in 0..FILE_HEADER_BYTES {
         assert!(
             FileHeader::decode(FileKind::Segment, Path::new("s"), &bytes[..kept_bytes]).is_err()
         );
     }
-    assert_eq!(
-        Frame::decode(&[0; FRAME_HEADER_BYTES]).bytes(),
-        FRAME_HEADER_BYTES as u64
-    );
+    assert_eq!(Frame::decode(&[0; FRAME_HEADER_BYTES]).bytes(), FRAME_HEADER_BYTES as u64);
 }
 
 /// Returns the error from opening a damaged journal. Checks that `verify` returns the same error,
@@ -377,16 +286,11 @@ fn headers_do_not_decode_from_too_few_bytes() {
 fn expect_open_error(dir: &Path) -> JournalError {
     let before = read_all_files(dir);
     let error = Journal::open(dir, SMALL_SEGMENTS, |_, _| {}).expect_err("damage was accepted");
-    assert!(
-        before == read_all_files(dir),
-        "a refusal changed the disk: {error}"
-    );
+    assert!(before == read_all_files(dir), "a refusal changed the disk: {error}");
     assert_eq!(verify(dir).unwrap_err().to_string(), error.to_string());
     assert_eq!(
         // 1 if `read` reported an error, at once or as its last item, and 0 if it did not.
-        read(dir)
-            .map(Iterator::last)
-            .map_or(1, |end| end.map_or(0, |last| last.is_err().into())),
+        read(dir).map(Iterator::last).map_or(1, |end| end.map_or(0, |last| last.is_err().into())),
         1
     );
     error
@@ -395,10 +299,7 @@ fn expect_open_error(dir: &Path) -> JournalError {
 /// Returns the length of `segment[at..at + kept_bytes]` without trailing zeros, which do not count
 /// as written.
 fn length_without_trailing_zeros(segment: &[u8], at: usize, kept_bytes: usize) -> u64 {
-    segment[at..at + kept_bytes]
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |i| i as u64 + 1)
+    segment[at..at + kept_bytes].iter().rposition(|byte| *byte != 0).map_or(0, |i| i as u64 + 1)
 }
 
 /// Reads a segment without its preallocated space. No record in these tests ends with a zero byte.

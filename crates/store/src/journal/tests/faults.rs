@@ -6,22 +6,15 @@ use super::*;
 
 #[test]
 fn failed_commit_can_be_retried_without_loss_or_duplicates() {
-    for (errno, is_full) in [
-        (Errno::NOSPC, true),
-        (Errno::DQUOT, true),
-        (Errno::IO, false),
-        (Errno::ROFS, false),
-    ] {
+    for (errno, is_full) in
+        [(Errno::NOSPC, true), (Errno::DQUOT, true), (Errno::IO, false), (Errno::ROFS, false)]
+    {
         for step in 0.. {
             let dir = tempfile::tempdir().unwrap();
             let mut journal = journal_with_records(dir.path(), &["a", "b"]);
             append_all(
                 &mut journal,
-                &[
-                    "c",
-                    "a long record that makes the next commit start a segment",
-                    "d",
-                ],
+                &["c", "a long record that makes the next commit start a segment", "d"],
             );
             journal.append(&[b'e'; 200]);
             let (result, step_count) = fault::with(Plan::Once(step), errno, || journal.commit());
@@ -32,10 +25,7 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
             let error = result.unwrap_err();
             assert_eq!(matches!(error, JournalError::Full(_)), is_full, "{error}");
             assert_eq!(journal.durable(), Lsn(2), "nothing was acknowledged");
-            assert!(
-                journal.batch.len() > 200,
-                "the failed batch stays in memory"
-            );
+            assert!(journal.batch.len() > 200, "the failed batch stays in memory");
             assert_eq!(journal.append(b"f"), Lsn(7));
             assert_eq!(journal.commit().unwrap(), Lsn(7));
             assert_eq!(journal.append(b"g"), Lsn(8));
@@ -43,10 +33,7 @@ fn failed_commit_can_be_retried_without_loss_or_duplicates() {
             drop(journal);
             // Each record is returned as "NUMBER PAYLOAD". Record 6 is the 200 bytes of `e`.
             let records = replay_records(dir.path());
-            assert_eq!(
-                (records.len(), &records[5][..3], &records[7][..]),
-                (8, "6 e", "8 g")
-            );
+            assert_eq!((records.len(), &records[5][..3], &records[7][..]), (8, "6 e", "8 g"));
         }
     }
 }
@@ -60,9 +47,7 @@ fn partial_batch_is_skipped_when_rewritten_in_next_segment() {
     append_all(&mut journal, &["half", "written", "then whole"]);
     // Fail the commit twice. The first failure leaves half of the batch in the old segment.
     for step in 0..2 {
-        fault::with(Plan::Once(step), Errno::IO, || journal.commit())
-            .0
-            .unwrap_err();
+        fault::with(Plan::Once(step), Errno::IO, || journal.commit()).0.unwrap_err();
     }
     journal.commit().unwrap();
     assert_eq!(
@@ -84,9 +69,7 @@ fn repeated_failures_leave_no_files_behind() {
     for _ in 0..50 {
         // Fail each of the first nine system calls of the commit in turn.
         for step in 0..9 {
-            fault::with(Plan::Once(step), Errno::NOSPC, || journal.commit())
-                .0
-                .unwrap_err();
+            fault::with(Plan::Once(step), Errno::NOSPC, || journal.commit()).0.unwrap_err();
         }
     }
     journal.commit().unwrap();
@@ -102,26 +85,21 @@ fn repeated_failures_leave_no_files_behind() {
 
 #[test]
 fn a_crash_at_any_step_loses_nothing_that_was_acknowledged() {
-    let texts: Vec<String> = (1..=12)
-        .map(|n| format!("the record of number {n}, {}", "x".repeat(n * 9)))
-        .collect();
+    let texts: Vec<String> =
+        (1..=12).map(|n| format!("the record of number {n}, {}", "x".repeat(n * 9))).collect();
     for step in 0.. {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/by/opening");
         let mut acknowledged = 0;
-        let (_, step_count) = fault::with(
-            Plan::From(step),
-            Errno::IO,
-            || -> Result<(), JournalError> {
+        let (_, step_count) =
+            fault::with(Plan::From(step), Errno::IO, || -> Result<(), JournalError> {
                 let (mut journal, _) = Journal::open(&path, SMALL_SEGMENTS, |_, _| {})?;
                 for pair in texts.chunks(2) {
-                    pair.iter()
-                        .for_each(|text| _ = journal.append(text.as_bytes()));
+                    pair.iter().for_each(|text| _ = journal.append(text.as_bytes()));
                     acknowledged = journal.commit()?.0;
                 }
                 Ok(())
-            },
-        );
+            });
         // Crash again during recovery, which must not lose anything either.
         fault::with(Plan::From(step % 4), Errno::IO, || {
             _ = Journal::open(&path, SMALL_SEGMENTS, |_, _| {})

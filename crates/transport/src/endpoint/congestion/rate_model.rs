@@ -118,9 +118,7 @@ impl RateModel {
         self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |rtt_min| rtt_min.min(rtt)));
         self.round.acked_bytes += ack.bytes;
         self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
-        self.excess_lost_bytes = self
-            .excess_lost_bytes
-            .saturating_sub(ack.bytes / LOSS_DIVISOR);
+        self.excess_lost_bytes = self.excess_lost_bytes.saturating_sub(ack.bytes / LOSS_DIVISOR);
         if let Phase::Startup { .. } = self.phase {
             let bytes_per_rtt = bytes_in(self.max_recent_rate(), self.rtt_min);
             // Grow only while over a quarter of the window is used and the queue is still short.
@@ -179,29 +177,19 @@ impl RateModel {
         self.pauses.rotate_right(1);
         self.pauses[0] = Duration::ZERO;
         self.last_round = round;
-        self.round = Round {
-            begins: now,
-            ..Round::default()
-        };
+        self.round = Round { begins: now, ..Round::default() };
         match self.phase {
             Phase::Startup { best_rate, .. } if rate > best_rate + best_rate / 4 => {
-                self.phase = Phase::Startup {
-                    best_rate: rate,
-                    flat_rounds: 0,
-                };
+                self.phase = Phase::Startup { best_rate: rate, flat_rounds: 0 };
             }
             Phase::Startup { .. } if !is_network_limited => {}
             Phase::Startup { flat_rounds: 2, .. } => self.enter_cruise(CRUISE_ROUNDS),
-            Phase::Startup {
-                ref mut flat_rounds,
-                ..
-            } => *flat_rounds += 1,
+            Phase::Startup { ref mut flat_rounds, .. } => *flat_rounds += 1,
             Phase::Cruise { rounds_left: 1 } => self.enter_probe(),
             Phase::Cruise { rounds_left } => self.enter_cruise(rounds_left - 1),
-            Phase::Probe {
-                is_second: ref mut is_second_round @ false,
-                ..
-            } => *is_second_round = true,
+            Phase::Probe { is_second: ref mut is_second_round @ false, .. } => {
+                *is_second_round = true
+            }
             // The rate grew by more than half of the 25 % that was tried, so probe again.
             Phase::Probe { former_rate, .. } if rate > former_rate + former_rate / 8 => {
                 self.enter_probe()
@@ -221,13 +209,8 @@ impl RateModel {
     /// results. A window sized for an empty queue would let those senders starve this connection.
     fn enter_probe(&mut self) {
         let (former_rate, is_second_round) = (self.max_recent_rate(), false);
-        self.phase = Phase::Probe {
-            former_rate,
-            is_second: is_second_round,
-        };
-        let rtt = self
-            .target_rtt()
-            .max(self.last_round.rtt_min.unwrap_or_default());
+        self.phase = Phase::Probe { former_rate, is_second: is_second_round };
+        let rtt = self.target_rtt().max(self.last_round.rtt_min.unwrap_or_default());
         self.window = bytes_in(former_rate + former_rate / 4, rtt) + self.window_min();
         if self.window > self.ceiling {
             self.ceiling += self.ceiling_step;
@@ -259,10 +242,7 @@ fn bytes_in(bytes_per_s: u64, time: Duration) -> u64 {
     (bytes_per_s as f64 * time.min(RTT_MAX).as_secs_f64()) as u64
 }
 
-const STARTUP: Phase = Phase::Startup {
-    best_rate: 0,
-    flat_rounds: 0,
-};
+const STARTUP: Phase = Phase::Startup { best_rate: 0, flat_rounds: 0 };
 const INITIAL_PACKETS: u64 = 32;
 const CRUISE_ROUNDS: u8 = 6;
 /// The number of rounds for which a rate sample is kept, longer than one probe cycle.

@@ -25,28 +25,17 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
         // Allow more drops on the slowest link, where a single packet is a tenth of the window.
         let dropped_max = if link.mbit_per_s == 2 { 0.04 } else { 0.02 };
         assert!(stats.dropped_fraction < dropped_max, "{link:?} {stats:?}");
-        assert!(
-            stats.mean_queue_delay_ms < 60 + link.rtt_ms / 2,
-            "{link:?} {stats:?}"
-        );
+        assert!(stats.mean_queue_delay_ms < 60 + link.rtt_ms / 2, "{link:?} {stats:?}");
     }
 }
 
 #[test]
 fn later_senders_get_a_share() {
     for queue_ms in [20, 40, 1_000] {
-        let link = Bottleneck {
-            mbit_per_s: 20,
-            rtt_ms: 40,
-            queue_ms,
-            lost_permille: 0,
-            pause_ms: 0,
-        };
+        let link =
+            Bottleneck { mbit_per_s: 20, rtt_ms: 40, queue_ms, lost_permille: 0, pause_ms: 0 };
         let stats = link.run_senders(3);
-        assert!(
-            stats.shares.iter().all(|share| *share > 0.1),
-            "{link:?} {stats:?}"
-        );
+        assert!(stats.shares.iter().all(|share| *share > 0.1), "{link:?} {stats:?}");
         assert!(
             stats.dropped_fraction < 0.03 && stats.mean_queue_delay_ms < 100,
             "{link:?} {stats:?}"
@@ -57,13 +46,8 @@ fn later_senders_get_a_share() {
 #[test]
 fn a_busy_receiver_does_not_shrink_the_window() {
     for pause_ms in [20, 50, 100] {
-        let link = Bottleneck {
-            mbit_per_s: 100,
-            rtt_ms: 20,
-            queue_ms: 100,
-            lost_permille: 5,
-            pause_ms,
-        };
+        let link =
+            Bottleneck { mbit_per_s: 100, rtt_ms: 20, queue_ms: 100, lost_permille: 5, pause_ms };
         let stats = link.run_senders(1);
         assert!(stats.shares[0] > 0.9, "{link:?} {stats:?}");
     }
@@ -158,25 +142,15 @@ impl Bottleneck {
 
 impl Sender {
     fn process_feedback(&mut self, now_us: u64) {
-        let due = self
-            .in_flight
-            .iter()
-            .take_while(|packet| packet.feedback_at_us <= now_us)
-            .count();
+        let due =
+            self.in_flight.iter().take_while(|packet| packet.feedback_at_us <= now_us).count();
         for packet in self.in_flight.drain(..due) {
             let [now, sent] = [now_us, packet.sent_us].map(Duration::from_micros);
             if packet.is_lost {
                 self.model.on_loss(now, sent, PACKET_BYTES);
                 continue;
             }
-            self.model.on_ack(
-                now,
-                &Ack {
-                    sent,
-                    bytes: PACKET_BYTES,
-                    is_app_limited: false,
-                },
-            );
+            self.model.on_ack(now, &Ack { sent, bytes: PACKET_BYTES, is_app_limited: false });
             // Smooth the RTT as QUIC does: a new sample has a weight of 1/8.
             self.rtt_us = (7 * self.rtt_us + now_us - packet.sent_us) / 8;
             self.delivered += u64::from(now_us > RUN_US / 2);

@@ -24,12 +24,7 @@ pub(super) fn format_general(number: f64, significant: usize) -> String {
     let (digits, exponent) = split_exponent(number, precision);
     let trim_zeros = |digits: &str| {
         let shorter = digits.trim_end_matches('0').trim_end_matches('.');
-        if digits.contains('.') {
-            shorter
-        } else {
-            digits
-        }
-        .to_owned()
+        if digits.contains('.') { shorter } else { digits }.to_owned()
     };
     // `%g` uses fixed notation for exponents from -4 to `precision`, and otherwise scientific.
     match usize::try_from(precision as i64 - exponent) {
@@ -52,10 +47,7 @@ mod tests {
     fn formatting_matches_makeflow() {
         let numbers = [1.0, 0.1 * 3.0, 1e-5, 0.0001, 1e15, 1e16, -1.0 / 3.0, 0.0];
         let expected = "1 0.3 1e-05 0.0001 1000000000000000 1e+16 -0.3333333333333333 0";
-        assert_eq!(
-            numbers.map(|number| format_general(number, 16)).join(" "),
-            expected
-        );
+        assert_eq!(numbers.map(|number| format_general(number, 16)).join(" "), expected);
         assert_eq!(format_general(1_234_567.0, 6), "1.23457e+06");
     }
 }

@@ -17,11 +17,7 @@ pub(super) struct MinSize {
 /// Returns a lower bound on what one list item expands to. For example, `x for x in range(10) for y
 /// in range(20)` produces 200 values, each of at least `SLOT_BYTES` bytes.
 pub(super) fn min_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> MinSize {
-    Estimator {
-        variables,
-        loop_variables: Vec::new(),
-    }
-    .min_size(item)
+    Estimator { variables, loop_variables: Vec::new() }.min_size(item)
 }
 
 struct Estimator<'a> {
@@ -36,9 +32,7 @@ impl<'a> Estimator<'a> {
         let mut items = 1_u64;
         for clause in &item.loops {
             // A loop with an `if` or an unknown length may yield nothing, so it counts as zero.
-            let iterations = self
-                .known_length(&clause.list)
-                .filter(|_| clause.condition.is_none());
+            let iterations = self.known_length(&clause.list).filter(|_| clause.condition.is_none());
             items = items.saturating_mul(iterations.unwrap_or(0) as u64);
             self.loop_variables.push(&clause.name);
         }
@@ -50,20 +44,15 @@ impl<'a> Estimator<'a> {
                 .fold(bytes, u64::saturating_add);
         }
         self.loop_variables.truncate(outer_count);
-        MinSize {
-            items,
-            bytes: bytes.saturating_mul(items),
-        }
+        MinSize { items, bytes: bytes.saturating_mul(items) }
     }
 
     fn known_length(&self, list: &Expression) -> Option<usize> {
         if let Expression::Call(_, name, arguments) = list
             && name == "range"
         {
-            let values: Option<Vec<_>> = arguments
-                .iter()
-                .map(|argument| self.known_value(argument))
-                .collect();
+            let values: Option<Vec<_>> =
+                arguments.iter().map(|argument| self.known_value(argument)).collect();
             return Some(range_numbers(&values?).ok()?.len());
         }
         let Value::Array(list) = self.known_value(list)? else {

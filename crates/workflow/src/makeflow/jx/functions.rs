@@ -74,10 +74,7 @@ impl Evaluator<'_> {
         };
         let mut results = Vec::new();
         for item in items.iter() {
-            let fields = item
-                .as_object()
-                .into_iter()
-                .flat_map(|fields| fields.iter());
+            let fields = item.as_object().into_iter().flat_map(|fields| fields.iter());
             let bind = |(name, value): &(Rc<str>, Value)| {
                 (Rc::clone(name), self.bind(name, Some(value.clone())))
             };
@@ -98,9 +95,7 @@ impl Evaluator<'_> {
 
     fn fetch(&mut self, offset: usize, file: &str) -> Result<Value, SyntaxError> {
         let fetch_depth = self.fetch_depth + 1;
-        let text = JX_FETCH_DEPTH
-            .check(fetch_depth)
-            .and_then(|()| Ok(self.external.read(file)?));
+        let text = JX_FETCH_DEPTH.check(fetch_depth).and_then(|()| Ok(self.external.read(file)?));
         let text = text.map_err(|error| self.error(offset, error.in_file(file)))?;
         // Reading the file costs `READ_STEPS`, plus one step for each copied variable and for every
         // 8 bytes of text.
@@ -167,10 +162,7 @@ fn describe_invalid_call(name: &str, values: &[Value]) -> String {
     if FUNCTIONS.contains(&name) {
         format!("{name} cannot take {}", kinds.join(", "))
     } else {
-        format!(
-            "unknown function {name}; known functions: {}",
-            FUNCTIONS.join(", ")
-        )
+        format!("unknown function {name}; known functions: {}", FUNCTIONS.join(", "))
     }
 }
 
@@ -184,9 +176,7 @@ fn call_string_function(
         ("format", [Value::String(pattern), rest @ ..]) => format(pattern, rest, decimals),
         ("basename", [Value::String(path), suffix @ ..]) => {
             let last = path.trim_end_matches('/').rsplit('/').next();
-            let last = last
-                .filter(|last| !last.is_empty())
-                .unwrap_or(path.get(..1).unwrap_or("."));
+            let last = last.filter(|last| !last.is_empty()).unwrap_or(path.get(..1).unwrap_or("."));
             let suffix = suffix.first().and_then(Value::as_str).unwrap_or_default();
             Ok(last.strip_suffix(suffix).unwrap_or(last).into())
         }
@@ -195,9 +185,7 @@ fn call_string_function(
             let parent = parent
                 .map(|(parent, _)| parent.trim_end_matches('/'))
                 .filter(|parent| !parent.is_empty());
-            Ok(parent
-                .unwrap_or(if path.starts_with('/') { "/" } else { "." })
-                .into())
+            Ok(parent.unwrap_or(if path.starts_with('/') { "/" } else { "." }).into())
         }
         ("like", [Value::String(text), Value::String(pattern)]) => {
             let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string().into());
@@ -236,9 +224,7 @@ fn call_collection_function(
         ("len", [Value::Array(list)]) => Ok(list.len().into()),
         ("len", [Value::Object(fields)]) => Ok(fields.len().into()),
         ("keys", [Value::Object(fields)]) => {
-            let names = fields
-                .iter()
-                .map(|(name, _)| Value::String(Rc::clone(name)));
+            let names = fields.iter().map(|(name, _)| Value::String(Rc::clone(name)));
             Ok(names.collect())
         }
         ("values", [Value::Object(fields)]) => {
@@ -264,11 +250,7 @@ const FUNCTIONS: [&str; 21] = [
 
 /// Maps each field name in a list of objects to the type of its first value.
 fn schema(list: &[Value]) -> Value {
-    let fields = list
-        .iter()
-        .rev()
-        .filter_map(Value::as_object)
-        .flat_map(|fields| fields.iter());
+    let fields = list.iter().rev().filter_map(Value::as_object).flat_map(|fields| fields.iter());
     let type_of = |value: &Value| match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -278,11 +260,7 @@ fn schema(list: &[Value]) -> Value {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     };
-    Value::object(
-        fields
-            .map(|(name, value)| (Rc::clone(name), type_of(value).into()))
-            .collect(),
-    )
+    Value::object(fields.map(|(name, value)| (Rc::clone(name), type_of(value).into())).collect())
 }
 
 fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, Problem> {
@@ -337,13 +315,8 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
             "the format has a % without a conversion letter; write %% for a percent sign".to_owned()
         })?;
         let (options, letter) = (&after[..length], &after[length..=length]);
-        let value = values
-            .next()
-            .ok_or("the format has more conversions than arguments")?;
-        append_text(
-            &mut text,
-            &format_conversion(options, letter, value, decimals)?,
-        )?;
+        let value = values.next().ok_or("the format has more conversions than arguments")?;
+        append_text(&mut text, &format_conversion(options, letter, value, decimals)?)?;
         rest = &after[length + 1..];
     }
     match values.next() {
@@ -361,27 +334,16 @@ fn format_conversion(
     let (width, precision) = options.split_once('.').unwrap_or((options, ""));
     let number = |text: &str| match text {
         "" => Ok(0),
-        text => text
-            .parse::<usize>()
-            .map_err(|_| format!("unknown conversion %{options}{letter}")),
+        text => text.parse::<usize>().map_err(|_| format!("unknown conversion %{options}{letter}")),
     };
     let is_left_aligned = width.starts_with('-');
-    let (is_zero_padded, width) = (
-        width.starts_with('0'),
-        number(width.trim_start_matches('-'))?,
-    );
-    let precision = if precision.is_empty() {
-        None
-    } else {
-        Some(number(precision)?)
-    };
+    let (is_zero_padded, width) = (width.starts_with('0'), number(width.trim_start_matches('-'))?);
+    let precision = if precision.is_empty() { None } else { Some(number(precision)?) };
     if width.max(precision.unwrap_or(0)) > WIDTH_MAX {
         return Err(format!("width and precision must be at most {WIDTH_MAX}").into());
     }
     let float = || {
-        value
-            .as_f64()
-            .ok_or_else(|| format!("%{letter} takes a number, not {}", kind_of(value)))
+        value.as_f64().ok_or_else(|| format!("%{letter} takes a number, not {}", kind_of(value)))
     };
     let text = match letter {
         "s" => text_of(value, decimals)?.into_owned(),

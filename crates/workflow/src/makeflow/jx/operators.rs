@@ -11,19 +11,16 @@ use crate::makeflow::limits::JX_ITEMS;
 
 fn finite_number(value: f64) -> Result<Value, Problem> {
     let number = Number::from_f64(value);
-    number
-        .map(Value::Number)
-        .ok_or_else(|| "the result is too large".into())
+    number.map(Value::Number).ok_or_else(|| "the result is too large".into())
 }
 
 pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, Problem> {
     match (operator, operand) {
         ("not", Value::Bool(flag)) => Ok((!flag).into()),
         ("-", Value::Number(n)) => match n.as_i64() {
-            Some(n) => n
-                .checked_neg()
-                .map(Value::from)
-                .ok_or_else(|| "the result is too large".into()),
+            Some(n) => {
+                n.checked_neg().map(Value::from).ok_or_else(|| "the result is too large".into())
+            }
             None => finite_number(-n.as_f64().unwrap_or_default()),
         },
         ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
@@ -89,10 +86,7 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, Pr
         let result = result.map(Value::from);
         return result.ok_or_else(|| "the result is too large".into());
     }
-    let (left, right) = (
-        left.as_f64().unwrap_or_default(),
-        right.as_f64().unwrap_or_default(),
-    );
+    let (left, right) = (left.as_f64().unwrap_or_default(), right.as_f64().unwrap_or_default());
     finite_number(match operator {
         "+" => left + right,
         "-" => left - right,
@@ -156,14 +150,9 @@ pub(super) fn slice(container: &Value, bounds: &[Option<Value>; 2]) -> Result<Va
         if let Some(bound) = bound {
             let position = resolve_index(bound, list.len());
             let position = position.ok_or_else(|| {
-                format!(
-                    "the bound of a slice must be an integer, not {}",
-                    kind_of(bound)
-                )
+                format!("the bound of a slice must be an integer, not {}", kind_of(bound))
             })?;
-            *end = usize::try_from(position.max(0))
-                .unwrap_or(usize::MAX)
-                .min(list.len());
+            *end = usize::try_from(position.max(0)).unwrap_or(usize::MAX).min(list.len());
         }
     }
     let part = list.get(ends[0]..ends[1]).unwrap_or_default();

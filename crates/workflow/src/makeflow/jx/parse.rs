@@ -66,12 +66,7 @@ pub(super) struct Loop {
 /// # Errors
 /// Fails if the text is not exactly one expression.
 pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
-    let mut parser = Parser {
-        text,
-        at: 0,
-        depth: 0,
-        deepest: 0,
-    };
+    let mut parser = Parser { text, at: 0, depth: 0, deepest: 0 };
     let expression = parser.expression()?;
     parser.skip_trivia();
     if parser.at == text.len() {
@@ -93,13 +88,8 @@ struct Parser<'a> {
 }
 
 /// The binary operators, lowest precedence first.
-const PRECEDENCE_LEVELS: [&[&str]; 5] = [
-    &["or"],
-    &["and"],
-    &["==", "!=", "<=", ">=", "<", ">"],
-    &["+", "-"],
-    &["*", "/", "%"],
-];
+const PRECEDENCE_LEVELS: [&[&str]; 5] =
+    [&["or"], &["and"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
 /// The index of the comparisons in `PRECEDENCE_LEVELS`. `not` is parsed just before this level, so
 /// `not a == b` means `not (a == b)`.
 const COMPARISON_LEVEL: usize = 2;
@@ -190,18 +180,12 @@ impl Parser<'_> {
         loop {
             self.skip_trivia();
             let offset = self.at;
-            let Some(operator) = operators
-                .iter()
-                .find(|operator| self.take_operator(operator))
+            let Some(operator) = operators.iter().find(|operator| self.take_operator(operator))
             else {
                 break;
             };
             let right = self.binary(level + 1)?;
-            operations.push(Operation {
-                at: offset,
-                operator,
-                right,
-            });
+            operations.push(Operation { at: offset, operator, right });
         }
         if operations.is_empty() {
             return Ok(first);
@@ -354,15 +338,8 @@ impl Parser<'_> {
             self.expect("in")?;
             let list = self.expression()?;
             let condition = self.take("if").then(|| self.expression()).transpose()?;
-            JX_RECURSION
-                .check(loops.len())
-                .map_err(|message| self.error(message))?;
-            loops.push(Loop {
-                at: offset,
-                name: name.into(),
-                list,
-                condition,
-            });
+            JX_RECURSION.check(loops.len()).map_err(|message| self.error(message))?;
+            loops.push(Loop { at: offset, name: name.into(), list, condition });
         }
     }
 

@@ -122,10 +122,9 @@ impl Value {
             Value::Number(number) => Json::Number(number.clone()),
             Value::String(text) => Json::from(&**text),
             Value::Array(list) => list.iter().map(Value::to_json).collect(),
-            Value::Object(fields) => fields
-                .iter()
-                .map(|(name, value)| (&**name, value.to_json()))
-                .collect(),
+            Value::Object(fields) => {
+                fields.iter().map(|(name, value)| (&**name, value.to_json())).collect()
+            }
         }
     }
 
@@ -134,10 +133,7 @@ impl Value {
         if let Value::Array(list) = &mut self
             && let Some(list) = Rc::get_mut(list)
         {
-            return std::mem::take(&mut list.items)
-                .into_iter()
-                .map(Value::into_json)
-                .collect();
+            return std::mem::take(&mut list.items).into_iter().map(Value::into_json).collect();
         }
         if let Value::Object(fields) = &mut self
             && let Some(fields) = Rc::get_mut(fields)
@@ -151,9 +147,8 @@ impl Value {
     }
 
     pub fn object(fields: BTreeMap<Rc<str>, Value>) -> Value {
-        let bytes = fields
-            .iter()
-            .map(|(name, value)| SLOT_BYTES + name.len() as u64 + value.bytes());
+        let bytes =
+            fields.iter().map(|(name, value)| SLOT_BYTES + name.len() as u64 + value.bytes());
         Value::Object(Rc::new(Container {
             bytes: bytes.sum(),
             depth: 1 + fields.values().map(Value::depth).max().unwrap_or(0),

@@ -54,10 +54,7 @@ pub fn prepare_task_vine() -> Result<()> {
     let help = Command::new(&makeflow).arg("--help").output();
     let help = help.with_context(|| format!("there is no {}", makeflow.display()))?;
     let help = String::from_utf8_lossy(&help.stdout).into_owned();
-    ensure!(
-        help.contains("vine,"),
-        "the makeflow beside vine_worker knows nothing of TaskVine"
-    );
+    ensure!(help.contains("vine,"), "the makeflow beside vine_worker knows nothing of TaskVine");
     NetworkNamespace::new().map(drop)
 }
 
@@ -96,10 +93,7 @@ impl Topology {
 /// Times the workload from the moment all workers have connected until makeflow has every output.
 pub fn measure(load: &FileWorkload, folder: &Path, topology: Topology) -> Result<Measurement> {
     let work = folder.join("work");
-    fs::write(
-        work.join("flow.mf"),
-        makeflow_rules(load, topology.startup_delay_s()),
-    )?;
+    fs::write(work.join("flow.mf"), makeflow_rules(load, topology.startup_delay_s()))?;
     let namespace = NetworkNamespace::new()?;
     let mut manager = namespace.start(&work, &as_strs(&manager_command(topology)?))?;
     let port = manager.wait_for_output("listening for workers on port ")?;
@@ -125,10 +119,7 @@ pub fn measure(load: &FileWorkload, folder: &Path, topology: Topology) -> Result
     let log = fs::read_to_string(work.join(topology.log_path()));
     let sent = bytes_sent(&log.context("the manager has left no log")?)?;
     let required_bytes = load.sites * load.shared_bytes + load.tasks * load.own_bytes;
-    Ok(Measurement {
-        seconds,
-        sent_ratio: Some(sent as f64 / required_bytes as f64),
-    })
+    Ok(Measurement { seconds, sent_ratio: Some(sent as f64 / required_bytes as f64) })
 }
 
 /// Returns the last value in the `bytes_sent` column of a manager's log. The log's first line is
@@ -167,9 +158,7 @@ fn manager_command(topology: Topology) -> Result<Vec<String>> {
         Topology::Direct | Topology::Foremen => ("makeflow".to_owned(), "wq"),
         Topology::TaskVine => (vine_program("makeflow")?, "vine"),
     };
-    Ok([&makeflow, "-T", kind, "-p", "0", "flow.mf"]
-        .map(str::to_owned)
-        .into())
+    Ok([&makeflow, "-T", kind, "-p", "0", "flow.mf"].map(str::to_owned).into())
 }
 
 fn worker_command(topology: Topology, port: &str) -> Result<Vec<String>> {
@@ -177,19 +166,8 @@ fn worker_command(topology: Topology, port: &str) -> Result<Vec<String>> {
         Topology::Direct | Topology::Foremen => "work_queue_worker".to_owned(),
         Topology::TaskVine => vine_program("vine_worker")?,
     };
-    let options = [
-        "--cores",
-        "1",
-        "--single-shot",
-        "-s",
-        ".",
-        "127.0.0.1",
-        port,
-    ];
-    Ok([worker]
-        .into_iter()
-        .chain(options.map(str::to_owned))
-        .collect())
+    let options = ["--cores", "1", "--single-shot", "-s", ".", "127.0.0.1", port];
+    Ok([worker].into_iter().chain(options.map(str::to_owned)).collect())
 }
 
 /// Returns the path of `program` in the TaskVine installation.

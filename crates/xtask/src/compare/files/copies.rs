@@ -61,18 +61,10 @@ pub fn measure(load: &FileWorkload, folder: &Path, tool: Tool) -> Result<Measure
     })?;
     in_parallel(cores(), workers, |worker| {
         let site = hierarchy.site_dir(worker / load.workers_per_site);
-        tool.copy(
-            &site.join(shared),
-            &hierarchy.worker_dir(worker).join(shared),
-        )
+        tool.copy(&site.join(shared), &hierarchy.worker_dir(worker).join(shared))
     })?;
-    in_parallel(cores(), load.tasks, |task| {
-        hierarchy.run_task(task % workers, task + 1)
-    })?;
-    Ok(Measurement {
-        seconds: stopwatch.elapsed().as_secs_f64(),
-        sent_ratio: None,
-    })
+    in_parallel(cores(), load.tasks, |task| hierarchy.run_task(task % workers, task + 1))?;
+    Ok(Measurement { seconds: stopwatch.elapsed().as_secs_f64(), sent_ratio: None })
 }
 
 impl Hierarchy<'_> {

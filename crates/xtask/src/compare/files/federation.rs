@@ -38,21 +38,13 @@ pub fn measure(load: &FileWorkload, folder: &Path) -> Result<Measurement> {
         let sent = sent - before.get(&site).copied().unwrap_or(0);
         sent as f64 / (load.shared_bytes + tasks * load.own_bytes) as f64
     };
-    Ok(Measurement {
-        seconds,
-        sent_ratio: after.into_iter().map(sent_ratio).reduce(f64::max),
-    })
+    Ok(Measurement { seconds, sent_ratio: after.into_iter().map(sent_ratio).reduce(f64::max) })
 }
 
 impl<'a> Federation<'a> {
     /// Starts all daemons, and waits until the master knows of every worker.
     fn start(load: &'a FileWorkload, folder: &'a Path) -> Result<Self> {
-        let mut federation = Self {
-            load,
-            folder,
-            processes: Vec::new(),
-            master: String::new(),
-        };
+        let mut federation = Self { load, folder, processes: Vec::new(), master: String::new() };
         federation.master =
             federation.start_listener("master", &["master", "--project", "compare"])?;
         let master = federation.master.clone();
@@ -82,9 +74,7 @@ impl<'a> Federation<'a> {
     fn start_listener(&mut self, name: &str, args: &[&str]) -> Result<String> {
         let file = self.folder.join(format!("{name}.port"));
         let mut command = self.daemon_command(name, args)?;
-        command
-            .args(["--listen", "127.0.0.1:0", "--port-file"])
-            .arg(&file);
+        command.args(["--listen", "127.0.0.1:0", "--port-file"]).arg(&file);
         self.processes.push(Process::start(&mut command)?);
         let port = wait_until("a port is known", READY_TIMEOUT, || {
             self.check_alive()?;
@@ -180,9 +170,7 @@ fn bytes_sent_by_site(status: &Value) -> Result<BTreeMap<String, u64>> {
         let site = link["site"].as_str()?.to_owned();
         Some((site, link["sent_bytes"].as_u64()?))
     };
-    foremen
-        .map(|link| site_and_bytes(link).context("a link has no site or no bytes"))
-        .collect()
+    foremen.map(|link| site_and_bytes(link).context("a link has no site or no bytes")).collect()
 }
 
 /// How long to wait for the federation to become ready.

@@ -21,25 +21,15 @@ pub fn format_table(load: &FileWorkload, entries: &[Entry]) -> String {
         load.sites,
         load.workers_per_site
     );
-    let _ = writeln!(
-        text,
-        "{:<22} {:>8} {:>7} {:>12}",
-        "system", "seconds", "of cp", "sent/site"
-    );
-    let cp = entries
-        .iter()
-        .find(|entry| entry.contender == Contender::Cp);
+    let _ = writeln!(text, "{:<22} {:>8} {:>7} {:>12}", "system", "seconds", "of cp", "sent/site");
+    let cp = entries.iter().find(|entry| entry.contender == Contender::Cp);
     for entry in entries {
         let median_time = median_seconds(entry);
         let ratio_to_cp = cp.map_or_else(
             || "-".to_owned(),
             |cp| format!("{:.2}", median_time / median_seconds(cp)),
         );
-        let sent: Vec<f64> = entry
-            .rounds
-            .iter()
-            .filter_map(|round| round.sent_ratio)
-            .collect();
+        let sent: Vec<f64> = entry.rounds.iter().filter_map(|round| round.sent_ratio).collect();
         let sent = match sent.as_slice() {
             [] => "-".to_owned(),
             sent => format!("{:.4}", median(sent)),
@@ -62,15 +52,8 @@ pub fn format_table(load: &FileWorkload, entries: &[Entry]) -> String {
          All run as an ordinary user. Muster's processes of a site are on one host and take files from each other.\n",
         cores()
     );
-    let makeflow_systems = [
-        Contender::WorkQueue,
-        Contender::WorkQueueForemen,
-        Contender::TaskVine,
-    ];
-    if entries
-        .iter()
-        .any(|entry| makeflow_systems.contains(&entry.contender))
-    {
+    let makeflow_systems = [Contender::WorkQueue, Contender::WorkQueueForemen, Contender::TaskVine];
+    if entries.iter().any(|entry| makeflow_systems.contains(&entry.contender)) {
         text.push_str(
             "Work Queue and TaskVine are driven by makeflow. Without foremen \
              contents make one step less to the workers,\nand one less back; what \
@@ -95,10 +78,7 @@ mod tests {
     #[test]
     fn table_shows_time_relative_to_cp_and_bytes_sent() {
         let rounds_of = |seconds: [f64; 3], sent: Option<f64>| {
-            let measurement = |seconds| Measurement {
-                seconds,
-                sent_ratio: sent,
-            };
+            let measurement = |seconds| Measurement { seconds, sent_ratio: sent };
             seconds.into_iter().map(measurement).collect()
         };
         let entries = [
@@ -114,17 +94,9 @@ mod tests {
             },
         ];
         let text = format_table(&small_workload("table"), &entries);
-        let mut lines = text
-            .lines()
-            .map(|line| line.split_whitespace().collect::<Vec<_>>());
-        assert!(
-            lines.any(|line| line == ["cp", "2.00", "1.00", "-"]),
-            "{text}"
-        );
-        assert!(
-            lines.any(|line| line == ["Muster", "2.50", "1.25", "1.0100"]),
-            "{text}"
-        );
+        let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        assert!(lines.any(|line| line == ["cp", "2.00", "1.00", "-"]), "{text}");
+        assert!(lines.any(|line| line == ["Muster", "2.50", "1.25", "1.0100"]), "{text}");
         assert!(!text.contains("makeflow"), "{text}");
     }
 }

@@ -73,11 +73,7 @@ impl DownloadDir {
     ) -> io::Result<Option<TempFile>> {
         let mut copy = self.create_file(file)?;
         let mut chunk = Vec::with_capacity(BUFFER_BYTES);
-        while (&mut origin_file)
-            .take(BUFFER_BYTES as u64)
-            .read_to_end(&mut chunk)?
-            > 0
-        {
+        while (&mut origin_file).take(BUFFER_BYTES as u64).read_to_end(&mut chunk)? > 0 {
             copy.write(&chunk)?;
             chunk.clear();
         }
@@ -101,18 +97,14 @@ impl TempFile {
 fn has_new_file_attributes(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<bool> {
     let dir_stat = rustix::fs::fstat(dir)?;
     let inherits_group = Mode::from_raw_mode(dir_stat.st_mode).contains(Mode::SGID);
-    let new_gid = if inherits_group {
-        dir_stat.st_gid
-    } else {
-        rustix::process::getegid().as_raw()
-    };
+    let new_gid =
+        if inherits_group { dir_stat.st_gid } else { rustix::process::getegid().as_raw() };
     let is_absent = |error| matches!(error, Errno::NODATA | Errno::OPNOTSUPP);
     let default_acl = rustix::fs::fgetxattr(dir, "system.posix_acl_default", &mut [0_u8; 0]);
     let mut names = [0_u8; 64];
     // Ignore the SELinux label, which every file has.
-    let has_no_xattrs = rustix::fs::flistxattr(file, &mut names).map_or_else(is_absent, |length| {
-        matches!(&names[..length], b"" | b"security.selinux\0")
-    });
+    let has_no_xattrs = rustix::fs::flistxattr(file, &mut names)
+        .map_or_else(is_absent, |length| matches!(&names[..length], b"" | b"security.selinux\0"));
     Ok(gid == new_gid && default_acl.is_err_and(is_absent) && has_no_xattrs)
 }
 

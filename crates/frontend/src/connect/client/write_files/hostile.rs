@@ -45,18 +45,10 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
             Ok(result) if expected == Expected::Followed => {
                 assert_eq!(result, WriteResult::Written, "{case}");
                 assert_eq!(list_paths(&results), paths_before, "{case}: the link stays");
-                assert_eq!(
-                    fs::read(&target).expect("a file"),
-                    RESULT_CONTENTS,
-                    "{case}"
-                );
+                assert_eq!(fs::read(&target).expect("a file"), RESULT_CONTENTS, "{case}");
             }
             Ok(result) => {
-                assert_eq!(
-                    (result, expected),
-                    (WriteResult::Written, Expected::Written),
-                    "{case}"
-                );
+                assert_eq!((result, expected), (WriteResult::Written, Expected::Written), "{case}");
                 let metadata = fs::symlink_metadata(&target).expect("a file");
                 assert!(metadata.is_file() && metadata.nlink() == 1, "{case}");
                 assert_eq!(
@@ -65,28 +57,17 @@ fn hostile_entries_cannot_redirect_a_result_into_protected_files() {
                     0,
                     "{case}: no unexpected permission"
                 );
-                assert_eq!(
-                    fs::read(&target).expect("a file"),
-                    RESULT_CONTENTS,
-                    "{case}"
-                );
+                assert_eq!(fs::read(&target).expect("a file"), RESULT_CONTENTS, "{case}");
             }
             Err(error) => {
                 assert_eq!(expected, Expected::Refused, "{case}: {error}");
-                assert_eq!(
-                    list_paths(&results),
-                    paths_before,
-                    "{case}: no temporary file is left"
-                );
+                assert_eq!(list_paths(&results), paths_before, "{case}: no temporary file is left");
             }
         }
         protected.assert_untouched(case);
     }
     check_temp_files();
-    assert_listed(
-        "client",
-        cases.iter().map(|(case, ..)| *case).chain(TEMP_FILE_CASES),
-    );
+    assert_listed("client", cases.iter().map(|(case, ..)| *case).chain(TEMP_FILE_CASES));
 }
 
 fn link_cases() -> Vec<Case> {
@@ -157,14 +138,8 @@ fn special_file_cases() -> Vec<Case> {
             "client/device",
             |dir, _| {
                 let dev_zero = rustix::fs::makedev(1, 5);
-                mknodat(
-                    CWD,
-                    dir.join("out"),
-                    FileType::CharacterDevice,
-                    Mode::RWXU,
-                    dev_zero,
-                )
-                .expect("a device");
+                mknodat(CWD, dir.join("out"), FileType::CharacterDevice, Mode::RWXU, dev_zero)
+                    .expect("a device");
             },
             "out",
             Expected::Written,
@@ -245,50 +220,32 @@ fn check_temp_files() {
         .expect("a root");
 
     // 1. A file with the wrong contents never replaces an existing link.
-    let mut file = root
-        .create_file(&result("d/out", false))
-        .expect("a temporary file");
+    let mut file = root.create_file(&result("d/out", false)).expect("a temporary file");
     symlink("elsewhere", results.join("d/out")).expect("a link");
     file.write(b"forged").expect("written");
     let write_result = file.finish(digest(RESULT_CONTENTS)).expect("finished");
     assert_eq!(write_result, WriteResult::DigestMismatch);
-    assert!(
-        results.join("d/out").is_symlink(),
-        "the existing symbolic link is kept"
-    );
+    assert!(results.join("d/out").is_symlink(), "the existing symbolic link is kept");
     protected.assert_untouched(TEMP_FILE_CASES[0]);
 
     // 2. Swapping the parent directory for a link during the write does not redirect the file.
-    let mut file = root
-        .create_file(&result("d/out", true))
-        .expect("a temporary file");
+    let mut file = root.create_file(&result("d/out", true)).expect("a temporary file");
     file.write(RESULT_CONTENTS).expect("written");
     fs::rename(results.join("d"), results.join("e")).expect("renamed");
     symlink(protected.path(), results.join("d")).expect("a link");
-    assert_eq!(
-        file.finish(digest(RESULT_CONTENTS)).expect("finished"),
-        WriteResult::Written
-    );
-    assert_eq!(
-        fs::read(results.join("e/out")).expect("a file"),
-        RESULT_CONTENTS
-    );
+    assert_eq!(file.finish(digest(RESULT_CONTENTS)).expect("finished"), WriteResult::Written);
+    assert_eq!(fs::read(results.join("e/out")).expect("a file"), RESULT_CONTENTS);
     protected.assert_untouched(TEMP_FILE_CASES[1]);
 
     // 3. Temporary names are unpredictable: they all differ, and do not contain the process id.
-    let files = [false; 8].map(|is_executable| {
-        root.create_file(&result("out", is_executable))
-            .expect("a file")
-    });
+    let files = [false; 8]
+        .map(|is_executable| root.create_file(&result("out", is_executable)).expect("a file"));
     let mut names: Vec<&str> = files.iter().map(|file| file.temp_name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
     let pid = process::id().to_string();
-    assert!(
-        names.iter().all(|name| !name.contains(&format!("-{pid}-"))),
-        "{names:?}"
-    );
+    assert!(names.iter().all(|name| !name.contains(&format!("-{pid}-"))), "{names:?}");
     protected.assert_untouched(TEMP_FILE_CASES[2]);
 }
 

@@ -9,10 +9,7 @@ use std::path::{Component, Path};
 pub(super) fn stays_inside(root: &Path, name: &Path, target: &[u8]) -> bool {
     let parts = Path::new(OsStr::from_bytes(target)).components();
     let parts = Vec::from_iter(parts.filter(|part| *part != Component::CurDir));
-    let levels = parts
-        .iter()
-        .take_while(|part| **part == Component::ParentDir)
-        .count();
+    let levels = parts.iter().take_while(|part| **part == Component::ParentDir).count();
     let (up, down) = parts.split_at(levels);
     // Allow `..` only at the start, because after another link it could lead anywhere.
     if !down.iter().all(|part| matches!(part, Component::Normal(_))) {

@@ -17,11 +17,9 @@ impl TempFile {
         if FileType::from_raw_mode(existing.st_mode) != FileType::RegularFile {
             return mode;
         }
-        let has_same_group = self
-            .file
-            .metadata()
-            .is_ok_and(|metadata| metadata.gid() == existing.st_gid)
-            || fchown(&self.file, None, Some(existing.st_gid)).is_ok();
+        let has_same_group =
+            self.file.metadata().is_ok_and(|metadata| metadata.gid() == existing.st_gid)
+                || fchown(&self.file, None, Some(existing.st_gid)).is_ok();
         if has_same_group && self.copy_acl() {
             mode
         } else {
@@ -36,13 +34,9 @@ impl TempFile {
         let dir = format!("/proc/self/fd/{}", self.dir.as_raw_fd());
         let mut acl = [0_u8; ACL_BYTES_MAX];
         match lgetxattr(Path::new(&dir).join(&self.name), ACL_XATTR_NAME, &mut acl) {
-            Ok(length) => fsetxattr(
-                &self.file,
-                ACL_XATTR_NAME,
-                &acl[..length],
-                XattrFlags::empty(),
-            )
-            .is_ok(),
+            Ok(length) => {
+                fsetxattr(&self.file, ACL_XATTR_NAME, &acl[..length], XattrFlags::empty()).is_ok()
+            }
             Err(rustix::io::Errno::RANGE) => false,
             Err(_) => {
                 // The old file has no ACL, so remove any that the new file inherited from its

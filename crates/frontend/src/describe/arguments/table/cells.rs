@@ -21,10 +21,7 @@ pub(super) enum ValueKind {
 impl ValueKind {
     pub(super) fn of(text: &str) -> ValueKind {
         const MISSING: [&str; 7] = ["", "-", "na", "n/a", "nan", "null", "none"];
-        if MISSING
-            .iter()
-            .any(|marker| marker.eq_ignore_ascii_case(text))
-        {
+        if MISSING.iter().any(|marker| marker.eq_ignore_ascii_case(text)) {
             ValueKind::Missing
         } else if parse_number(text).is_some() {
             ValueKind::Number
@@ -127,11 +124,7 @@ pub(super) fn convert_decimal_commas(
             let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
             ambiguity = Some(TableAmbiguity::new(line, cause, REMEDY));
         }
-        for field in layout
-            .rows
-            .iter_mut()
-            .filter_map(|row| row.fields.get_mut(column))
-        {
+        for field in layout.rows.iter_mut().filter_map(|row| row.fields.get_mut(column)) {
             field.text = with_decimal_point(&field.text).unwrap_or(std::mem::take(&mut field.text));
         }
     }
@@ -143,15 +136,7 @@ pub(super) fn convert_decimal_commas(
 pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
     const REMEDY: &str =
         "it runs as a task unless you remove it; --verbatim confirms that it is data";
-    const TOTALS: [&str; 7] = [
-        "total",
-        "totals",
-        "grand total",
-        "sum",
-        "summe",
-        "gesamt",
-        "suma",
-    ];
+    const TOTALS: [&str; 7] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "suma"];
     let numeric_columns = |rows: &[Record]| {
         let columns =
             (0..layout.width).filter(|column| column_kind(rows, *column) == ValueKind::Number);
@@ -184,28 +169,14 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
         }
     };
     if !numeric.is_empty() && (0..layout.width).all(fits_unit_row) {
-        return Some(TableAmbiguity::new(
-            first.line,
-            "this row seems to have units",
-            REMEDY,
-        ));
+        return Some(TableAmbiguity::new(first.line, "this row seems to have units", REMEDY));
     }
     let (last, rows_above) = layout.rows.split_last()?;
-    let is_total_label = |column| {
-        TOTALS.contains(
-            &last
-                .text(column)
-                .trim_end_matches(':')
-                .to_lowercase()
-                .as_str(),
-        )
-    };
+    let is_total_label =
+        |column| TOTALS.contains(&last.text(column).trim_end_matches(':').to_lowercase().as_str());
     // Accept a total that is within 0.1% of the sum of the values above it.
     let is_sum = |column: &usize| {
-        let sum: f64 = rows_above
-            .iter()
-            .filter_map(|row| parse_number(row.text(*column)))
-            .sum();
+        let sum: f64 = rows_above.iter().filter_map(|row| parse_number(row.text(*column))).sum();
         parse_number(last.text(*column))
             .is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
     };
@@ -230,22 +201,14 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableAmbiguity> {
         } else {
             let is_full_width =
                 |character: char| ('０'..='９').contains(&character) || "．－".contains(character);
-            text.chars()
-                .all(is_full_width)
-                .then_some("has full-width digits")
+            text.chars().all(is_full_width).then_some("has full-width digits")
         }
     };
     layout.rows.iter().find_map(|row| {
-        let (text, problem) = row
-            .fields
-            .iter()
-            .find_map(|field| Some((&field.text, problem(&field.text)?)))?;
+        let (text, problem) =
+            row.fields.iter().find_map(|field| Some((&field.text, problem(&field.text)?)))?;
         let cause = format!("{text:?} {problem}, and reaches the program as it is");
-        Some(TableAmbiguity::new(
-            row.line,
-            cause,
-            "add --verbatim if that is intended",
-        ))
+        Some(TableAmbiguity::new(row.line, cause, "add --verbatim if that is intended"))
     })
 }
 

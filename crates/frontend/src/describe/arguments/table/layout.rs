@@ -59,12 +59,7 @@ pub(super) fn find(
             let candidates = candidates
                 .filter(|layout| layout.width > 1 || layout.separator.text() == ",")
                 .collect();
-            choose(
-                candidates,
-                || read(Separator::Blanks),
-                purpose,
-                &mut ambiguities,
-            )?
+            choose(candidates, || read(Separator::Blanks), purpose, &mut ambiguities)?
         }
     };
     if options.header == HeaderPlace::Unknown {
@@ -118,10 +113,8 @@ fn choose(
 }
 
 fn uses_second_column(purpose: Purpose<'_>) -> bool {
-    let is_beyond_first = |name: &&str| {
-        name.parse::<i32>()
-            .is_ok_and(|position| !matches!(position, 0 | 1))
-    };
+    let is_beyond_first =
+        |name: &&str| name.parse::<i32>().is_ok_and(|position| !matches!(position, 0 | 1));
     match purpose {
         Purpose::Arguments(names) => names.iter().any(is_beyond_first),
         Purpose::Measurements => true,
@@ -164,9 +157,7 @@ impl Layout {
         let width = drop_empty_trailing_columns(&mut rows)?;
         let header = (header_place != HeaderPlace::Absent).then(|| rows.remove(0));
         Some(Layout {
-            has_used_name: header
-                .as_ref()
-                .is_some_and(|header| has_any_name(header, used_names)),
+            has_used_name: header.as_ref().is_some_and(|header| has_any_name(header, used_names)),
             separator,
             titles,
             header,
@@ -193,11 +184,7 @@ impl Layout {
     }
 
     fn first_line(&self) -> u64 {
-        self.header
-            .iter()
-            .chain(&self.rows)
-            .next()
-            .map_or(1, |record| record.line)
+        self.header.iter().chain(&self.rows).next().map_or(1, |record| record.line)
     }
 
     fn describe_titles(&self) -> Option<TableAmbiguity> {
@@ -289,13 +276,9 @@ fn find_named_header(rows: &[Record], used_names: &[&str]) -> Option<usize> {
 fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
     // A small number such as `{2}` is always a position. A number beyond the row's width, such as
     // `{2020}`, can only be a name.
-    let is_position = |name: &str| {
-        name.parse::<i64>()
-            .is_ok_and(|position| position <= row.fields.len() as i64)
-    };
-    let names = used_names
-        .iter()
-        .filter(|name| !name.trim().is_empty() && !is_position(name));
+    let is_position =
+        |name: &str| name.parse::<i64>().is_ok_and(|position| position <= row.fields.len() as i64);
+    let names = used_names.iter().filter(|name| !name.trim().is_empty() && !is_position(name));
     let names: Vec<String> = names.map(|name| name.trim().to_lowercase()).collect();
     (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
 }
@@ -337,9 +320,7 @@ fn drop_empty_trailing_columns(rows: &mut [Record]) -> Option<usize> {
 fn strip_sep_line_or_fences(text: &str) -> (String, Option<Separator>) {
     let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
-    let declared = mark
-        .strip_prefix("sep=")
-        .map(|separator| Vec::from_iter(separator.chars()));
+    let declared = mark.strip_prefix("sep=").map(|separator| Vec::from_iter(separator.chars()));
     match declared.as_deref() {
         Some([separator]) => (rest.to_owned(), Some(Separator::of(*separator))),
         _ if first.starts_with("```") => {

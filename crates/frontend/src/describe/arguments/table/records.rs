@@ -38,16 +38,11 @@ impl Record {
 
     /// Returns the number of non-empty fields.
     pub(super) fn filled_count(&self) -> usize {
-        self.fields
-            .iter()
-            .filter(|field| !field.text.is_empty())
-            .count()
+        self.fields.iter().filter(|field| !field.text.is_empty()).count()
     }
 
     pub(super) fn is_comment(&self) -> bool {
-        self.fields
-            .first()
-            .is_some_and(|field| !field.is_quoted && field.text.starts_with('#'))
+        self.fields.first().is_some_and(|field| !field.is_quoted && field.text.starts_with('#'))
     }
 }
 
@@ -79,12 +74,7 @@ impl Separator {
 
 /// Returns the records that are not empty; `None` if a quote is never closed.
 pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Record>> {
-    let mut reader = Reader {
-        rest: text,
-        line_bytes_left: 0,
-        line: 1,
-        separator,
-    };
+    let mut reader = Reader { rest: text, line_bytes_left: 0, line: 1, separator };
     let mut records = Vec::new();
     while !reader.rest.is_empty() {
         let record = reader.read_record()?;
@@ -121,9 +111,7 @@ impl<'a> Reader<'a> {
                 Some(quoted) if unquoted.trim().is_empty() => quoted.nfc().collect(),
                 // Text follows the closing quote, as in `"a" or "b"`, so keep the quotes in the
                 // value.
-                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end())
-                    .nfc()
-                    .collect(),
+                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end()).nfc().collect(),
             };
             let is_quoted = quoted.is_some();
             fields.push(Field { text, is_quoted });

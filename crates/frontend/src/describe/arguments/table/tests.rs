@@ -18,11 +18,7 @@ fn unambiguous_tables_are_read_without_warnings() {
         // A first row of numbers is data, not a header.
         ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
         ("1.5,1\n2.0,7\n", "1 2", "1.5 1|2.0 7"),
-        (
-            "n,a,b\nc,NA,NA\nl,5,24\nh,10,48\n",
-            "a",
-            "c NA NA|l 5 24|h 10 48",
-        ),
+        ("n,a,b\nc,NA,NA\nl,5,24\nh,10,48\n", "a", "c NA NA|l 5 24|h 10 48"),
         ("a,b\nw,\"512,256\"\nf,64\n", "b", "w 512,256|f 64"),
         ("a,b\nx,10⁵\ny,5\" disk\n", "b", "x 10⁵|y 5\" disk"),
         (
@@ -31,20 +27,12 @@ fn unambiguous_tables_are_read_without_warnings() {
             "a",
             "0.5 1,2,3| 1,2|12.000 x",
         ),
-        (
-            "id   sample\n1    liver\n  2 \"l u\"  \n",
-            "sample",
-            "1 liver|2 l u",
-        ),
+        ("id   sample\n1    liver\n  2 \"l u\"  \n", "sample", "1 liver|2 l u"),
         ("1 2\n3\t4\n", "2", "1 2|3 4"),
         ("file name\na b.txt\n", "file name", "a b.txt"),
         // One column, whose values contain `|`.
         ("s\nsp|P1|A\nsp|P2|B\n", "s", "sp|P1|A|sp|P2|B"),
-        (
-            "name,file\nliver,a.fq\nlung,b.fq\n",
-            "1 2",
-            "liver a.fq|lung b.fq",
-        ),
+        ("name,file\nliver,a.fq\nlung,b.fq\n", "1 2", "liver a.fq|lung b.fq"),
         ("s,2019,2020\nx,1,2\n", "2020", "x 1 2"),
         ("#s,n\n#x,1\n", "n", "#x 1"),
         ("c1\t10\nc2\t20\n", "1", "c1 10|c2 20"),
@@ -52,11 +40,7 @@ fn unambiguous_tables_are_read_without_warnings() {
         ("sep=;\r\nA ; b;\r\n;;\r\nx; \"y;z\";\r\n", "a", "x y;z"),
         ("```csv\na,b\n1,2\n```\n", "a", "1 2"),
     ] {
-        let names = if names == "file name" {
-            vec![names]
-        } else {
-            names.split(' ').collect()
-        };
+        let names = if names == "file name" { vec![names] } else { names.split(' ').collect() };
         let actual = rows(text, &TableOptions::default(), &names);
         assert_eq!(actual, Ok((expected.to_owned(), String::new())), "{text:?}");
     }
@@ -69,13 +53,7 @@ fn unambiguous_tables_are_read_without_warnings() {
 /// 3. The rows read by default, or `None` if reading fails.
 /// 4. The option that the warning or error must suggest.
 /// 5. The rows read with that option.
-type AmbiguousCase = (
-    &'static str,
-    &'static str,
-    Option<&'static str>,
-    &'static str,
-    &'static str,
-);
+type AmbiguousCase = (&'static str, &'static str, Option<&'static str>, &'static str, &'static str);
 
 const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     (
@@ -96,36 +74,12 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     ),
     // The comma may or may not be a decimal mark.
     ("a\tb\n0,1\tx\n", "a", Some("0.1 x"), "--verbatim", "0,1 x"),
-    (
-        "a\tb\n0,1\tx\n",
-        "a",
-        Some("0.1 x"),
-        "--decimal-comma",
-        "0.1 x",
-    ),
+    ("a\tb\n0,1\tx\n", "a", Some("0.1 x"), "--decimal-comma", "0.1 x"),
     // Numbers that may have thousands separators.
     ("a\tb\n12,000\tx\n", "a", None, "--verbatim", "12,000 x"),
-    (
-        "a;b\n1.250;x\n0,5;y\n",
-        "a",
-        None,
-        "--decimal-comma",
-        "1250 x|0.5 y",
-    ),
-    (
-        "a;b\n1 250,75;x\n",
-        "a",
-        None,
-        "--decimal-comma",
-        "1250.75 x",
-    ),
-    (
-        "a,b\n\"1,250.7\",x\n",
-        "a",
-        Some("1,250.7 x"),
-        "--verbatim",
-        "1,250.7 x",
-    ),
+    ("a;b\n1.250;x\n0,5;y\n", "a", None, "--decimal-comma", "1250 x|0.5 y"),
+    ("a;b\n1 250,75;x\n", "a", None, "--decimal-comma", "1250.75 x"),
+    ("a,b\n\"1,250.7\",x\n", "a", Some("1,250.7 x"), "--verbatim", "1,250.7 x"),
     (
         // A no-break space.
         "a\nx\u{a0}y\n",
@@ -144,22 +98,10 @@ const AMBIGUOUS_CASES: &[AmbiguousCase] = &[
     ),
     ("Report\na,b\n1,2\n", "2", Some("1 2"), "--header 2", "1 2"),
     ("# x, y\ns,f\nl,a\n", "s", Some("l a"), "--header 2", "l a"),
-    (
-        "[H]\nv,4\n[Data]\ns,t,u\nx,y,z\n",
-        "s",
-        Some("x y z"),
-        "--header 4",
-        "x y z",
-    ),
+    ("[H]\nv,4\n[Data]\ns,t,u\nx,y,z\n", "s", Some("x y z"), "--header 4", "x y z"),
     // More first rows that could be a header or data.
     ("l,a\nk,b\n", "1", Some("k b"), "--header none", "l a|k b"),
-    (
-        "l,a.fq\nk,b.fq\n",
-        "1",
-        Some("l a.fq|k b.fq"),
-        "--header 1",
-        "k b.fq",
-    ),
+    ("l,a.fq\nk,b.fq\n", "1", Some("l a.fq|k b.fq"), "--header 1", "k b.fq"),
     ("x,NA\ny,1\n", "1", Some("y 1"), "--header none", "x NA|y 1"),
     (
         // The last row looks like totals.
@@ -193,11 +135,7 @@ fn each_ambiguity_suggests_an_option_that_resolves_it() {
         };
         assert!(message.contains(option), "{text:?}: {message}");
         let actual = rows(text, &parse_option(option), &[name]);
-        assert_eq!(
-            actual,
-            Ok((rows_with_option.to_owned(), String::new())),
-            "{text:?}"
-        );
+        assert_eq!(actual, Ok((rows_with_option.to_owned(), String::new())), "{text:?}");
     }
 }
 
@@ -208,10 +146,7 @@ fn malformed_tables_are_rejected() {
         ("a,b\n\"open", "t is not a table"),
         ("a,b\n1,2\n3\n", "row 3 of t has 1 fields; its header has 2"),
         ("a;b\n1;2\n3\n", "row 3 of t has 1 fields; its header has 2"),
-        (
-            "a,b\n\"1\n\",2\n1,2,\n",
-            "row 4 of t has 3 fields; its header has 2",
-        ),
+        ("a,b\n\"1\n\",2\n1,2,\n", "row 4 of t has 3 fields; its header has 2"),
     ] {
         let error = rows(text, &TableOptions::default(), &["a"]).expect_err(text);
         assert!(error.contains(expected), "{text:?}: {error}");
@@ -227,19 +162,12 @@ fn measurements_become_plain_csv() {
         "sep=,\nrun,seconds\n1,2.5\n2,3\n",
         "run seconds\n1 2.5\n2 3\n",
     ] {
-        assert_eq!(
-            plain(text).unwrap(),
-            "run,seconds\n1,2.5\n2,3\n",
-            "{text:?}"
-        );
+        assert_eq!(plain(text).unwrap(), "run,seconds\n1,2.5\n2,3\n", "{text:?}");
     }
     assert_eq!(plain("1\n2.5\n").unwrap(), "1\n2.5\n");
     assert_eq!(plain("a,b,c\n1,2\n3,4,5\n").unwrap(), "a,b,c\n1,2\n3,4,5\n");
     let error = plain("run,seconds\na,1\nb,2\nTotal,3\n").unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "t, line 4: this row seems to have totals"
-    );
+    assert_eq!(error.to_string(), "t, line 4: this row seems to have totals");
 }
 
 proptest! {

@@ -17,14 +17,8 @@ use super::*;
 #[test]
 fn statistics_match_the_journal() {
     let statistics = RunStatistics::of(&recorded_run());
-    assert_eq!(
-        (statistics.tasks, statistics.done, statistics.failed),
-        (6, 2, 1)
-    );
-    assert_eq!(
-        (statistics.cancelled, statistics.given_up, statistics.open),
-        (1, 1, 1)
-    );
+    assert_eq!((statistics.tasks, statistics.done, statistics.failed), (6, 2, 1));
+    assert_eq!((statistics.cancelled, statistics.given_up, statistics.open), (1, 1, 1));
     // `starts` counts how often the master started.
     assert_eq!((statistics.attempts, statistics.starts), (9, 1));
     // Three tasks of the category "fit" ran, for 2, 4 and 6 s.
@@ -43,18 +37,12 @@ fn statistics_match_the_journal() {
 #[test]
 fn replay_uses_recorded_run_times_or_the_mean() {
     let run = recorded_run();
-    let workers = WorkerChoice {
-        workers_per_site: Some(1),
-        cores: None,
-    };
+    let workers = WorkerChoice { workers_per_site: Some(1), cores: None };
     let report = simulate(&run, workers, &[]).expect("the scenario is valid");
     // The single worker runs two successful tasks (2 s and 4 s), a 6 s task that fails twice, and
     // two unmeasured tasks at the mean of 4 s. The cancelled task is left out.
     let expected = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
-    assert_eq!(
-        (report.submitted, report.received, report.failed),
-        (5, 4, 1)
-    );
+    assert_eq!((report.submitted, report.received, report.failed), (5, 4, 1));
     assert!(
         (expected..expected + 2.0).contains(&report.makespan_s),
         "{expected} s, not {}",
@@ -65,28 +53,17 @@ fn replay_uses_recorded_run_times_or_the_mean() {
 #[test]
 fn replay_applies_worker_and_policy_overrides() {
     let run = recorded_run();
-    let workers = WorkerChoice {
-        workers_per_site: None,
-        cores: Some(4),
-    };
+    let workers = WorkerChoice { workers_per_site: None, cores: Some(4) };
     let simulate_with = |key: &str, value: &str| {
         let set = [(key.to_owned(), value.to_owned())];
         simulate(&run, workers, &set).expect("the scenario is valid")
     };
     let without_retries = simulate_with("retries", "0");
     assert_eq!(without_retries.assigned, 5, "nothing is tried again");
-    assert!(
-        without_retries.makespan_s < 9.0,
-        "{}",
-        without_retries.makespan_s
-    );
+    assert!(without_retries.makespan_s < 9.0, "{}", without_retries.makespan_s);
     // `worst` is the name of a scheduling algorithm, but `best` is not.
     assert_eq!(simulate_with("algorithm", "worst").received, 4);
-    let bad = simulate(
-        &run,
-        workers,
-        &[("algorithm".to_owned(), "best".to_owned())],
-    );
+    let bad = simulate(&run, workers, &[("algorithm".to_owned(), "best".to_owned())]);
     assert!(bad.is_err(), "no such algorithm");
 }
 
@@ -107,10 +84,7 @@ fn only_master_journals_with_outcomes_are_replayable() {
         ("foreman", &events()[1..], "a foreman's journal"),
     ] {
         let error = read(name, events).expect_err("the journal is rejected");
-        assert_eq!(
-            (error.code(), error.exit_code()),
-            ("MU0607", ExitCode::Usage)
-        );
+        assert_eq!((error.code(), error.exit_code()), ("MU0607", ExitCode::Usage));
         assert!(error.to_string().contains(message), "{error}");
     }
 }
@@ -129,14 +103,8 @@ fn all_algorithms_are_simulated_by_default() {
     // Each count includes one baseline simulation without overrides. So the six algorithms give
     // 6 + 1 simulations, and two algorithms with two `fast_abort` values give 2 * 2 + 1.
     let count = |args| overrides_per_simulation(&args).map(|settings| settings.len());
-    assert_eq!(
-        count(args(&[], &[])).expect("the default options are valid"),
-        7
-    );
-    assert_eq!(
-        count(args(&["time"], &[])).expect("one algorithm is valid"),
-        2
-    );
+    assert_eq!(count(args(&[], &[])).expect("the default options are valid"), 7);
+    assert_eq!(count(args(&["time"], &[])).expect("one algorithm is valid"), 2);
     assert_eq!(
         count(args(&["time", "files"], &["fast_abort=2,3"]))
             .expect("two algorithms with two overrides are valid"),
@@ -153,13 +121,7 @@ fn simulate(
     let mut logged = LoggedRun::default();
     logged.add_journal(run);
     let source = ScenarioSource::of_text("replay", logged.scenario(workers).unwrap().text);
-    Ok(simulate_scenario(
-        "replay",
-        &source.scenario(set)?,
-        0,
-        set,
-        false,
-    ))
+    Ok(simulate_scenario("replay", &source.scenario(set)?, 0, set, false))
 }
 
 /// Six tasks: two succeed, one fails, one is cancelled, one is given up, and one is unfinished.
@@ -176,23 +138,14 @@ fn events() -> Vec<MasterEvent> {
         inputs: Vec::new(),
         outputs: Vec::new(),
         resources: Resources::cores(1),
-        policy: Policy {
-            retries: 1,
-            ..Policy::default()
-        },
+        policy: Policy { retries: 1, ..Policy::default() },
         category: "fit".to_owned(),
         ..Template::default()
     };
     let ran = |worker: &str, seconds: u64, result| OutcomeKind::Ran {
-        attempt_no: AttemptNo {
-            epoch: Epoch(1),
-            n: 1,
-        },
+        attempt_no: AttemptNo { epoch: Epoch(1), n: 1 },
         ran: Arc::new(RunResult {
-            measured: ResourceUsage {
-                wall: Span::secs(seconds),
-                ..ResourceUsage::default()
-            },
+            measured: ResourceUsage { wall: Span::secs(seconds), ..ResourceUsage::default() },
             ..RunResult::without_run(worker.to_owned(), result)
         }),
     };
@@ -205,10 +158,7 @@ fn events() -> Vec<MasterEvent> {
         mixed_input: None,
     };
     vec![
-        MasterEvent::Opened(Opened {
-            master: MasterId(7),
-            epoch: Epoch(1),
-        }),
+        MasterEvent::Opened(Opened { master: MasterId(7), epoch: Epoch(1) }),
         MasterEvent::Submitted(Submitted {
             session: 1,
             sequence: 1,

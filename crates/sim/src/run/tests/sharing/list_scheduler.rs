@@ -33,16 +33,10 @@ struct RunningTask {
 pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
     let submits = &workload.submits;
     let workers = Vec::from_iter(
-        workload
-            .clusters
-            .iter()
-            .flat_map(|cluster| vec![cluster.size; cluster.workers]),
+        workload.clusters.iter().flat_map(|cluster| vec![cluster.size; cluster.workers]),
     );
-    let mut ends = Vec::from_iter(
-        submits
-            .iter()
-            .map(|submit| vec![NEVER; submit.run_times_s.len()]),
-    );
+    let mut ends =
+        Vec::from_iter(submits.iter().map(|submit| vec![NEVER; submit.run_times_s.len()]));
     let mut event_times_s = BTreeSet::from_iter(submits.iter().map(|submit| submit.at_s));
     let mut running: Vec<RunningTask> = Vec::new();
     while let Some(now) = event_times_s.pop_first() {
@@ -55,10 +49,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             cores_in_use[submit.project][submit.person] += submit.size[0];
         }
         let mut ready = Vec::from_iter(
-            submits
-                .iter()
-                .zip(&ends)
-                .map(|(submit, ends)| ready_tasks(now, submit, ends)),
+            submits.iter().zip(&ends).map(|(submit, ends)| ready_tasks(now, submit, ends)),
         );
         let mut unreserved = Vec::from_iter(0..workers.len());
         // With `Order::FirstCome` all keys are `None`, so the earliest submit is chosen.
@@ -69,24 +60,13 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                     .then(|| service_order_key(workload, &submits[*submit_index], &cores_in_use))
             })
         {
-            let (submit, task) = (
-                &submits[submit_index],
-                ready[submit_index].pop_front().unwrap(),
-            );
+            let (submit, task) = (&submits[submit_index], ready[submit_index].pop_front().unwrap());
             let size = submit.size_of(task);
-            let suitable = unreserved
-                .iter()
-                .copied()
-                .filter(|worker| fits(size, workers[*worker]));
+            let suitable = unreserved.iter().copied().filter(|worker| fits(size, workers[*worker]));
             if let Some(worker) = suitable.clone().find(|worker| fits(size, free[*worker])) {
                 let end_s = now + submit.run_times_s[task];
                 occupy(&mut free[worker], size);
-                running.push(RunningTask {
-                    submit: submit_index,
-                    size,
-                    worker,
-                    end_s,
-                });
+                running.push(RunningTask { submit: submit_index, size, worker, end_s });
                 event_times_s.insert(end_s);
                 ends[submit_index][task] = end_s;
             } else if let Some(reserved) = suitable.max_by_key(|worker| free[*worker][0]) {
@@ -131,25 +111,17 @@ fn service_order_key(
 /// per stage. With 10 tasks per stage, task 13 waits for task 3.
 fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
     let ready_at = |task: usize| {
-        task.checked_sub(submit.stage_width)
-            .map_or(submit.at_s, |before| ends[before])
+        task.checked_sub(submit.stage_width).map_or(submit.at_s, |before| ends[before])
     };
-    (0..ends.len())
-        .filter(|task| ends[*task] == NEVER && ready_at(*task) <= now)
-        .collect()
+    (0..ends.len()).filter(|task| ends[*task] == NEVER && ready_at(*task) <= now).collect()
 }
 
 fn fits(task: Size, available: Size) -> bool {
-    task.iter()
-        .zip(available)
-        .all(|(needed, free)| *needed <= free)
+    task.iter().zip(available).all(|(needed, free)| *needed <= free)
 }
 
 fn occupy(available: &mut Size, task: Size) {
-    available
-        .iter_mut()
-        .zip(task)
-        .for_each(|(free, needed)| *free -= needed);
+    available.iter_mut().zip(task).for_each(|(free, needed)| *free -= needed);
 }
 
 /// Placeholder end time for a task that has not started.

@@ -62,12 +62,7 @@ impl Workload {
         }));
         // Add one worker with much memory and one with GPUs.
         for size in [[8, 256_000, 0], [8, 32_000, 4]] {
-            clusters.push(Cluster {
-                workers: 1,
-                size,
-                site: rng.below(sites),
-                has_queue: false,
-            });
+            clusters.push(Cluster { workers: 1, size, site: rng.below(sites), has_queue: false });
         }
         let mut at_s = 60;
         let submits = Vec::from_iter((0..3 + rng.below(4)).map(|number| {
@@ -105,9 +100,7 @@ impl Workload {
             submit.output_mb = if extra_site == SLOW_UPLOADS { 500 } else { 0 };
             for run_s in &submit.run_times_s {
                 let memory = submit.size[1] + rng.below(12_000);
-                submit
-                    .per_task_requests
-                    .push((memory, run_s + rng.between(60, RUN_MAX_S)));
+                submit.per_task_requests.push((memory, run_s + rng.between(60, RUN_MAX_S)));
             }
             // In half of the submits, make the memory requests rise from task to task.
             if rng.below(2) == 0 {
@@ -128,12 +121,7 @@ impl Workload {
             text += &format!("[[master]]\nname = 'project{project}'\nweight = {weight}\n");
         }
         for (number, cluster) in (0..).zip(&self.clusters) {
-            let Cluster {
-                workers,
-                size: [cores, memory, gpus],
-                site,
-                ..
-            } = cluster;
+            let Cluster { workers, size: [cores, memory, gpus], site, .. } = cluster;
             // Declare each site once, with its first cluster. That is cluster 0 for site 0, cluster
             // 1 for site 1, and so on.
             if self.has_foremen && number == *site {
@@ -154,12 +142,7 @@ impl Workload {
             };
         }
         text += &self.extra_sites_toml;
-        text.extend(
-            self.submits
-                .iter()
-                .enumerate()
-                .map(|(number, submit)| submit.to_toml(number)),
-        );
+        text.extend(self.submits.iter().enumerate().map(|(number, submit)| submit.to_toml(number)));
         text
     }
 }
@@ -193,9 +176,7 @@ impl Submit {
             priority: u64::from(!is_large && rng.below(3) == 0),
             size,
             at_s,
-            run_times_s: (0..count)
-                .map(|_| rng.between(RUN_MAX_S / 2, RUN_MAX_S))
-                .collect(),
+            run_times_s: (0..count).map(|_| rng.between(RUN_MAX_S / 2, RUN_MAX_S)).collect(),
             stage_width: count.div_ceil(stages) as usize,
             has_time_limit: rng.below(2) == 0,
             per_task_requests: Vec::new(),
@@ -205,24 +186,11 @@ impl Submit {
 
     pub fn size_of(&self, task: usize) -> Size {
         let [cores, memory, gpus] = self.size;
-        [
-            cores,
-            self.per_task_requests
-                .get(task)
-                .map_or(memory, |request| request.0),
-            gpus,
-        ]
+        [cores, self.per_task_requests.get(task).map_or(memory, |request| request.0), gpus]
     }
 
     fn to_toml(&self, number: usize) -> String {
-        let Submit {
-            project,
-            person,
-            priority,
-            size: [cores, memory, gpus],
-            at_s,
-            ..
-        } = self;
+        let Submit { project, person, priority, size: [cores, memory, gpus], at_s, .. } = self;
         let mut text = format!(
             "[[work]]\ncategory = 'submit{number}'\nmaster = 'project{project}'\n\
              submitter = 'person{person}'\npriority = {priority}\nat = '{at_s}s'\n\
@@ -231,17 +199,13 @@ impl Submit {
         text += &format!("output = '{}MB'\n", self.output_mb);
         text += "list = '''\nid,run_time,after,memory,task_time_limit\n";
         for (task, run_s) in self.run_times_s.iter().enumerate() {
-            let after = task
-                .checked_sub(self.stage_width)
-                .map(|predecessor| predecessor.to_string());
+            let after =
+                task.checked_sub(self.stage_width).map(|predecessor| predecessor.to_string());
             let task_request = self.per_task_requests.get(task).copied();
             let (memory, limit) = task_request.unwrap_or((*memory, RUN_MAX_S + 60));
             // A limit of 0 means no limit.
             let limit = limit * u64::from(self.has_time_limit);
-            text += &format!(
-                "{task},{run_s},{},{memory}MB,{limit}\n",
-                after.unwrap_or_default()
-            );
+            text += &format!("{task},{run_s},{},{memory}MB,{limit}\n", after.unwrap_or_default());
         }
         text + "'''\n"
     }
