@@ -90,7 +90,7 @@ impl Foreman {
         }
     }
 
-    #[allow(clippy::too_many_lines, reason = "one arm for each kind of frame")]
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         let Self { leases, cache, links, journal, policy, .. } = self;
         match frame {

@@ -448,7 +448,6 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of event")]
     fn apply_event(&mut self, event: ScheduledEvent) {
         match event {
             ScheduledEvent::Wake { actor, incarnation } => self.wake(actor, incarnation),

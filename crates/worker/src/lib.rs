@@ -302,7 +302,6 @@ impl Worker {
         self.handle_parent_frame(now, link, frame, out);
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_parent_frame(
         &mut self,
         now: Time,

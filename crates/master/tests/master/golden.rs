@@ -24,7 +24,6 @@ use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 /// The samples come from a `match` instead of a list, so that a new kind fails to compile until it
 /// is added here. They form a chain, in which each arm returns the sample of the next kind: the arm
 /// for `Opened` returns the `Submitted` sample, and so on.
-#[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
 fn samples() -> Vec<(&'static str, MasterEvent)> {
     let next_sample = |event: &MasterEvent| match event {
         MasterEvent::Opened(_) => Some(submitted()),

@@ -93,7 +93,6 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
 
 /// Returns frames of this kind that together use every variant of its payload. The exhaustive match
 /// forces samples for every new kind.
-#[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
         FrameKind::Hello => vec![hello()],

@@ -510,7 +510,6 @@ impl Session {
     }
 
     /// Handles a frame from the master.
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, frame: Frame, bytes: &mut Vec<u8>) -> Result<(), UnexpectedFrame> {
         // The handlers ignore send errors, which only mean that the caller has stopped waiting.
         match frame {

@@ -328,7 +328,6 @@ impl Draw {
         RetireTemplates { master, templates }
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn frame_of(&mut self, kind: FrameKind) -> Frame {
         let (master, number, workers) = (MasterId(self.number()), self.number(), self.any_u32());
         match kind {
