@@ -287,10 +287,11 @@ impl Estimates {
     ) {
         let mut slowdown = 0;
         if run_time >= COMPARED_RUN_MIN {
-            let is_compared = self.compare_speed(now, task, site, category, run_time);
             let work = category.by_site.or_insert_with(site, SiteWork::default);
             work.run_times.add(log_of(run_time.0));
             work.measured_at = now;
+            let is_compared = self.compare_speed(now, task, site, category, run_time);
+            let work = category.by_site.or_insert_with(site, SiteWork::default);
             work.compared_runs = work.compared_runs.saturating_add(is_compared.into());
             slowdown = self.site(site).cpus.slowdown(work.compared_runs);
             let run = FinishedRun {
@@ -328,13 +329,18 @@ impl Estimates {
         category: &CategoryEstimate,
         run_time: Span,
     ) -> bool {
-        let typical = category.typical.run_time;
-        let recent_since = Time(now.0.saturating_sub(run_time.max(typical + typical).0));
+        let two_rounds = category.typical.run_time + category.typical.run_time;
+        let recent_since = Time(now.0.saturating_sub(run_time.max(two_rounds).0));
+        // A site that has leases but no new results runs long tasks itself. Its mean omits these
+        // tasks, so it would make every long task elsewhere look slow.
+        let is_reference = |work: &SiteWork| {
+            work.run_times.count >= SAMPLES_MIN
+                && work.measured_at >= recent_since
+                && (work.leased == 0 || now.since(work.measured_at) <= two_rounds)
+        };
         let other_sites = || category.by_site.iter().filter(|(other, _)| *other != site);
         let fastest_site = other_sites()
-            .filter(|(_, work)| {
-                work.run_times.count >= SAMPLES_MIN && work.measured_at >= recent_since
-            })
+            .filter(|(_, work)| is_reference(work))
             .take(SITES_COMPARED_MAX)
             .min_by_key(|(other, _)| self.site(*other).cpus.run_time_ratio.mean);
         let Some((_, fastest_site)) = fastest_site else {
@@ -352,6 +358,10 @@ impl Estimates {
         if awaits_later_tasks && log_of(run_time.0) > reference.mean {
             return false;
         }
+        // The site's own runs also show how much the tasks differ. They include its short runs,
+        // which often have no recent reference and are then not compared.
+        let own_variance = category.by_site.get(site).map_or(0, |work| work.run_times.variance);
+        reference.variance = reference.variance.max(own_variance);
         self.cpus_of(site).add(run_time, reference);
         true
     }
@@ -541,3 +551,6 @@ const SAMPLES_MIN: i64 = 3;
 const SAMPLES_MAX: u64 = 256;
 /// The maximum number of files that are remembered for each site.
 const FILES_MAX: usize = 65_536;
+
+#[cfg(test)]
+mod tests;

@@ -5,9 +5,8 @@
 //! slot: tasks with predecessors, concurrency or rate limits, GPUs, custom resources, automatically
 //! sized requests, or inputs stored at a site.
 //!
-//! If a worker has run long tasks, the scheduler may rate the worker as slow and deliberately leave
-//! it idle. The bound for each worker is therefore extended by twice the duration of the worker's
-//! second longest run.
+//! S1 lets a slow site leave its slots unused. The check makes no such exception, because all sites
+//! of a chaos world are equally fast. It therefore fails if a site is wrongly judged to be slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +26,6 @@ pub(super) struct IdleFitChecker {
     waiting_since: BTreeMap<TaskKey, Time>,
     /// The last start or end of a run at each worker.
     last_activity: BTreeMap<ActorId, Time>,
-    /// The two longest runs of each worker, in ascending order.
-    longest_runs: BTreeMap<ActorId, [Span; 2]>,
     /// The categories (named groups of similar tasks) in which a task failed for a reason other
     /// than a missing program. These categories are skipped, because the scheduler may wrongly
     /// blame hosts for the failures.
@@ -41,10 +38,6 @@ impl IdleFitChecker {
             Observation::RunStarted { actor, run } => (actor, run.attempt.key),
             Observation::RunKilled { actor, attempt, .. } => (actor, attempt.key),
             Observation::RunEnded { actor, attempt, result } => {
-                let longest = self.longest_runs.entry(*actor).or_default();
-                // Keep the longest two among this run and the two stored runs.
-                longest[0] = longest[0].max(result.measured.wall);
-                longest.sort_unstable();
                 let is_task_failure =
                     !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
                 if let Some(task) = facts.book.get(attempt.key).filter(|_| is_task_failure) {
@@ -79,14 +72,9 @@ impl IdleFitChecker {
         let is_large =
             |task: &BookedTask| task.description.template.resources != Resources::cores(1);
         let may_hold_back_cores = waiting.iter().any(|(_, task)| is_large(task));
-        // The free resources of each worker that has been inactive for longer than its bound.
+        // The free resources of each worker that has been inactive for longer than the bound.
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
-        free.retain(|worker, _| {
-            let [second_longest, _] = self.longest_runs.get(worker).copied().unwrap_or_default();
-            self.last_activity
-                .get(worker)
-                .is_none_or(|at| *at + bound + second_longest + second_longest < now)
-        });
+        free.retain(|worker, _| self.last_activity.get(worker).is_none_or(|at| *at + bound < now));
         for (worker, run) in facts.runs.running() {
             if may_hold_back_cores {
                 free.remove(&worker);
