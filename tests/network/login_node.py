@@ -121,7 +121,9 @@ class Stories:
         host.start(
             f"muster worker --site {site} --name {name} --cores {cores} {options} --share none --state-dir {self.shared}/{name}/state"
         )
-        until(f"{name} connects", lambda: name in self.carol.must("muster workers --on lab"))
+        # The exit status of `muster workers` is 3 whenever any site takes more than 500 ms to answer. That depends
+        # on the host's load, especially under strace, and says nothing about this worker.
+        until(f"{name} connects", lambda: name in self.carol.run("muster workers --on lab").stdout)
 
     def starts(self) -> list[str]:
         """Returns the lines that tasks have written when they started."""
