@@ -33,7 +33,7 @@ jobs:
           [ ! -e $setting ] || echo 0 > $setting
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
-      - run: .ci/run cargo xtask test --long
+      - run: .ci/run cargo xtask rust-tests --optimised --workspace --test soak
         if: ${{ !cancelled() }}
       - run: cargo xtask compat 145ab5c7
         if: ${{ !cancelled() }}

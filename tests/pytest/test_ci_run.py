@@ -1,5 +1,7 @@
 """Runs the scripts of ``.ci`` with stand-ins for cargo and the installers."""
 
+import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -7,14 +9,34 @@ from pathlib import Path
 import pytest
 
 SCRIPTS = Path(__file__).parents[2] / ".ci"
-STAGES = ["deny --log-level error check licenses bans", "xtask lint", "xtask test", "xtask test --slow"]
+DENY = "deny --log-level error check licenses bans"
+STAGES = ["build-slow", DENY, "xtask lint", "xtask test", "xtask test --slow"]
 
 
 def test_all_stages_run_and_a_missing_nextest_is_installed(checkout):
-    write_script(checkout / "bin/cargo", 'echo "$*" >> calls; cargo-nextest')
+    write_script(checkout / "bin/cargo", 'echo "$*" >> calls; [ "$1" = build-slow ] || cargo-nextest')
+
+    result = run(checkout, ".ci/run")
+
+    assert result.returncode == 0
+    assert sorted((checkout / "calls").read_text().splitlines()) == STAGES
+    timed = re.findall(r"^ +\d+ +\d+\.\d +\d+\.\d  (.*)", result.stdout, re.M)
+    assert {"optimised build", "quick tests", "linters", "slow tests"} < set(timed)
+
+
+def test_the_build_and_the_linters_run_beside_the_tests(checkout):
+    # Opening either end of the pipe blocks until another command opens the other end.
+    os.mkfifo(checkout / "pipe")
+    write_script(
+        checkout / "bin/cargo",
+        """case "$*" in
+        build-slow | "xtask lint") echo "$*" > pipe ;;
+        "xtask test"*) cat pipe >> beside ;;
+        esac""",
+    )
 
     assert run(checkout, ".ci/run").returncode == 0
-    assert (checkout / "calls").read_text().splitlines() == STAGES
+    assert (checkout / "beside").read_text().splitlines() == ["build-slow", "xtask lint"]
 
 
 def test_every_failure_is_listed_with_a_command_that_repeats_it(checkout):
@@ -22,7 +44,7 @@ def test_every_failure_is_listed_with_a_command_that_repeats_it(checkout):
         checkout / "bin/cargo",
         r"""echo "$*" >> calls
         case "$*" in
-        deny* | "xtask pytest "*) exit 7 ;;
+        deny* | "xtask lint" | "xtask pytest "*) exit 7 ;;
         "xtask test") printf 'a\tcargo xtask pytest a\nb\tcargo xtask pytest b\n' >> "$XTASK_FAILURE_LOG"; exit 1 ;;
         esac""",
     )
@@ -31,8 +53,8 @@ def test_every_failure_is_listed_with_a_command_that_repeats_it(checkout):
 
     assert result.returncode == 1
     commands = [line for line in result.stdout.splitlines() if ".ci/run " in line]
-    assert [run(checkout, command).returncode for command in commands] == [7, 7, 7]
-    assert (checkout / "calls").read_text().splitlines() == [*STAGES, STAGES[0], "xtask pytest a", "xtask pytest b"]
+    assert [run(checkout, command).returncode for command in commands] == [7, 7, 7, 7]
+    assert (checkout / "calls").read_text().splitlines()[len(STAGES) :] == [DENY, "xtask pytest a", "xtask pytest b", "xtask lint"]
 
 
 @pytest.fixture
@@ -40,7 +62,7 @@ def checkout(tmp_path):
     shutil.copytree(SCRIPTS, tmp_path / ".ci")
     write_script(tmp_path / ".ci/install-packages", "")
     (tmp_path / "bin").mkdir()
-    for name in ["awk", "bash", "dirname", "ln", "mkdir", "mktemp", "rm", "touch", "wc"]:
+    for name in ["awk", "bash", "cat", "chrt", "dirname", "ln", "mkdir", "mktemp", "rm", "touch"]:
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     write_script(tmp_path / "bin/stat", "echo ext2/ext3")
     write_script(tmp_path / "bin/mountpoint", "exit 1")
@@ -55,5 +77,5 @@ def write_script(path, text):
 
 def run(checkout, command):
     return subprocess.run(
-        command, shell=True, cwd=checkout, env={"PATH": str(checkout / "bin")}, capture_output=True, text=True, check=False
+        command, shell=True, cwd=checkout, env={"PATH": str(checkout / "bin")}, capture_output=True, text=True, timeout=120
     )

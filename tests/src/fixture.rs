@@ -252,6 +252,17 @@ pub fn is_soak() -> bool {
     env::var_os("MUSTER_SOAK").is_some()
 }
 
+/// Builds a command that runs a shell script, with the executable under test in `$MUSTER`.
+pub fn script(fixture: &Fixture, text: &str) -> Command {
+    let muster = fixture.muster("");
+    let mut command = Command::new("sh");
+    command.args(["-c", text]).current_dir(fixture.work());
+    let variables = muster.get_envs();
+    command.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    command.env("MUSTER", muster.get_program()).stdin(Stdio::null());
+    command
+}
+
 /// Runs `command` to completion. Kills it and panics after `limit`.
 pub fn run_to_end(mut command: Command, limit: Duration) -> RunResult {
     let description = format!("{command:?}");

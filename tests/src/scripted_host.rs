@@ -47,6 +47,13 @@ impl Host {
             .env_remove("XDG_CONFIG_HOME");
         command
     }
+
+    /// Returns the PID of the only service, if it is running.
+    pub fn service_pid(&self) -> Option<String> {
+        let list = self.run("service list").ended_with(0).stdout;
+        let (_, rest) = list.split_once("runs as process ")?;
+        Some(rest.split_whitespace().next()?.to_owned())
+    }
 }
 
 /// A mock `crontab` that keeps the table in a file.

@@ -16,6 +16,7 @@ from typing import Callable, Iterator
 
 import muster
 import pytest
+from muster import _binary
 
 reserve_port = runpy.run_path(str(Path(__file__).resolve().parents[3] / "tests/batch/ports.py"))["reserve_port"]
 
@@ -169,3 +170,10 @@ def running_site(hidden=None):
         for daemon in daemons:
             daemon.kill()
             daemon.wait()
+
+
+def start_daemons() -> list[subprocess.Popen[bytes]]:
+    """Starts the project ``p`` with one worker."""
+    master = subprocess.Popen([_binary.find(), "master", "--project", "p", "--listen", "127.0.0.1:0", "--port-file", "port"])
+    until("the master listens", lambda: Path("port").exists() and Path("port").read_text().strip())
+    return [subprocess.Popen([_binary.find(), "worker", f"127.0.0.1:{Path('port').read_text().strip()}", "--cores", "3"]), master]

@@ -17,7 +17,7 @@ from typing import Any, Iterator
 import pytest
 import work_queue as wq
 
-TESTS = "".join(path.read_text() for path in Path(__file__).parent.glob("test_work_queue*.py"))
+TESTS = "".join(path.read_text() for path in Path(__file__).parent.rglob("test_work_queue*.py"))
 TESTS += Path(__file__).read_text().rsplit("# -- tried here", 1)[1]
 
 TASK = """

@@ -8,8 +8,8 @@ from pathlib import Path
 import muster
 import pytest
 import work_queue
+from conftest import start_daemons
 from muster import _binary
-from test_keys_model import start_daemons
 
 LINE = "printf 'a\\\\000b' > out; chmod 640 out; touch -d @1577836800 out"
 

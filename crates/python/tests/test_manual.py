@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import inspect
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 import muster
-import pytest
 import work_queue
 
 MANUAL = Path(__file__).resolve().parents[1] / "manual.py"
@@ -31,11 +29,3 @@ def test_everything_public_has_a_docstring() -> None:
                         assert method.__doc__, f"{module.__name__}.{name}.{other}"
             if inspect.isclass(member) or inspect.isfunction(member):
                 assert member.__doc__, f"{module.__name__}.{name}"
-
-
-def test_type_checkers_accept_what_the_manual_shows() -> None:
-    pytest.importorskip("mypy")
-    program = Path(__file__).with_name("typed_program.py")
-    words = [sys.executable, "-m", "mypy", "--strict", "--config-file", os.devnull, str(program)]
-    checked = subprocess.run(words, capture_output=True, text=True)
-    assert checked.returncode == 0, checked.stdout

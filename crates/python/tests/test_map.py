@@ -109,12 +109,6 @@ def test_a_data_frame_needs_pandas(monkeypatch: pytest.MonkeyPatch) -> None:
         muster.to_pandas([])
 
 
-def test_results_become_a_data_frame(federation: Federation) -> None:
-    pytest.importorskip("pandas")
-    table = federation.map("exit {x}", x=[0, 1]).to_pandas()
-    assert list(table["x"]) == [0, 1] and list(table["ok"]) == [True, False]
-
-
 def test_a_dry_run_is_refused_and_not_taken_for_a_parameter():
     with pytest.raises(TypeError, match="option of muster run"):
         muster.map("echo {s}", s=[1], dry_run=True)

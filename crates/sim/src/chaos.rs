@@ -28,6 +28,7 @@ use muster_proto::reason::Explanation;
 use muster_proto::{Role, Span, TaskKey, Time};
 
 pub use fault_plan::{AllowedFaults, FaultKind, FaultPlan, Quality};
+pub use generate::{GeneratedWorld, generate_world};
 pub use profile::{Profile, Topology, UnknownProfile};
 pub use report::{ChaosReport, FailedSeed};
 
@@ -40,7 +41,6 @@ use crate::world::World;
 use muster_proto::rng::Rng;
 
 use fault_injector::FaultInjector;
-use generate::{GeneratedWorld, generate_world};
 use operator::Operator;
 use transcript::Transcript;
 

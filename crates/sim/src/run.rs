@@ -12,8 +12,6 @@ mod quantiles;
 mod recorded_work;
 mod report;
 mod submits;
-#[cfg(test)]
-mod tests;
 
 use muster_proto::{Span, Time};
 

@@ -1,6 +1,6 @@
 //! Runs cargo, and asks it for the paths of the workspace and its artifacts.
 
-use std::env::consts::{DLL_PREFIX, DLL_SUFFIX, EXE_SUFFIX};
+use std::env::consts::EXE_SUFFIX;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
@@ -57,21 +57,13 @@ pub fn metadata() -> Result<Value> {
     serde_json::from_slice(&output.stdout).context("cargo metadata did not answer in JSON")
 }
 
-/// The paths of the `dev` build artifacts that other programs use.
-pub struct Artifacts {
-    pub muster: PathBuf,
-    /// The Python extension module.
-    pub extension: PathBuf,
-}
-
-/// Returns where `cargo build` puts the `muster` binary and the Python extension.
-pub fn artifacts() -> Result<Artifacts> {
-    let directory = target()?.join("debug");
-    let extension = format!("{DLL_PREFIX}_core{DLL_SUFFIX}");
-    Ok(Artifacts {
-        muster: directory.join(format!("muster{EXE_SUFFIX}")),
-        extension: directory.join(extension),
-    })
+/// Returns whether `package` has a target named `target`, according to [`metadata`].
+pub fn has_target(metadata: &Value, package: &str, target: &str) -> bool {
+    fn find<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
+        list.as_array()?.iter().find(|item| item["name"] == name)
+    }
+    find(&metadata["packages"], package)
+        .is_some_and(|package| find(&package["targets"], target).is_some())
 }
 
 /// Returns where `cargo build --release` puts the `muster` binary.

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::cargo;
 use crate::steps::{EarlyEnd, StepRunner};
+use crate::test_build::Profile;
 
 /// Builds both versions, and runs the checks.
 pub fn run(revision: &str) -> Result<ExitCode> {
@@ -41,7 +42,7 @@ fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(),
     check
         .arg(cargo::root().join("tests/compat/check.py"))
         .arg(sources.join("target/debug/muster"))
-        .arg(cargo::artifacts()?.muster);
+        .arg(Profile::Dev.artifacts()?.muster);
     steps.run("check", &mut check)
 }
 

@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use crate::cargo;
+use crate::test_build::TestBuild;
 
 /// The environment variable that names the file in which `.ci/run` collects failures from all its
 /// stages. Each line has a name and a command, separated by a tab.
@@ -58,11 +59,10 @@ impl Failure {
     /// Returns a failure that is reproduced by rerunning the current `cargo xtask` command.
     pub fn of_this_command(name: &str) -> Failure {
         let arguments = Vec::from_iter(env::args().skip(1));
-        Failure::of_xtask(name, &Vec::from_iter(arguments.iter().map(String::as_str)))
-    }
-
-    fn of_xtask(name: &str, arguments: &[&str]) -> Failure {
-        Failure::new(name, ["cargo", "xtask"].iter().chain(arguments).copied())
+        Failure::new(
+            name,
+            ["cargo", "xtask"].into_iter().chain(arguments.iter().map(String::as_str)),
+        )
     }
 
     fn new<'a>(name: &str, args: impl IntoIterator<Item = &'a str>) -> Failure {
@@ -75,7 +75,7 @@ impl Failure {
 
 /// Extracts the failed tests from nextest or `cargo test` output. `selection` holds the arguments
 /// that selected the tests.
-pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
+pub fn find_rust_tests(build: TestBuild, selection: &[&str], report: &[String]) -> Vec<Failure> {
     let is_summary = |line: &String| line.trim_start().starts_with("Summary [");
     let names: Vec<&str> = match report.iter().rposition(is_summary) {
         Some(summary) => {
@@ -89,8 +89,8 @@ pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
     let options = selection.split(|arg| *arg == "--").next();
     let options = options.unwrap_or_default();
     let failure = |name| {
-        let arguments = [&["rust-tests"], options, &["--", "--exact", name]].concat();
-        Failure::of_xtask(name, &arguments)
+        let arguments = [&build.xtask_words("rust-tests"), options, &["--", "--exact", name]];
+        Failure::new(name, arguments.concat())
     };
     names.into_iter().map(failure).collect()
 }
@@ -107,7 +107,7 @@ fn parse_nextest_failure(line: &str) -> Option<&str> {
 }
 
 /// Extracts the failed tests and import errors from pytest's output.
-pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
+pub fn find_python_tests(build: TestBuild, report: &[String]) -> Vec<Failure> {
     let summary = report.iter().skip_while(|line| !line.contains("= short test summary info ="));
     let failure = |line: &String| {
         let entry = line.strip_prefix("FAILED ").or(line.strip_prefix("ERROR "))?;
@@ -117,7 +117,7 @@ pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
         if name.contains('[') {
             name = entry.find("] - ").map_or(entry, |end| &entry[..=end]);
         }
-        Some(Failure::of_xtask(name, &["pytest", name]))
+        Some(Failure::new(name, build.xtask_words("pytest").into_iter().chain([name])))
     };
     summary.filter_map(failure).collect()
 }
@@ -141,6 +141,7 @@ pub fn report(failures: &[Failure]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_build::Profile;
 
     #[test]
     fn each_failed_rust_test_gets_a_rerun_command() {
@@ -154,13 +155,17 @@ mod tests {
         let cargo = "test a::slow ... ok\n---- a::fails stdout ----\n\
                      ---- crashes stdout ----\n---- hangs stdout ----";
 
+        let build = TestBuild::for_suite(Profile::Optimised);
+        let start = "env 'CARGO_INCREMENTAL=0' cargo xtask rust-tests --optimised";
+
         for report in [nextest, cargo] {
-            let failures = find_rust_tests(&["--workspace", "--", "--skip", "b"], &lines(report));
+            let failures =
+                find_rust_tests(build, &["--workspace", "--", "--skip", "b"], &lines(report));
 
             assert_eq!(
                 commands(failures),
                 ["a::fails", "crashes", "hangs"]
-                    .map(|name| format!("cargo xtask rust-tests --workspace -- --exact {name}"))
+                    .map(|name| format!("{start} --workspace -- --exact {name}"))
             );
         }
     }
@@ -172,7 +177,7 @@ mod tests {
                       FAILED a.py::sum[1 - 2] - assert 0\nERROR b.py\n2 failed";
 
         assert_eq!(
-            commands(find_python_tests(&lines(report))),
+            commands(find_python_tests(TestBuild::INCREMENTAL, &lines(report))),
             ["a.py::plain", "'a.py::sum[1 - 2]'", "b.py"]
                 .map(|name| format!("cargo xtask pytest {name}"))
         );

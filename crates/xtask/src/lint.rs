@@ -1,6 +1,6 @@
 //! `cargo xtask lint`: runs the static checks, quickest first.
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Result, ensure};
 
@@ -32,8 +32,15 @@ fn run_steps(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     let python = lint_python(steps);
     steps.continue_after(python);
 
-    let mut clippy = cargo::command(&["clippy", "--workspace", "--all-targets"]);
-    steps.run("clippy", clippy.args(["--keep-going", "--", "-D", "warnings"]))
+    steps.check("clippy", &mut clippy(&["--all-targets"]));
+    // `--all-targets` leaves out the targets that a plain `cargo test` does not run.
+    steps.run("clippy: slow and soak tests", &mut clippy(&["--test", "slow", "--test", "soak"]))
+}
+
+fn clippy(targets: &[&str]) -> Command {
+    let mut command = cargo::command(&["clippy", "--workspace", "--keep-going"]);
+    command.args(targets).args(["--", "-D", "warnings"]);
+    command
 }
 
 fn lint_python(steps: &mut StepRunner) -> Result<(), EarlyEnd> {

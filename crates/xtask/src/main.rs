@@ -10,28 +10,29 @@ mod cargo;
 mod clock;
 mod compare;
 mod compat;
+mod costs;
 mod failures;
 mod fuzz;
 mod guest;
 mod lint;
 mod python;
 mod runner;
+mod rust_tests;
 mod skips;
-mod slow_tests;
 mod soak;
 mod steps;
 mod suite;
+mod test_build;
 mod tidy;
 
 const USAGE: &str = "\
-usage: cargo xtask test            all tests except the slow ones
-       cargo xtask test --slow     the slow tests, cargo doc and the book
-       cargo xtask test --long     further seeds and full-size simulations
-       cargo xtask test CRATE      the tests of one crate
+usage: cargo xtask test            the quick tests, unoptimised
+       cargo xtask test --slow     the slow tests, optimised; cargo doc and the book
+       cargo xtask test CRATE [--slow]   the quick or the slow tests of one crate
        cargo xtask lint            rustfmt, tidy, ruff, mypy and Clippy
        cargo xtask tidy            the project's own rules for dependencies, sources and documents
-       cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
-       cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
+       cargo xtask rust-tests [--optimised] ARGUMENT...   such as `-p muster-tests --test slow disk_full`
+       cargo xtask pytest [--optimised] ARGUMENT...       such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
        cargo xtask compat REVISION   opens the state of an earlier release, and runs a federation with it
        cargo xtask guest           cgroup v2 and `muster service` under systemd, in an emulated Debian
@@ -64,18 +65,11 @@ fn main() -> ExitCode {
         ["compat", revision] => compat::run(revision),
         ["guest"] => guest::run("guest"),
         ["soak", "nfs"] => guest::run("nfs"),
-        // `run_test` takes a step name, a test name filter and the message to print on success.
-        ["soak", "year"] => soak::run_test("year", "year::p7_", "400 days have passed"),
-        ["soak", "parallel"] => {
-            soak::run_test("parallel", "like_parallel::", "no difference is silent")
-        }
-        ["soak", "objects"] => {
-            soak::run_test("objects", "site_storage::x12_objects", "every object is right")
-        }
+        ["soak", "year"] => soak::run_test(&soak::YEAR),
+        ["soak", "parallel"] => soak::run_test(&soak::PARALLEL),
+        ["soak", "objects"] => soak::run_test(&soak::OBJECTS),
+        ["soak", "campuses"] => soak::run_test(&soak::CAMPUSES),
         ["soak", "resume"] => soak::run_models(),
-        ["soak", "campuses"] => {
-            soak::run_test("campuses", "far_campuses::c11_", "every result is right")
-        }
         ["soak", "campaign", options @ ..] => soak::run_campaign(options),
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),

@@ -5,6 +5,7 @@
 
 mod environment;
 mod requirements;
+mod suites;
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -12,68 +13,29 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, Result, bail, ensure};
 
 pub use self::environment::Environment;
+use self::suites::Suite;
+pub use self::suites::suites;
 use crate::runner::Runner;
-use crate::slow_tests::TestSelection;
 use crate::steps::{EarlyEnd, ReportStream, StepRunner, exit_code};
 use crate::{cargo, failures};
 
 /// The Python packages, relative to the workspace root.
 const PACKAGES: [&str; 2] = ["./crates/python", "./crates/python/compat"];
 
-/// A set of tests that runs in one pytest invocation.
-pub struct Suite {
-    /// The name shown in the summary.
-    name: &'static str,
-    /// The directory or file that contains the tests.
-    pub path: &'static str,
-    /// The Rust package for which `cargo xtask test CRATE` runs this suite.
-    pub package: Option<&'static str>,
-    /// The number of parallel pytest workers. With 0, the tests run in the main process.
-    processes: &'static str,
-}
-
-/// The pytest suites: Python packages, C libraries, Slurm-compatible commands, and system tests.
-pub const SUITES: [Suite; 4] = [
-    Suite {
-        name: "python",
-        path: "crates/python/tests",
-        package: Some("muster-python"),
-        processes: "4",
-    },
-    Suite {
-        name: "libraries",
-        path: "crates/capi/tests/test_installed.py",
-        package: Some("muster-capi"),
-        processes: "0",
-    },
-    Suite {
-        name: "slurm",
-        path: "integrations/tests/test_commands.py",
-        package: Some("muster-slurm"),
-        processes: "4",
-    },
-    Suite { name: "system", path: "tests", package: None, processes: "4" },
-];
-
-/// Runs the selected tests of `suites`, and returns a summary line for each suite.
+/// Runs `suites` one after another, and returns a summary line for each suite.
 ///
 /// The tests are listed as skipped if pytest cannot be installed, for example on a host without
 /// `venv` or without access to PyPI.
 pub fn test_suites(
     steps: &mut StepRunner,
     runner: &Runner,
-    suites: &[Suite],
-    selection: TestSelection,
+    suites: &[&Suite],
 ) -> Result<String, EarlyEnd> {
-    let selected: Vec<_> = suites
-        .iter()
-        .filter_map(|suite| Some((suite, selection.python_arguments(suite.path)?)))
-        .collect();
-    let arguments = Vec::from_iter(selected.iter().flat_map(|(_, tests)| tests).copied());
+    let arguments = Vec::from_iter(suites.iter().flat_map(|suite| suite.arguments()));
     let environment = match install_dependencies("test", &arguments) {
         Ok(environment) => environment,
         Err(reason) => {
-            for (suite, _) in selected {
+            for suite in suites {
                 runner.record_skip(suite.path, "all Python tests", &reason)?;
             }
             return Ok(format!("python: SKIPPED: {reason:#}"));
@@ -81,18 +43,9 @@ pub fn test_suites(
     };
     install_muster(steps, runner, &environment)?;
     let mut summaries = Vec::new();
-    for (suite, tests) in selected {
-        let arguments = [&["--numprocesses", suite.processes], &tests[..]].concat();
-        // The long system tests start a real Slurm, so bypass the runner, which would drop root
-        // privileges.
-        let python = if selection == TestSelection::Long && suite.name == "system" {
-            let mut python = environment.python();
-            runner.set_variables(&mut python);
-            python
-        } else {
-            runner.command(&environment.interpreter())
-        };
-        let summary = run_pytest(steps, suite.name, &environment, python, &arguments);
+    for suite in suites {
+        let arguments = [&["--numprocesses", suite.processes], &suite.arguments()[..]].concat();
+        let summary = run_pytest(steps, runner, suite.name, &environment, &arguments);
         summaries.extend(steps.continue_after(summary));
     }
     Ok(summaries.join("\n"))
@@ -106,13 +59,12 @@ pub fn test_selection(
 ) -> Result<String, EarlyEnd> {
     let environment = install_dependencies("test", selection)?;
     install_muster(steps, runner, &environment)?;
-    let python = runner.command(&environment.interpreter());
-    run_pytest(steps, "pytest", &environment, python, selection)
+    run_pytest(steps, runner, "pytest", &environment, selection)
 }
 
 /// Runs the Folding@Work example workload on real batch systems.
 pub fn run_folding(steps: &mut StepRunner, runner: &Runner) -> Result<(), EarlyEnd> {
-    let environment = install_dependencies("test", &["crates/python/tests/test_folding.py"])?;
+    let environment = install_dependencies("test", &["crates/python/tests/slow/test_folding.py"])?;
     install_muster(steps, runner, &environment)?;
     let mut script = environment.python();
     script.args(["-u", "tests/batch/folding.py"]);
@@ -130,8 +82,7 @@ pub fn test_integrations(
     install_muster(steps, runner, &environment)?;
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
     steps.run("pip: workflow systems", environment.pip_install().args(requirements))?;
-    let python = runner.command(&environment.interpreter());
-    run_pytest(steps, "integrations", &environment, python, &arguments)
+    run_pytest(steps, runner, "integrations", &environment, &arguments)
 }
 
 /// Opens the virtual environment `name`, and installs the PyPI packages that `tests` need.
@@ -157,27 +108,33 @@ fn install_muster(
     steps.run("pip: muster", &mut pip)
 }
 
-/// Runs pytest. `pytest` is a command that starts the Python interpreter as the right user.
 fn run_pytest(
     steps: &mut StepRunner,
+    runner: &Runner,
     name: &'static str,
     environment: &Environment,
-    mut pytest: Command,
     arguments: &[&str],
 ) -> Result<String, EarlyEnd> {
     let plugins = cargo::root().join("tests/pytest");
-
+    let mut pytest = if suites::needs_root(arguments) {
+        let mut python = environment.python();
+        runner.set_variables(&mut python);
+        python
+    } else {
+        runner.command(&environment.interpreter())
+    };
     pytest
         .args(["-m", "pytest", "-q", "--rootdir=.", "--color=no"])
         .arg("--continue-on-collection-errors")
         // Disable the cache, because the test user may be unable to write to the workspace.
         .args(["-p", "no:cacheprovider"])
-        .args(["-p", "skip_log", "-o"])
+        .args(["-p", "skip_log", "-p", "cost_log", "-o"])
         .arg(format!("pythonpath=\"{}\"", plugins.display()))
         .args(arguments);
     environment.activate(&mut pytest);
-    let lines =
-        steps.run_tests(name, &mut pytest, ReportStream::Stdout, failures::find_python_tests)?;
+    let lines = steps.run_tests(name, &mut pytest, ReportStream::Stdout, |report| {
+        failures::find_python_tests(runner.build, report)
+    })?;
     Ok(pytest_summary(name, &lines))
 }
 

@@ -1,5 +1,5 @@
-//! Runs test programs without root privileges where possible, and collects the test cases that they
-//! skip.
+//! Runs test programs without root privileges where possible, and collects their skipped cases and
+//! their costs.
 //!
 //! All Rust test binaries and pytest are started through the wrapper `xtask run-test`. Under root,
 //! the wrapper runs the test program as an unprivileged user. The tests that called
@@ -10,15 +10,18 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, ExitStatus};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 
 use self::unprivileged::Toolchains;
-use crate::cargo::{self, Artifacts};
+use crate::clock::Stopwatch;
+use crate::costs::{self, Cost};
 use crate::skips::{self, SkipLog};
-use crate::steps;
 use crate::suite::END_TO_END_PACKAGE;
+use crate::test_build::{Artifacts, TestBuild};
+use crate::{cargo, steps};
 
 mod mounts;
 pub mod unprivileged;
@@ -28,6 +31,7 @@ pub const SUBCOMMAND: &str = "run-test";
 
 /// The setup shared by all test programs in one xtask invocation.
 pub struct Runner {
+    pub build: TestBuild,
     /// The `muster` binary and the Python extension under test.
     pub artifacts: Artifacts,
     /// Holds the skip log and a copy of the xtask binary. The copy is needed because a build may
@@ -42,9 +46,10 @@ pub struct Runner {
 impl Runner {
     /// Creates the runner. If xtask runs as root and cannot switch to an unprivileged user, the
     /// unprivileged test cases are recorded as skipped.
-    pub fn new() -> Result<Self> {
+    pub fn new(build: TestBuild) -> Result<Self> {
         let mut runner = Self {
-            artifacts: cargo::artifacts()?,
+            build,
+            artifacts: build.profile.artifacts()?,
             directory: TempDir::with_prefix_in("runner-", cargo::target()?)?,
             host: cargo::host()?,
             toolchains: None,
@@ -68,9 +73,7 @@ impl Runner {
     pub fn cargo(&self, arguments: &[&str]) -> Command {
         // Format the runner command as a JSON array, which is also valid TOML.
         let runner_command = serde_json::json!([self.xtask_path().to_string_lossy(), SUBCOMMAND]);
-        let mut command = cargo::command(arguments);
-        // Set the runner for the exact target triple, so that it overrides the runner in
-        // `.cargo/config.toml`.
+        let mut command = self.build.cargo(arguments);
         command.args(["--config", &format!("target.{}.runner={runner_command}", self.host)]);
         self.set_variables(&mut command);
         command
@@ -90,6 +93,12 @@ impl Runner {
         let reason = format!("{reason:#}").replace(['\t', '\n'], " ");
         let mut log = OpenOptions::new().append(true).open(self.skip_log_path())?;
         Ok(writeln!(log, "skipped\t{tests}\t{case}\t{reason}")?)
+    }
+
+    /// Prints the most expensive tests.
+    pub fn report_costs(&self) -> Result<()> {
+        print!("{}", costs::report(&fs::read_to_string(self.skip_log_path())?)?);
+        Ok(())
     }
 
     /// Prints the skipped cases. Returns the skips that the policy does not allow.
@@ -125,20 +134,28 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
     let package = env::var("CARGO_PKG_NAME").unwrap_or_default();
     let new_command = || {
         let mut command = Command::new(program);
-        // Without nextest, a binary's tests share one process. Run them one at a time, because some
-        // fork or measure their own process. The end-to-end tests are the exception, because they
-        // mostly wait.
-        let threads = if package == END_TO_END_PACKAGE { "8" } else { "1" };
-        command.env("RUST_TEST_THREADS", threads);
+        // Without nextest, `.cargo/config.toml` runs a binary's tests one at a time. The end-to-end
+        // tests can share a process, and they mostly wait.
+        if package == END_TO_END_PACKAGE {
+            command.env("RUST_TEST_THREADS", "8");
+        }
         command
     };
     // Do not switch users for xtask's own tests, because they run cargo, which needs the files of
     // the user who built the workspace.
     let toolchains = Toolchains::inherited().filter(|_| package != env!("CARGO_PKG_NAME"));
-    let status = match toolchains {
+    // Adopt the daemons that the tests detach, so that their CPU time counts.
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    let stopwatch = Stopwatch::start();
+    let (status, cpu) = match toolchains {
         Some(toolchains) => run_as_both_users(&toolchains, new_command, arguments, log.as_ref())?,
-        None => new_command().args(arguments).status()?,
+        None => costs::wait_for_child_and_orphans(new_command().args(arguments).spawn()?)?,
     };
+    // nextest starts the program for each test. pytest's plug-in records its tests itself.
+    if let Ok(test) = env::var("NEXTEST_TEST_NAME") {
+        let line = Cost { wall: stopwatch.elapsed(), cpu }.log_line(&format!("{package} {test}"));
+        OpenOptions::new().append(true).open(log)?.write_all(line.as_bytes())?;
+    }
     if status.code().is_none() {
         eprintln!("xtask: {program} ended with {status}");
     }
@@ -146,30 +163,33 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
 }
 
 /// Runs a test binary without privileges, and then reruns as root the tests that need root.
+/// Returns the first failure, and the CPU time of both runs.
 fn run_as_both_users(
     toolchains: &Toolchains,
     new_command: impl Fn() -> Command,
     arguments: &[&str],
     shared_log: &Path,
-) -> Result<ExitStatus> {
+) -> Result<(ExitStatus, Duration)> {
     let account = unprivileged::Account::create()?;
     let user_log = account.create_file("skips")?;
     let mut command = new_command();
     command.args(arguments).env(skips::LOG_VARIABLE, &user_log);
-    let status = account.run(&mut command, toolchains)?;
+    let (status, cpu) =
+        costs::wait_for_child_and_orphans(account.spawn(&mut command, toolchains)?)?;
 
     let lines = fs::read_to_string(user_log)?;
     let mut shared_log = OpenOptions::new().append(true).open(shared_log)?;
     shared_log.write_all(lines.as_bytes())?;
     let tests = SkipLog::parse(&lines)?.tests_needing_root;
     if tests.is_empty() {
-        return Ok(status);
+        return Ok((status, cpu));
     }
     eprintln!("Again as root:");
     // Redirect to stderr, because the summary would count these tests twice if their results
     // appeared on stdout again.
-    let root_status = new_command().arg("--exact").args(tests).stdout(io::stderr()).status()?;
-    Ok(if status.success() { root_status } else { status })
+    let child = new_command().arg("--exact").args(tests).stdout(io::stderr()).spawn()?;
+    let (root_status, root_cpu) = costs::wait_for_child_and_orphans(child)?;
+    Ok((if status.success() { root_status } else { status }, cpu + root_cpu))
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
 //! Lists the skipped test cases, and decides whether they fail the run.
 //!
-//! `muster_testkit` and the pytest plug-in `tests/pytest/skip_log.py` append to one log. A line has
-//! four tab-separated fields: event, test, case and reason. The events are `skipped`, `ran`,
-//! `needs-root` and `needs-user` (the case needs an unprivileged user).
+//! `muster_testkit` and the pytest plug-in `tests/pytest/skip_log.py` append to the test log. A
+//! line has four tab-separated fields: event, test, case and reason. The events are `skipped`,
+//! `ran`, `needs-root` and `needs-user` (the case needs an unprivileged user). The log also has the
+//! lines of [`costs::EVENT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::cargo;
+use crate::{cargo, costs};
 
 /// The environment variable that holds the log's path.
 pub const LOG_VARIABLE: &str = "MUSTER_SKIP_LOG";
@@ -66,6 +67,7 @@ impl SkipLog {
                 "ran" => {
                     ran.insert(name);
                 }
+                costs::EVENT => {}
                 _ => bail!("the skip log has an unknown event: {line}"),
             }
         }

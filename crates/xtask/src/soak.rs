@@ -1,98 +1,147 @@
-//! `cargo xtask soak`: long-running tests. By default, it runs the simulator with many seeds, and
-//! then repeats the end-to-end tests with longer fault injection. Subcommands run individual
-//! scenarios.
+//! `cargo xtask soak`: long-running tests. By default, it runs the test targets named `soak` and
+//! the simulator with many seeds, and then repeats the end-to-end tests with longer fault
+//! injection. Subcommands run individual scenarios.
 
 use std::process::{Command, ExitCode};
 
 use anyhow::Result;
 
 use crate::runner::Runner;
+use crate::rust_tests::{FaultLength, RustTests};
 use crate::steps::{EarlyEnd, StepRunner};
-use crate::suite::{self, FaultTestLength};
-use crate::{cargo, parse_numeric_options, python};
+use crate::test_build::{Profile, TestBuild};
+use crate::{cargo, parse_numeric_options, python, suite};
+
+/// An end-to-end test that has a long version.
+pub struct LongVersion {
+    /// The value of `MUSTER_SOAK` that selects the long version.
+    name: &'static str,
+    /// The test target, and a filter for the test's name.
+    selection: [&'static str; 2],
+    success_message: &'static str,
+}
+
+pub const YEAR: LongVersion = LongVersion {
+    name: "year",
+    selection: ["soak", "year::p7_"],
+    success_message: "400 days have passed",
+};
+pub const PARALLEL: LongVersion = LongVersion {
+    name: "parallel",
+    selection: ["slow", "like_parallel::"],
+    success_message: "no difference is silent",
+};
+pub const OBJECTS: LongVersion = LongVersion {
+    name: "objects",
+    selection: ["slow", "site_storage::x12_objects"],
+    success_message: "every object is right",
+};
+pub const CAMPUSES: LongVersion = LongVersion {
+    name: "campuses",
+    selection: ["slow", "far_campuses::c11_"],
+    success_message: "every result is right",
+};
+const RESUME: LongVersion = LongVersion {
+    name: "resume",
+    selection: ["slow", "_model::u2_"],
+    success_message: "the commands follow the model",
+};
 
 /// Runs until something fails or all rounds are done.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
     let [seeds, rounds] = parse_numeric_options(options, [("--seeds", 20_000), ("--rounds", 20)])?;
-    let runner = Runner::new()?;
-    let mut steps = StepRunner::default();
-    let result = run_steps(&mut steps, &runner, seeds, rounds);
-    let summary =
-        format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure");
-    suite::finish(steps, &runner, result.map(|()| summary))
+    run_optimised(|steps, runner| {
+        run_all(steps, runner, seeds, rounds)?;
+        Ok(format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure"))
+    })
 }
 
-/// Runs one end-to-end test with `MUSTER_SOAK` set to `name`, which selects the test's long
-/// version. Root privileges are kept, because `tests/src/year.rs` runs each host as a different
-/// user.
-pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCode> {
-    let runner = Runner::new()?;
-    let mut steps = StepRunner::default();
-    let mut command = cargo::command(&["test", "--workspace", "--lib", test, "--", "--nocapture"]);
-    runner.set_variables(command.env("MUSTER_SOAK", name));
-    let result = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
-    suite::finish(steps, &runner, result.map(|()| summary.to_owned()))
+/// Runs the long version of one end-to-end test.
+pub fn run_test(test: &LongVersion) -> Result<ExitCode> {
+    run_optimised(|steps, runner| run_long_version(steps, runner, test))
 }
 
 /// Runs 500 random operation sequences in each model-based client test. These tests cover resuming,
 /// waiting, retrying, task keys and studies.
 pub fn run_models() -> Result<ExitCode> {
-    let runner = Runner::new()?;
-    let mut steps = StepRunner::default();
-    let mut command = cargo::command(&["test", "--workspace", "--lib", "_model::u2_"]);
-    runner.set_variables(command.env("MUSTER_SOAK", "resume"));
     let pytest_arguments = [
-        "crates/python/tests/test_keys_model.py",
-        "crates/python/tests/test_reruns_model.py",
+        "crates/python/tests/slow/test_keys_model.py",
+        "crates/python/tests/slow/test_reruns_model.py",
         "--sequences=500",
     ];
-    let result = suite::build_artifacts(&mut steps)
-        .and_then(|()| steps.run("resume", &mut command))
-        .and_then(|()| python::test_selection(&mut steps, &runner, &pytest_arguments));
-    suite::finish(steps, &runner, result)
+    run_optimised(|steps, runner| {
+        let commands = run_long_version(steps, runner, &RESUME)?;
+        Ok([commands, python::test_selection(steps, runner, &pytest_arguments)?].join("\n"))
+    })
 }
 
 /// Runs the Folding@Work example workload on real batch systems, with injected faults. Needs root
 /// to start the batch systems and to run each host as a different user.
 pub fn run_folding() -> Result<ExitCode> {
-    let runner = Runner::new()?;
-    let mut steps = StepRunner::default();
-    let result =
-        suite::build_artifacts(&mut steps).and_then(|()| python::run_folding(&mut steps, &runner));
-    suite::finish(steps, &runner, result.map(|()| "both campaigns are right".to_owned()))
+    run_optimised(|steps, runner| {
+        python::run_folding(steps, runner)?;
+        Ok("both campaigns are right".to_owned())
+    })
 }
 
 /// Runs the long multi-site scenario in `tests/network/unattended.py` with a release build.
 pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
     let [seed] = parse_numeric_options(options, [("--seed", 1)])?;
-    let (runner, mut steps) = (Runner::new()?, StepRunner::default());
     let mut campaign = Command::new("unshare");
     campaign
         .args(["--mount", "python3", "-B", "tests/network/unattended.py"])
         .arg(cargo::release_binary()?)
         .arg(seed.to_string());
+    let mut steps = StepRunner::default();
     let result = steps
         .run("build: release", &mut cargo::command(&["build", "--release"]))
         .and_then(|()| steps.run("campaign", &mut campaign));
-    suite::finish(steps, &runner, result.map(|()| "every output is right".to_owned()))
+    steps.print_times();
+    steps.finish(result.map(|()| println!("\nevery output is right")))
 }
 
-fn run_steps(
+/// Makes the optimised build of the slow tests, and then calls `run`.
+fn run_optimised(
+    run: impl FnOnce(&mut StepRunner, &Runner) -> Result<String, EarlyEnd>,
+) -> Result<ExitCode> {
+    suite::run_steps(TestBuild::for_suite(Profile::Optimised), |steps, runner| {
+        suite::build_artifacts(steps, runner.build)?;
+        run(steps, runner)
+    })
+}
+
+/// Keeps root privileges, because `tests/soak/year.rs` runs each host as a different user.
+fn run_long_version(
+    steps: &mut StepRunner,
+    runner: &Runner,
+    test: &LongVersion,
+) -> Result<String, EarlyEnd> {
+    let mut command = runner.build.cargo(&["test", "--profile", runner.build.profile.name()]);
+    command.args(["--workspace", "--test"]).args(test.selection).args(["--", "--nocapture"]);
+    runner.set_variables(command.env("MUSTER_SOAK", test.name));
+    steps.run(test.name, &mut command)?;
+    Ok(test.success_message.to_owned())
+}
+
+fn run_all(
     steps: &mut StepRunner,
     runner: &Runner,
     seeds: u64,
     rounds: u64,
 ) -> Result<(), EarlyEnd> {
-    suite::run_long_tests(steps, runner)?;
+    RustTests::new("soak tests", &["--workspace", "--test", "soak"]).run(steps, runner)?;
     for (profile, divisor) in PROFILES {
         run_chaos(steps, profile, seeds / divisor)?;
     }
     // This script installs batch systems, so it needs root on a dedicated host.
-    steps.run("workers on batch systems", Command::new("python3").arg("tests/batch/check.py"))?;
+    let mut check = Command::new("python3");
+    runner.set_variables(check.arg("tests/batch/check.py"));
+    steps.run("workers on batch systems", &mut check)?;
+    let packages = ["--package", suite::END_TO_END_PACKAGE, "--package", suite::PYTHON_EXTENSION];
+    let selection = [packages, ["--test", "quick", "--test", "slow"]].concat();
+    let tests = RustTests { name: "tests", selection: &selection, fault_length: FaultLength::Long };
     for round in 1..=rounds {
-        let summary =
-            suite::run_tests(steps, &["--package", "muster-tests"], runner, FaultTestLength::Long)?;
-        println!("round {round} of {rounds}: {summary}");
+        println!("round {round} of {rounds}: {}", tests.run(steps, runner)?);
     }
     Ok(())
 }
@@ -101,8 +150,8 @@ fn run_steps(
 /// For the `default` profile with enough seeds, also checks that every two compatible features of
 /// Muster were used together by at least one task.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
-    let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
-    command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
+    let mut command = cargo::command(&["run", "--profile", Profile::Optimised.name()]);
+    command.args(["--package", "muster-sim", "--example", "chaos", "--"]);
     // The seeds start at 0.
     command.args(["0", &seeds.to_string(), profile]);
     if profile == "default" && seeds >= ALL_PAIRS_SEEDS_MIN {

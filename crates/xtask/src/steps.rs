@@ -1,20 +1,25 @@
-//! Runs a sequence of commands (steps), times them, and collects their failures.
+//! Runs commands (steps), times them, and collects their failures.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
 use crate::clock::Stopwatch;
+use crate::costs::{self, Cost};
 use crate::failures::{self, Failure};
 
 /// A run of named steps. Each step is announced and timed, and any failure fails the run.
 #[derive(Default)]
 pub struct StepRunner {
-    times: Vec<(String, Duration)>,
+    times: Vec<(String, Cost)>,
     failures: Vec<Failure>,
 }
+
+/// A sequence of steps that can run beside others. It returns a summary.
+pub type Lane<'a> = &'a (dyn Fn(&mut StepRunner) -> Result<String, EarlyEnd> + Sync);
 
 /// Why a sequence of steps stopped early.
 pub enum EarlyEnd {
@@ -40,7 +45,8 @@ pub enum ReportStream {
 impl StepRunner {
     /// Runs a step that later steps depend on, for example a build.
     pub fn run(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
-        if self.run_timed(name, || command.status().context("it cannot be started")) {
+        let run = || Ok(costs::wait_for_child(command.spawn().context("it cannot be started")?)?);
+        if self.run_timed(name, run) {
             return Ok(());
         }
         self.add_failure(Failure::of_step(name, command));
@@ -75,7 +81,7 @@ impl StepRunner {
             if let Some(stream) = child.stderr.take() {
                 lines = echo_lines(stream)?;
             }
-            Ok(child.wait()?)
+            Ok(costs::wait_for_child(child)?)
         });
         if has_passed {
             return Ok(lines);
@@ -86,6 +92,26 @@ impl StepRunner {
         }
         self.failures.extend(failed_tests);
         Err(EarlyEnd::Failed)
+    }
+
+    /// Runs all lanes at once, and returns the summaries of those that have passed. A failure ends
+    /// only its own lane.
+    pub fn run_side_by_side(&mut self, lanes: &[Lane<'_>]) -> String {
+        let run = |lane: Lane<'_>| {
+            let mut steps = StepRunner::default();
+            let result = lane(&mut steps);
+            (steps.continue_after(result), steps)
+        };
+        let mut summaries = Vec::new();
+        thread::scope(|scope| {
+            for thread in Vec::from_iter(lanes.iter().map(|lane| scope.spawn(|| run(*lane)))) {
+                let (summary, steps) = thread.join().expect("a lane does not panic");
+                summaries.extend(summary.filter(|summary| !summary.is_empty()));
+                self.times.extend(steps.times);
+                self.failures.extend(steps.failures);
+            }
+        });
+        summaries.join("\n")
     }
 
     /// Records any error in `result`, so that the caller can continue with other steps. The run
@@ -112,27 +138,31 @@ impl StepRunner {
         Ok(ExitCode::FAILURE)
     }
 
-    /// Prints the wall time of each step, and the total.
+    /// Prints the wall time and the CPU time of each step.
     pub fn print_times(&self) {
-        println!("\nwall time:");
-        for (name, elapsed) in &self.times {
-            println!("  {:>7.1} s  {name}", elapsed.as_secs_f64());
+        println!("\n{}  step", costs::COLUMNS);
+        for (name, cost) in &self.times {
+            println!("{cost}  {name}");
         }
-        let total: Duration = self.times.iter().map(|(_, elapsed)| *elapsed).sum();
-        println!("  {:>7.1} s  all steps", total.as_secs_f64());
     }
 
-    /// Announces and times a step. Returns whether the step has succeeded.
-    fn run_timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> bool {
+    /// Announces and times a step. `run` returns the exit status and the CPU time. Returns whether
+    /// the step has succeeded.
+    fn run_timed(
+        &mut self,
+        name: &str,
+        run: impl FnOnce() -> Result<(ExitStatus, Duration)>,
+    ) -> bool {
         println!("== {name}");
         let stopwatch = Stopwatch::start();
-        let status = run();
-        let elapsed = stopwatch.elapsed();
-        println!("== {name}: {:.1} s", elapsed.as_secs_f64());
-        self.times.push((name.to_owned(), elapsed));
-        let reason = match status {
-            Ok(status) if status.success() => return true,
-            Ok(status) => status.to_string(),
+        let result = run();
+        let cpu = result.as_ref().map_or(Duration::ZERO, |(_, cpu)| *cpu);
+        let cost = Cost { wall: stopwatch.elapsed(), cpu };
+        println!("== {name}: {:.1} s", cost.wall.as_secs_f64());
+        self.times.push((name.to_owned(), cost));
+        let reason = match result {
+            Ok((status, _)) if status.success() => return true,
+            Ok((status, _)) => status.to_string(),
             Err(error) => format!("{error:#}"),
         };
         eprintln!("xtask: the step \"{name}\" failed ({reason}).");
@@ -181,6 +211,29 @@ mod tests {
 
         let names = Vec::from_iter(steps.failures.iter().map(|failure| &failure.name));
         assert_eq!(names, ["fails", "missing", "crashes", "unprepared"]);
+    }
+
+    #[test]
+    fn lanes_run_at_once_and_keep_their_failures() {
+        let directory = tempfile::tempdir().unwrap();
+        let in_directory = |script: &str| {
+            let mut command = Command::new("timeout");
+            command.args(["60", "sh", "-c", script]).current_dir(&directory);
+            command
+        };
+        let mut steps = StepRunner::default();
+        steps.check("pipe", &mut in_directory("mkfifo pipe"));
+
+        // Opening either end of the pipe blocks until the other lane opens the other end.
+        let summary = steps.run_side_by_side(&[
+            &|steps| steps.run("reads", &mut in_directory("cat pipe")).map(|()| "read".to_owned()),
+            &|steps| {
+                steps.run("fails", &mut in_directory("> pipe; false")).map(|()| "no".to_owned())
+            },
+        ]);
+
+        assert_eq!(summary, "read");
+        assert_eq!(Vec::from_iter(steps.failures.iter().map(|failure| &failure.name)), ["fails"]);
     }
 
     #[test]

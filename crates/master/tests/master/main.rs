@@ -13,7 +13,6 @@ mod earlier_releases;
 mod free_shapes;
 mod golden;
 mod harness;
-mod host_faults;
 mod job_ends;
 mod keys;
 mod leases_ahead;

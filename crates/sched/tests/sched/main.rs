@@ -1,6 +1,5 @@
-//! Scripted and randomized tests of the scheduler.
+//! Scripted tests of the scheduler.
 
 #![allow(clippy::unwrap_used, reason = "a script that cannot be read fails its test")]
 
-mod property;
 mod script;

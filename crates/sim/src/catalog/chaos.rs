@@ -443,6 +443,3 @@ pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
     }
     sum
 }
-
-#[cfg(test)]
-mod tests;

@@ -96,7 +96,7 @@ fn matches_submission(submission: &TaskDescription, run: &SimulatedRun) -> bool 
     {
         // The user has updated the task, and `submitted_options` holds its original settings.
         // Accept a changed priority, the only setting that simulated users update.
-        // `chaos/tests/control.rs` checks that updates take effect.
+        // `tests/slow/control.rs` checks that updates take effect.
         expected.policy.priority = run.template.policy.priority;
         expected.submitted_options = Some(submitted.clone());
         expected.first_template = run.template.first_template;

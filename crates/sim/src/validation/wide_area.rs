@@ -245,33 +245,3 @@ pub fn predict_seconds(
     let report = run_recorded(&Scenario::parse(&toml)?, work, &RunOptions::default());
     Ok(report.makespan_s)
 }
-
-#[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use super::*;
-
-    /// Relates to guarantee F8 in `docs/reference/guarantees.md`: a site continues chains of tasks
-    /// without waiting for its master.
-    #[test]
-    fn f8_simulated_makespan_is_close_to_lower_bound() {
-        let host = HostParameters {
-            fsync_us: 300,
-            latency_us: 150,
-            bytes_per_s: 500_000_000,
-            start_us: 2_000,
-            script_us: 4_000,
-            back_us: 0,
-        };
-        let link = WideAreaLink { round_trip: Span::millis(100), bytes_per_s: 12_500_000 };
-        for shape in WorkShape::ALL {
-            let Ok(work) = shape.work(&host, |_, _| Ok::<_, Infallible>(()));
-
-            let seconds = predict_seconds(&work, &host, link).expect("the scenario is valid");
-
-            let ratio = seconds / shape.makespan_lower_bound(link).as_secs_f64();
-            assert!((1.0..1.35).contains(&ratio), "{shape:?}: {ratio}");
-        }
-    }
-}

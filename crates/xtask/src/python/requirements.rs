@@ -35,14 +35,12 @@ fn is_selected(path: &str, arguments: &[&str]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::python::SUITES;
-    use crate::slow_tests::TestSelection;
+    use crate::python::suites;
+    use crate::suite::Tier;
 
     #[test]
     fn the_quick_tests_need_no_large_package() {
-        let suites = SUITES.iter();
-        let arguments =
-            suites.filter_map(|suite| TestSelection::Quick.python_arguments(suite.path));
+        let arguments = suites(Tier::Quick, None).into_iter().map(|suite| suite.arguments());
 
         assert_eq!(
             package_names(&Vec::from_iter(arguments.flatten())),

@@ -31,7 +31,8 @@ fn test_user_sees_only_toolchains_in_private_directory() {
         "cd \"$0\"; cat a/tool/file private/file link/file; test ! -e a/secret; touch ~/file
         test \"$(id -u) $(id -G)\" = '65534 65534'; grep -qx 'CapEff:.0*' /proc/self/status",
     );
-    let status = Account::create().unwrap().run(check.arg(base.path()), &toolchains);
+    let account = Account::create().unwrap();
+    let status = account.spawn(check.arg(base.path()), &toolchains).unwrap().wait();
 
     assert!(status.unwrap().success());
     assert_eq!(fs::metadata(&base).unwrap().mode() & 0o777, 0o700);
@@ -58,7 +59,7 @@ fn reruns_as_root_only_on_request_and_reports_either_failure() {
         let script = format!("if [ $(id -u) = 0 ]; then {root_script}; else {user_script}; fi");
         let status =
             run_as_both_users(&toolchains_with(&["/".into()]), || shell(&script), &[], log.path());
-        assert_eq!(status.unwrap().code(), Some(expected_code), "{script}");
+        assert_eq!(status.unwrap().0.code(), Some(expected_code), "{script}");
     }
     // Three of the four cases logged a request for root.
     assert_eq!(fs::read_to_string(&log).unwrap().lines().count(), 3);

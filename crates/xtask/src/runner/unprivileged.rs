@@ -8,7 +8,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus};
+use std::process::{Child, Command};
 use std::{env, thread};
 
 use anyhow::{Context as _, Result, ensure};
@@ -93,8 +93,8 @@ impl Account {
         Ok(path)
     }
 
-    /// Runs a command as `nobody`, without capabilities or supplementary groups, and waits for it.
-    pub fn run(&self, command: &mut Command, toolchains: &Toolchains) -> Result<ExitStatus> {
+    /// Starts a command as `nobody`, without capabilities or supplementary groups.
+    pub fn spawn(&self, command: &mut Command, toolchains: &Toolchains) -> Result<Child> {
         for (name, _) in env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"XDG_") {
                 command.env_remove(name);
@@ -114,8 +114,8 @@ impl Account {
         let run = || {
             mounts::make_reachable(&directories)?;
             command.env("PATH", search_path(toolchains)?);
-            let status = command.status();
-            status.with_context(|| {
+            let child = command.spawn();
+            child.with_context(|| {
                 format!("the user nobody cannot start {}", command.get_program().display())
             })
         };
@@ -136,7 +136,8 @@ pub fn probe(toolchains: &Toolchains) -> Result<()> {
         .args(["-c", script, "Cargo.toml"])
         .current_dir(cargo::root())
         .arg(cargo::target()?.join("debug"));
-    let status = Account::create()?.run(&mut command, toolchains)?;
+    let account = Account::create()?;
+    let status = account.spawn(&mut command, toolchains)?.wait()?;
     ensure!(
         status.success(),
         "the files of the workspace, of Rust or of Python are not readable by other users"

@@ -1,0 +1,9 @@
+//! Tests of pools, and of the scripts and listings of batch systems.
+
+mod ec2_lists;
+mod job_sizes;
+mod limits_of_sites;
+mod own_jobs;
+mod prologs;
+mod state;
+mod systems;

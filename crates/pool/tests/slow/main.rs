@@ -1,0 +1,4 @@
+//! Seeded tests of pools.
+
+mod fitting_jobs;
+mod simulated_day;

@@ -1,0 +1,117 @@
+"""U2: a call of `map` is a recorded run, which can be resumed, awaited and retried."""
+
+import re
+import warnings
+from pathlib import Path
+
+import muster
+import pytest
+from conftest import python, shell, until
+
+
+@pytest.fixture(params=[None, "lab"])
+def on(request):
+    if request.param:
+        request.getfixturevalue("lab")
+    return request.param
+
+
+def have_run(results):
+    return [result.task_number > 0 for result in results]
+
+
+def test_a_resume_returns_kept_results_and_runs_the_new_and_changed_tasks(on):
+    def sweep(names, resume):
+        return muster.map("tee out < {name}; echo {t:.1f}", name=names, t=2, output="out", on=on, resume=resume)
+
+    shell("echo 1 > a; echo 2 > b; echo 3 > c")
+    first = sweep(["a", "b"], False)
+    Path("b").write_text("4\n")
+    with pytest.warns(UserWarning, match="resume=True"):
+        assert have_run(sweep(["a", "b"], "failed")) == [False, False]
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        second = sweep(["c", "a", "b"], True)
+
+    assert have_run(second) == [True, False, True]
+    assert [result.stdout for result in second] == ["3\n2.0\n", "1\n2.0\n", "4\n2.0\n"]
+    assert second[1].outputs == first[0].outputs
+    assert shell("cat muster-run/*/out").stdout == "3\n1\n4\n"
+
+
+def test_resume_stays_a_parameter_if_the_command_uses_it(federation):
+    assert federation.map("echo {resume}", resume="yes").check()[0].stdout == "yes\n"
+    with pytest.raises(ValueError, match="resume must be"):
+        federation.map("echo {x}", x=1, resume="yes")
+
+
+def test_bytes_and_predecessors_count_as_inputs(federation):
+    def steps(text):
+        first = federation.map("cat data > {x}.one", x=[1, 2], inputs={"data": text}, output="{x}.one", resume=True)
+        second = federation.map("cat {x}.one", x=[1, 2], input="{x}.one", after_each=first, resume=True)
+        return have_run(first.check() + second.check()), second.check()[0].stdout
+
+    assert [steps(b"a"), steps(b"a"), steps(b"b")] == [([True] * 4, "a"), ([False] * 4, "a"), ([True] * 4, "b")]
+
+
+def test_incomplete_output_of_a_kept_task_gives_a_warning(federation):
+    first, kept = (federation.map("seq 100000", resume=True).check()[0] for _ in range(2))
+    with pytest.warns(UserWarning, match="64 KiB"):
+        assert kept.stdout == first.stdout[-65536:]
+
+
+@pytest.mark.parametrize("rescue", ["wait", "resume"])
+def test_the_results_of_a_dead_kernel_reach_their_places_without_running_again(lab, tmp_path, rescue):
+    command = f"cd {tmp_path}; echo >> started; until [ -e go ]; do sleep 0.02; done; cd - >&2; echo {{t}} | tee energy > log"
+    options = {"t": [300], "outputs": {"energy": None, "log": "logs/{t}"}, "output_dir": "T{t}", "on": "lab"}
+    kernel = python(f"import muster; muster.map({command!r}, **{options!r})")
+    until("the task runs", (tmp_path / "started").exists)
+    until("the task is recorded", lambda: shell("muster explain here > /dev/null && echo yes; true").stdout)
+    kernel.kill()
+    kernel.communicate()
+    (tmp_path / "go").touch()
+
+    if rescue == "wait":
+        shell("muster wait here")
+    (result,) = muster.map(command, **options, resume=True)
+
+    assert result.outputs == {"energy": Path("T300/energy").absolute(), "log": Path("logs/300").absolute()}
+    assert shell(f"cat T300/energy logs/300 {tmp_path}/started").stdout == "300\n300\n\n"
+
+
+@pytest.mark.parametrize(
+    ("on", "retry"), [(None, "retry --run last"), ("lab", "retry --run last"), ("lab", "retry && muster wait all")], indirect=["on"]
+)
+def test_a_retry_reads_the_corrected_script(on, retry):
+    Path("job.sh").write_text("echo old > out; [ $1 = 1 ]")
+    muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on)
+    assert "muster.map" in shell("muster runs").stdout
+    with pytest.warns(UserWarning, match="x2/out"):
+        muster.map("cat x2/out", on=on)
+    muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on, resume=True)
+    Path("job.sh").write_text("echo new > out")
+
+    shell(f"muster {retry}")
+
+    assert shell("cat x1/out x2/out").stdout == "old\nnew\n"
+
+
+def test_a_map_that_needs_its_script_is_not_replayed(federation):
+    federation.map("false", inputs={"data": b""}).results()
+    assert "resume=True" in shell("muster retry --run last", status=1).stderr
+
+
+def test_a_result_that_cannot_be_saved_is_kept(on, tmp_path):
+    Path("out/in-the-way").mkdir(parents=True)
+    (result,) = muster.map(f"cd {tmp_path}; echo >> started; cd - >&2; echo 7 > ou$(echo t)", output="out", on=on)
+    assert re.search("keeps the result|is kept in", result.error)
+
+    shell("rm -r out; muster retry --run last")
+
+    assert shell(f"cat out {tmp_path}/started").stdout == "7\n\n"
+
+
+def test_results_become_a_data_frame(federation):
+    pytest.importorskip("pandas")
+    table = federation.map("exit {x}", x=[0, 1]).to_pandas()
+    assert list(table["x"]) == [0, 1] and list(table["ok"]) == [True, False]

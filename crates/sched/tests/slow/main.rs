@@ -1,0 +1,5 @@
+//! Randomized tests of the scheduler.
+
+#![cfg(test)]
+
+mod property;

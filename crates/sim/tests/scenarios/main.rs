@@ -1,0 +1,9 @@
+//! Simulations of small scenarios, which are quick without optimisation.
+
+#![cfg(test)]
+
+mod common;
+mod files;
+mod small;
+mod traces;
+mod unequal_sites;

@@ -1,0 +1,19 @@
+//! Chaos seeds and large scenarios, which need an optimised build.
+
+#![cfg(test)]
+
+mod absences;
+mod accuracy;
+mod catalog;
+mod chaos;
+#[path = "../scenarios/common.rs"]
+mod common;
+mod control;
+mod costs;
+mod mutants;
+mod sharing;
+mod shipped;
+mod standby;
+mod validation;
+mod work;
+mod workloads;

@@ -1,0 +1,14 @@
+//! The end-to-end tests that `cargo xtask test` runs with the unoptimised binary.
+
+#![cfg(test)]
+
+use muster_tests::{daemon, fixture, pages, wait};
+
+mod exec;
+mod formats;
+mod reports;
+mod result_origins;
+mod topologies;
+mod up_to_date;
+mod waits;
+mod workflows;
