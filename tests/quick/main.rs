@@ -11,4 +11,3 @@ mod result_origins;
 mod topologies;
 mod up_to_date;
 mod waits;
-mod workflows;

@@ -67,3 +67,4 @@ mod task_records;
 mod up;
 mod views;
 mod worker;
+mod workflows;

@@ -13,6 +13,8 @@ pub const EVENT: &str = "took";
 /// The heading of the columns that a [`Cost`] prints.
 pub const COLUMNS: &str = "  wall s    CPU s";
 const LISTED_TESTS_MAX: usize = 20;
+/// Cheaper tests are not listed.
+const LISTED_CPU_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
@@ -65,6 +67,7 @@ pub fn report(log: &str) -> Result<String> {
             tests.push((test, Cost { wall, cpu }));
         }
     }
+    tests.retain(|(_, cost)| cost.cpu >= LISTED_CPU_MIN);
     if tests.is_empty() {
         return Ok(String::new());
     }

@@ -324,3 +324,17 @@ fn read_fork_server_pid(worker: &mut std::process::Child) -> u32 {
     });
     line.expect("the worker is ready")
 }
+
+#[test]
+fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
+    if crate::sys::create_signal_scope().is_none() {
+        return muster_testkit::skip("signal scope", "this kernel's Landlock cannot limit signals");
+    }
+    let world = World::new("reach-supervisor");
+    let mut supervisor = world.supervisor(0);
+    // If killing its supervisor is denied, the task sends itself SIGTERM (15).
+    let finished = supervisor.sh("kill -9 $PPID || kill -TERM $$");
+    assert_eq!(finished.reason, ExitReason::Signalled(15));
+    assert_eq!(supervisor.sh("exit 5").reason, ExitReason::Exited(5));
+    world.close();
+}

@@ -3,7 +3,6 @@
 use std::io::Cursor;
 
 use muster_proto::outcome::{ArchiveFault, Resource};
-use muster_proto::task::InputKind;
 use tar::{Builder, EntryType, Header};
 
 use super::*;
@@ -47,14 +46,6 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::read::GzEncoder::new(Cursor::new(bytes), flate2::Compression::best());
     encoder.read_to_end(&mut packed).expect("writing to a Vec succeeds");
     packed
-}
-
-/// Stores the archive `contents`, and returns an input that unpacks it into the directory `name`.
-pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
-    let mut writer = world.store.writer(contents.len() as u64).expect("a writer");
-    writer.write_all(contents).expect("the archive is written");
-    let (digest, bytes) = writer.finish(None).expect("the archive is written");
-    InputFile { name: rel_path(name), file: FileRef { digest, bytes }, kind: InputKind::Archive }
 }
 
 #[test]

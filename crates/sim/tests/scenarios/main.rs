@@ -6,4 +6,3 @@ mod common;
 mod files;
 mod small;
 mod traces;
-mod unequal_sites;

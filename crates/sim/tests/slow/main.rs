@@ -14,6 +14,7 @@ mod mutants;
 mod sharing;
 mod shipped;
 mod standby;
+mod unequal_sites;
 mod validation;
 mod work;
 mod workloads;

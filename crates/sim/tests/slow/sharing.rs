@@ -11,11 +11,11 @@ mod workload;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use self::list_scheduler::{Order, schedule};
-use self::workload::{INPUT_MB, RUN_MAX_S, Workload};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::Scenario;
 
+use self::list_scheduler::{Order, schedule};
+use self::workload::{INPUT_MB, RUN_MAX_S, Workload};
 use crate::common::{assert_near, simulate, simulate_with_overrides};
 
 /// Returns a message for each metric that is much worse than in the list scheduler's schedule.

@@ -3,8 +3,7 @@
 //! The last argument of `assert_near` is the relative tolerance.
 
 use muster_sim::run::{RunOptions, RunReport, run};
-use muster_sim::scenario::Scenario;
-use muster_sim::scenario::shipped;
+use muster_sim::scenario::{Scenario, shipped};
 
 use crate::common::*;
 

@@ -8,7 +8,6 @@ use muster_proto::outcome::Resource;
 use muster_proto::rng::Rng;
 use muster_store::archive::ArchiveWriter;
 
-use super::unpack::archive;
 use super::*;
 
 /// Ways in which a task can use or modify its input directory `data`. Some preserve file sizes and

@@ -10,7 +10,6 @@ use super::*;
 mod inputs;
 mod names;
 mod outputs;
-mod races;
 mod sandboxes;
 mod streams;
 
@@ -319,19 +318,5 @@ fn files_behind_links_count_towards_the_output_limit() {
     assert_eq!(supervisor.run(&run).outputs.len(), 2);
     run.output_bytes_max = 11;
     assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
-    world.close();
-}
-
-#[test]
-fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
-    if crate::sys::create_signal_scope().is_none() {
-        return skip("signal scope", "this kernel's Landlock cannot limit signals");
-    }
-    let world = World::new("reach-supervisor");
-    let mut supervisor = world.supervisor(0);
-    // If killing its supervisor is denied, the task sends itself SIGTERM (15).
-    let finished = supervisor.sh("kill -9 $PPID || kill -TERM $$");
-    assert_eq!(finished.reason, ExitReason::Signalled(15));
-    assert_eq!(supervisor.sh("exit 5").reason, ExitReason::Exited(5));
     world.close();
 }

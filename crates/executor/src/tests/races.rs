@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_store::content::ContentError;
 
+use muster_testkit::{ProtectedTree, assert_listed};
 use rustix::fs::Mode;
 
-use super::super::super::collect_outputs::{self, OutputSources};
-use super::super::super::remove_tree;
-use super::super::super::staged_files::StagedFiles;
 use super::*;
+use crate::collect_outputs::{self, OutputSources};
+use crate::remove_tree;
+use crate::staged_files::StagedFiles;
 
 /// A modification that runs in a loop. Its arguments are the sandbox and the protected tree.
 type Change = fn(&Path, &Path);
