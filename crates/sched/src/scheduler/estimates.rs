@@ -358,11 +358,8 @@ impl Estimates {
         if awaits_later_tasks && log_of(run_time.0) > reference.mean {
             return false;
         }
-        // The site's own runs also show how much the tasks differ. They include its short runs,
-        // which often have no recent reference and are then not compared.
-        let own_variance = category.by_site.get(site).map_or(0, |work| work.run_times.variance);
-        reference.variance = reference.variance.max(own_variance);
-        self.cpus_of(site).add(run_time, reference);
+        let own = category.by_site.get(site).map(|work| work.run_times).unwrap_or_default();
+        self.cpus_of(site).add(run_time, own, reference);
         true
     }
 }

@@ -39,6 +39,25 @@ fn site_that_ran_long_tasks_is_not_mistaken_for_slow() {
     assert_eq!(makespan_minutes(&report, "c1"), 12);
 }
 
+/// Every arrangement of three long and seven short tasks, at a site with one slot and a site with
+/// four. A site that has run short tasks too is not slow.
+#[test]
+fn s1_long_tasks_among_short_ones_leave_no_site_idle_later() {
+    let sites = site_toml("small", "1Gbit/s", "at_once = 1")
+        + &site_toml("large", "1Gbit/s", "at_once = 4");
+    for long_tasks in (0_u32..1 << 10).filter(|tasks| tasks.count_ones() == 3) {
+        let seconds =
+            (0..10).map(|task| if long_tasks >> task & 1 == 1 { 300 } else { 9 + task % 3 });
+        let rows = String::from_iter(seconds.map(|seconds| format!("{seconds},")));
+        let mixed = format!("cores = 8,at = '1min',list = ''',run_time,{rows}'''");
+
+        let report =
+            simulate_submits(&sites, &[&mixed, "cores = 8,tasks = 10,run = '1h',at = '1h'"]);
+
+        assert_eq!(makespan_minutes(&report, "c1"), 120, "after {rows}");
+    }
+}
+
 /// The master leases consecutive tasks to one site. If the tasks are sorted by run time, each site
 /// therefore measures other run times, although the sites are equally fast.
 #[test]

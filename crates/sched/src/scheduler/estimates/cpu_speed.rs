@@ -44,13 +44,16 @@ impl CpuSpeed {
     }
 
     /// Compares a run time at this site with the `reference` run times at other sites.
-    pub(super) fn add(&mut self, run_time: Span, reference: LogMean) {
+    ///
+    /// `own` has all runs of the same category at this site. They must support the verdict too,
+    /// because the compared runs are not a fair sample: short runs often end before another site
+    /// can serve as a reference.
+    pub(super) fn add(&mut self, run_time: Span, own: LogMean, reference: LogMean) {
         self.run_time_ratio.add(log_of(run_time.0) - reference.mean);
         let ratio = self.run_time_ratio;
-        let slowdown = ratio.mean;
-        let standard_error = (ratio.variance.max(reference.variance).max(0)
-            / ratio.count.min(reference.count))
-        .isqrt();
+        let slowdown = ratio.mean.min(own.mean - reference.mean);
+        let variance = ratio.variance.max(own.variance).max(reference.variance).max(0);
+        let standard_error = (variance / ratio.count.min(reference.count)).isqrt();
         // The site must be slower by a third of a doubling (about 26%), plus three standard errors.
         let is_significant = ratio.count > 1 && slowdown > DOUBLING / 3 + 3 * standard_error;
         self.slowdown = if is_significant { slowdown } else { 0 };
@@ -105,11 +108,13 @@ mod tests {
 
     /// A site with 2-core workers that twice took 8 s for a task that takes 1 s elsewhere.
     fn slow_site() -> CpuSpeed {
-        let (mut speed, mut reference) = (CpuSpeed::default(), LogMean::default());
+        let mut speed = CpuSpeed::default();
+        let [mut own, mut reference] = [LogMean::default(); 2];
         speed.note_workers(&[(Resources::cores(2), 1)]);
         for _ in 0..2 {
             reference.add(log_of(Span::secs(1).0));
-            speed.add(Span::secs(8), reference);
+            own.add(log_of(Span::secs(8).0));
+            speed.add(Span::secs(8), own, reference);
         }
         speed
     }

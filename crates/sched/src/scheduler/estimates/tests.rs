@@ -20,10 +20,10 @@ fn long_runs_are_slow_only_if_the_other_site_is_not_busy_with_long_runs_too() {
 #[test]
 fn short_runs_without_a_reference_count_against_a_slowdown() {
     let mut sites = TwoSites::new();
-    sites.finish(JUDGED, [(4, 3), (5, 3), (6, 3)]);
-    sites.finish(OTHER, [(11, 3), (12, 3), (13, 3)]);
+    sites.finish(JUDGED, [(4, 9), (5, 9), (6, 10), (7, 11)]);
+    sites.finish(OTHER, [(11, 11), (12, 11), (13, 11)]);
 
-    sites.finish(JUDGED, [(1, 270), (2, 275)]);
+    sites.finish(JUDGED, [(1, 300), (2, 300), (3, 300)]);
 
     assert!(!sites.is_judged_slow());
 }
