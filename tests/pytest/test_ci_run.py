@@ -14,7 +14,7 @@ STAGES = ["build-slow", DENY, "xtask lint", "xtask test", "xtask test --slow"]
 
 
 def test_all_stages_run_and_a_missing_nextest_is_installed(checkout):
-    write_script(checkout / "bin/cargo", 'echo "$*" >> calls; [ "$1" = build-slow ] || cargo-nextest')
+    write_script(checkout / "bin/cargo", 'echo "$*" >> calls; [ "$2" != test ] || cargo-nextest')
 
     result = run(checkout, ".ci/run")
 
@@ -25,13 +25,16 @@ def test_all_stages_run_and_a_missing_nextest_is_installed(checkout):
 
 
 def test_the_build_and_the_linters_run_beside_the_tests(checkout):
-    # Opening either end of the pipe blocks until another command opens the other end.
-    os.mkfifo(checkout / "pipe")
+    # Opening either end of a pipe blocks until another command opens the other end.
+    os.mkfifo(checkout / "first")
+    os.mkfifo(checkout / "second")
     write_script(
         checkout / "bin/cargo",
         """case "$*" in
-        build-slow | "xtask lint") echo "$*" > pipe ;;
-        "xtask test"*) cat pipe >> beside ;;
+        build-slow) echo "$*" > first ;;
+        "xtask test") cat first >> beside ;;
+        "xtask lint") echo "$*" > second ;;
+        "xtask test --slow") cat second >> beside ;;
         esac""",
     )
 
@@ -54,7 +57,8 @@ def test_every_failure_is_listed_with_a_command_that_repeats_it(checkout):
     assert result.returncode == 1
     commands = [line for line in result.stdout.splitlines() if ".ci/run " in line]
     assert [run(checkout, command).returncode for command in commands] == [7, 7, 7, 7]
-    assert (checkout / "calls").read_text().splitlines()[len(STAGES) :] == [DENY, "xtask pytest a", "xtask pytest b", "xtask lint"]
+    repeated = (checkout / "calls").read_text().splitlines()[len(STAGES) :]
+    assert sorted(repeated) == [DENY, "xtask lint", "xtask pytest a", "xtask pytest b"]
 
 
 @pytest.fixture

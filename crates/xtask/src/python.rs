@@ -31,8 +31,7 @@ pub fn test_suites(
     runner: &Runner,
     suites: &[&Suite],
 ) -> Result<String, EarlyEnd> {
-    let arguments = Vec::from_iter(suites.iter().flat_map(|suite| suite.arguments()));
-    let environment = match install_dependencies("test", &arguments) {
+    let environment = match install_dependencies_of(suites) {
         Ok(environment) => environment,
         Err(reason) => {
             for suite in suites {
@@ -49,6 +48,11 @@ pub fn test_suites(
         summaries.extend(steps.continue_after(summary));
     }
     Ok(summaries.join("\n"))
+}
+
+/// Installs what `suites` need ahead of time. [`test_suites`] tries again, and reports a failure.
+pub fn prefetch_dependencies(suites: &[&Suite]) {
+    let _reported_later = install_dependencies_of(suites);
 }
 
 /// Runs pytest with the arguments in `selection`.
@@ -83,6 +87,10 @@ pub fn test_integrations(
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
     steps.run("pip: workflow systems", environment.pip_install().args(requirements))?;
     run_pytest(steps, runner, "integrations", &environment, &arguments)
+}
+
+fn install_dependencies_of(suites: &[&Suite]) -> Result<Environment> {
+    install_dependencies("test", &Vec::from_iter(suites.iter().flat_map(|suite| suite.arguments())))
 }
 
 /// Opens the virtual environment `name`, and installs the PyPI packages that `tests` need.

@@ -5,6 +5,7 @@
 //! `MUSTER_BIN`, and pip packages the extension without rebuilding it.
 
 use std::process::{Command, ExitCode};
+use std::thread;
 
 use anyhow::{Context as _, Result, bail};
 
@@ -153,12 +154,17 @@ fn run_quick_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, Ea
 }
 
 fn run_slow_tests(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
-    steps.run("build", &mut runner.build.cargo(&["build-slow"]))?;
+    let suites = python::suites(Tier::Slow, None);
+    // The slow tests need large Python packages, so install them during the build.
+    thread::scope(|scope| {
+        scope.spawn(|| python::prefetch_dependencies(&suites));
+        steps.run("build", &mut runner.build.cargo(&["build-slow"]))
+    })?;
     let targets = ["--workspace", "--test", "slow"];
     let alone = run_alone_tests(steps, runner, &targets);
     let others = [&targets[..], &["--", "--skip", ALONE_MODULE]].concat();
     let summary = steps.run_side_by_side(&[
-        &|steps| python::test_suites(steps, runner, &python::suites(Tier::Slow, None)),
+        &|steps| python::test_suites(steps, runner, &suites),
         &|steps| RustTests::new("tests", &others).run(steps, runner),
         &check_documentation,
     ]);

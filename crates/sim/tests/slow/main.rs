@@ -10,6 +10,7 @@ mod chaos;
 mod common;
 mod control;
 mod costs;
+mod description;
 mod mutants;
 mod sharing;
 mod shipped;
