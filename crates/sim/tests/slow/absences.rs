@@ -6,6 +6,7 @@
 //! fewer tasks.
 
 use std::fmt::Write;
+use std::ops::RangeInclusive;
 
 use muster_proto::rng::Rng;
 use muster_sim::run::RunReport;
@@ -25,7 +26,17 @@ fn f8_three_sites_keep_working_through_a_night_without_the_master() {
 
 #[test]
 fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
-    for seed in 1..=8 {
+    check_seeded_absences(1..=4);
+}
+
+/// A separate test, so that both cores share the seeds.
+#[test]
+fn f8_further_seeded_absences_cost_as_little() {
+    check_seeded_absences(5..=8);
+}
+
+fn check_seeded_absences(seeds: RangeInclusive<u64>) {
+    for seed in seeds {
         let mut rng = Rng::new(seed);
         let campaign = Campaign {
             seed,
