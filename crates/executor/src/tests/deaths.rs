@@ -90,7 +90,7 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
 fn unprivileged_world(root: &Path, user_namespace: bool) -> (World, u32) {
     let state_dir = root.join("state");
     fs::create_dir(&state_dir).expect("a directory");
-    let server_command = test_binary_command("tests::fork_server_process", &[FORK_SERVER]);
+    let server_command = fork_server_command();
     let confinement = Confinement::MountNamespace;
     let user = rustix::process::getuid();
     if !user.is_root() {

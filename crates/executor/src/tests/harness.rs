@@ -26,7 +26,7 @@ pub fn all_confinements() -> Vec<Confinement> {
 
 /// Arguments that tell a helper process its role. They are passed as `--skip` filters that match no
 /// test, so the test harness ignores them.
-pub const FORK_SERVER: &str = "the-fork-server";
+const FORK_SERVER: &str = "the-fork-server";
 
 /// Returns a command that runs only `test` from this test binary. Each extra argument is passed as
 /// the value of a `--skip` option.
@@ -37,6 +37,12 @@ pub fn test_binary_command(test: &str, helper_args: &[&str]) -> Command {
         command.args(["--skip", helper_arg]);
     }
     command
+}
+
+/// Returns a command that runs [`fork_server_process`].
+pub fn fork_server_command() -> Command {
+    let (_crate, module) = module_path!().split_once("::").expect("a module");
+    test_binary_command(&format!("{module}::fork_server_process"), &[FORK_SERVER])
 }
 
 /// A worker's state directory, content store and fork server.
@@ -56,9 +62,7 @@ impl World {
     }
 
     pub fn at(root: PathBuf, confinement: Confinement) -> Self {
-        let (_crate, module) = module_path!().split_once("::").expect("a module");
-        let fork_server =
-            test_binary_command(&format!("{module}::fork_server_process"), &[FORK_SERVER]);
+        let fork_server = fork_server_command();
         // `true` allows a user namespace.
         Self::with_command(root, fork_server, confinement, true)
     }
