@@ -50,11 +50,12 @@ fn s1_long_tasks_among_short_ones_leave_no_site_idle_later() {
             (0..10).map(|task| if long_tasks >> task & 1 == 1 { 300 } else { 9 + task % 3 });
         let rows = String::from_iter(seconds.map(|seconds| format!("{seconds},")));
         let mixed = format!("cores = 8,at = '1min',list = ''',run_time,{rows}'''");
+        // The later submit has the same category, so a verdict from the first submit applies to it.
+        let later = "[[work]],category = 'c0',cores = 8,tasks = 10,run = '1h',at = '1h'";
 
-        let report =
-            simulate_submits(&sites, &[&mixed, "cores = 8,tasks = 10,run = '1h',at = '1h'"]);
+        let report = simulate_submits(&sites, &[&format!("{mixed},{later}")]);
 
-        assert_eq!(makespan_minutes(&report, "c1"), 120, "after {rows}");
+        assert_eq!(makespan_minutes(&report, "c0"), 120, "after {rows}");
     }
 }
 
