@@ -1,8 +1,8 @@
-"""Opens the pages of ``muster web`` and a report in headless Chromium.
+"""Opens the pages of ``muster web`` and the reports in headless Chromium.
 
 Each page is opened at desktop and phone sizes, in light and dark mode. A page must not be wider
-than the screen, log an error, or violate an accessibility rule. Screenshots are saved in pytest's
-``tmp_path``.
+than the screen, log an error, or violate an accessibility rule. Its charts must be whole and
+legible. Screenshots are saved in pytest's ``tmp_path``.
 """
 
 from __future__ import annotations
@@ -17,7 +17,29 @@ import pytest
 
 MUSTER = os.environ["MUSTER_BIN"]
 TOKEN = "0123456789abcdef"
-SIZES = {"desk": (1280, 900), "telephone": (400, 800)}
+SIZES = {"desk": (1280, 900), "telephone": (390, 800)}
+
+#: Returns the faults of a page's charts and headings.
+FIND_FAULTS = """
+const faults = [];
+for (const chart of document.querySelectorAll('figure svg')) {
+  const frame = chart.getBoundingClientRect();
+  if (frame.width === 0) continue;
+  if (frame.right > innerWidth) faults.push('a chart is cut off');
+  for (const text of chart.querySelectorAll('text')) {
+    const box = text.getBoundingClientRect();
+    if (box.width === 0) continue;
+    if (box.left < frame.left - 1 || box.right > frame.right + 1) faults.push(`"${text.textContent}" is cut off`);
+    const pixels = parseFloat(getComputedStyle(text).fontSize) * frame.width / chart.viewBox.baseVal.width;
+    if (pixels < 9) faults.push(`"${text.textContent}" has only ${pixels} pixels`);
+  }
+}
+for (const section of document.querySelectorAll('section')) {
+  const heading = section.querySelector('h2')?.textContent;
+  if ([...section.querySelectorAll('caption')].some(caption => caption.textContent === heading)) faults.push(`"${heading}" is repeated`);
+}
+return faults.slice(0, 5);
+"""
 
 
 @pytest.mark.skipif(not (shutil.which("chromium") and shutil.which("chromedriver")), reason="chromium or chromedriver is not installed")
@@ -26,7 +48,7 @@ def test_the_pages_are_readable_on_a_desk_and_on_a_telephone(tmp_path: Path) -> 
     project = Project(tmp_path)
     try:
         pages = links(project)
-        assert len(pages) == 9
+        assert len(pages) == 11
         assert check(pages, tmp_path) == []
     finally:
         project.stop()
@@ -84,6 +106,8 @@ def links(project: Project) -> dict[str, str]:
     project.call("submit", "--master", master, "--memory", "900T", "--", "true", "a task that fits nowhere")
     project.call("submit", "--master", master, "--", "sh", "-c", "echo '<b>begun</b>'; sleep 600")
     project.call("report", "pages", "-o", "report.html")
+    project.call("demo", "--rounds", "6")
+    project.call("sim", "run", "replica-exchange-foremen", "-o", "simulation.html")
     link = project.start("web", "--project", "pages")
     base = link.partition("?")[0]
     pages = {
@@ -94,7 +118,8 @@ def links(project: Project) -> dict[str, str]:
         "files": f"{base}files",
     }
     pages |= {"workers": f"{base}workers", "running": f"{base}task?id=62", "federation": f"{base}federation"}
-    return {**pages, "report": (project.home / "report.html").as_uri()}
+    reports = {"report": "report.html", "demo": "muster-demo/report.html", "simulation": "simulation.html"}
+    return pages | {name: (project.home / path).as_uri() for name, path in reports.items()}
 
 
 def check(pages: dict[str, str], directory: Path) -> list[str]:
@@ -128,6 +153,7 @@ def check(pages: dict[str, str], directory: Path) -> list[str]:
                     wide = driver.execute_script("return document.documentElement.scrollWidth - innerWidth")
                     if wide > 0:
                         wrong.append(f"{what} is {wide} pixels too wide")
+                    wrong += [f"{what}: {fault}" for fault in driver.execute_script(FIND_FAULTS)]
                     driver.execute_script(rules)
                     found = driver.execute_async_script("axe.run().then(arguments[arguments.length - 1])")
                     if not found["passes"]:

@@ -23,7 +23,6 @@ WEB = "http://127.0.0.1:8123"
 PROBLEMS = {
     "jobs_pending": ("AssocGrpCPUMinutesLimit", "ask the cluster's support"),
     "tunnel_needs_login": ("log in again", "muster site add d"),
-    "site_lost": ("site d is lost", "muster site forget d"),
     "quorum_lost": ("has no quorum", "start the replicas"),
     "disk_stalled": ("is stalled", "administrator"),
     "budget_low": ("carol is nearly spent", "can raise it"),
@@ -128,7 +127,7 @@ class Campaign(Stories):
         return self.lab.run(f"curl --silent --header 'Authorization: Bearer secretOfThisTestRun' {WEB}/metrics").stdout
 
     def problems(self) -> None:
-        """A healthy project has no problem. Then every view shows ten kinds of trouble, each with its remedy."""
+        """A healthy project has no problem. Then every view shows nine kinds of trouble, each with its remedy."""
         lab = self.lab
         self.mount(self.b.home)
         self.federate()
@@ -160,6 +159,7 @@ class Campaign(Stories):
             for view, text in self.views().items():
                 missing = [kind for kind, words in PROBLEMS.items() if not all(part in text for part in words)]
                 assert not missing and not re.search("(?<!ended: )done in", text), f"{view} lacks {missing}: {text}"
+                assert "site forget" not in text, f"{view} has a second remedy for the site that needs a login: {text}"
 
 
 if __name__ == "__main__":

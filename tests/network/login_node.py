@@ -214,7 +214,7 @@ class Stories:
             until("the foreman exits during the stall", lambda: "b foreman" not in processes(self.b).values())
             until(
                 "its worker connects to the master",
-                lambda: "b/worker/third side=Child" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"),
+                lambda: "b/worker/third link_state=up" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"),
             )
 
     def stalled_neighbour(self) -> None:

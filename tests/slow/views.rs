@@ -203,7 +203,8 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     let workers = observer.run("workers --project p").ended_with(3);
     assert!(workers.stderr.contains("its link is lost"), "{workers:?}");
     until_true("the page shows the silent site", SOON, || {
-        pages.get("/federation").contains("Site campus is silent")
+        let page = pages.get("/federation");
+        page.contains(">link silent<") && page.matches(r#"<p class="alert">"#).count() == 1
     });
     federation.campus.signal(Signal::CONT);
     until_true("the tasks count as running again", LONG, || {
@@ -299,7 +300,7 @@ fn cancellations_are_not_losses_and_retries_count_as_submitted() {
 }
 
 #[test]
-fn federation_page_warns_of_a_paused_pool() {
+fn a_paused_pool_is_part_of_the_state_of_its_site() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
     let owner = &federation.owner;
@@ -308,10 +309,71 @@ fn federation_page_warns_of_a_paused_pool() {
 
     owner.output("pool pause spare --site lab");
 
-    let is_warned = || pages.get("/federation").contains("Pool spare of site lab is paused");
-    until_true("the page warns", LONG, is_warned);
+    let state = "linked through campus, pool spare paused";
+    let is_shown = || pages.get("/federation").contains(state);
+    until_true("the page shows the state", LONG, is_shown);
+    assert!(owner.output("status --project p").contains(state));
+    assert!(!pages.get("/federation").contains("alert"));
     owner.output("pool resume spare --site lab");
-    until_true("the warning ends", LONG, || !is_warned());
+    until_true("the state changes back", LONG, || !is_shown());
+}
+
+#[test]
+fn a_dead_replica_is_on_the_first_page_that_is_loaded() {
+    let hosts = Hosts::new();
+    let (owner, first) = hosts.owner_with_catalog();
+    let join = |name: &str| {
+        owner.start(name, format!("catalog start --name {name} --join {}", first.address))
+    };
+    let (_second, mut third) = (join("second"), join("third"));
+    until_true("all replicas vote", LONG, || {
+        owner.run("catalog status").stdout.matches("follower").count() == 2
+    });
+    let healthy = Pages::serve(owner.muster("web")).get("/federation");
+    assert!(healthy.contains("third") && !healthy.contains("alert"), "{healthy}");
+
+    third.kill();
+
+    let page = Pages::serve(owner.muster("web")).get("/federation");
+    assert!(page.contains("Replica third of the catalog does not answer"), "{page}");
+}
+
+#[test]
+fn the_first_job_of_a_pool_is_no_problem() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    let _master = owner.start_registered("p");
+    let _foreman = owner.start("campus", "foreman --site campus");
+    // The batch system accepts job 17, and never starts it.
+    owner.output(
+        "pool add command --site campus --max-workers 1 --list 'echo 17' --cancel 'true {id}' \
+         --submit 'sh -c \"echo 17\" {script}'",
+    );
+    owner.output("submit --project p true");
+
+    until_true("the task waits for the pool", LONG, || {
+        owner.output("explain 1 --project p").contains("a pool starts one")
+    });
+    let status = owner.output("status --project p");
+    assert!(!status.contains("warning") && !status.contains("budget"), "{status}");
+    let overview = Pages::serve(owner.muster("web --project p")).get("/");
+    assert!(overview.contains("campus") && !overview.contains("alert"), "{overview}");
+}
+
+#[test]
+fn cached_files_are_shown_with_their_names() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let owner = &federation.owner;
+    owner.write("genome.fa", &"ACGT".repeat(100_000));
+
+    owner.output(
+        "submit --project p --wait --array 1-4 --input genome.fa -- test -s genome.fa -a {}",
+    );
+
+    assert!(owner.output("status --project p --verbose").contains("genome.fa"));
+    let files = Pages::serve(owner.muster("web --project p")).get("/files");
+    assert!(files.contains("genome.fa"), "{files}");
 }
 
 /// Tests guarantee F6 in `docs/reference/guarantees.md`.

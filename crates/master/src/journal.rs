@@ -20,6 +20,8 @@ pub(crate) struct MasterJournal {
     position: JournalPosition,
     /// Whether the driver keeps an event log.
     has_event_log: bool,
+    /// Whether `LogEvent::Repeated` is reported even without an event log.
+    pub logs_repeats: bool,
     /// The total core time (cores multiplied by run time) of the tasks in the event log.
     pub core_times: CoreTimes,
     /// Entries missing from the event log, because the master was killed before writing them.
@@ -60,6 +62,7 @@ impl MasterJournal {
             core_times,
             position: JournalPosition::new(lsn),
             has_event_log: config.logged.is_some(),
+            logs_repeats: false,
             unlogged,
         }
     }
@@ -105,7 +108,7 @@ impl MasterJournal {
 
     /// Adds an event to the event log only, without a journal record.
     pub fn log(&self, event: LogEvent, out: &mut Vec<Effect>) {
-        if self.has_event_log {
+        if self.has_event_log || self.logs_repeats && matches!(event, LogEvent::Repeated { .. }) {
             out.push(Output::Local(LogRequest::Add(LogEntry {
                 lsn: self.last(),
                 event,

@@ -192,6 +192,13 @@ impl Master {
         self
     }
 
+    /// Enables reporting why tasks are repeated, for a master without an event log.
+    #[must_use]
+    pub fn with_logged_repeats(mut self) -> Self {
+        self.journal.logs_repeats = true;
+        self
+    }
+
     /// Enables notifying idle pools when tasks begin to wait.
     #[must_use]
     pub fn with_idle_pools(mut self) -> Self {

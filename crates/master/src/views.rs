@@ -15,6 +15,7 @@ pub(crate) mod calling_tasks;
 pub(crate) mod demand;
 pub(crate) mod event_log;
 pub(crate) mod explain;
+pub(crate) mod file_names;
 pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod load_samples;
@@ -41,6 +42,7 @@ pub(crate) struct Views {
     /// Detects the deadlock in which all running tasks wait for subtasks that they have submitted.
     pub calling_tasks: calling_tasks::CallingTasks,
     pub logged_slots: LoggedSlots,
+    pub file_names: file_names::FileNames,
     /// The children's activity reports. `None` if no view reads them, as in simulations.
     pub activity: Option<Box<ProjectActivity>>,
 }

@@ -56,12 +56,20 @@ impl CatalogFollower {
         self.view.borrow()
     }
 
-    /// Refreshes the cached lists, waiting at most `REFRESH_WAIT_MAX`. A slower reply appears in the
-    /// next refresh.
+    /// Refreshes the cached replies. Waits for them, because a view must not pass for healthy just
+    /// because a dead replica is slow to time out. If the view is recent and already shows such a
+    /// fault, a slow reply appears in the next refresh instead.
     pub(crate) async fn refresh(&self) {
+        let is_recent = self.replicas_poll.age().is_some_and(|age| age < 2 * REPLICAS_AGE_MAX);
+        let shows_fault = {
+            let view = self.view();
+            view.last_error.is_some() || view.replicas.iter().any(|(_, role)| role.is_none())
+        };
+        // The members are listed first, and then each is asked for its role.
+        let wait_max = if is_recent && shows_fault { KNOWN_FAULT_WAIT } else { 3 * ANSWER_TIMEOUT };
         tokio::join!(
-            self.lists_poll.refresh(LISTS_AGE_MAX, REFRESH_WAIT_MAX),
-            self.replicas_poll.refresh(REPLICAS_AGE_MAX, REFRESH_WAIT_MAX),
+            self.lists_poll.refresh(LISTS_AGE_MAX, wait_max),
+            self.replicas_poll.refresh(REPLICAS_AGE_MAX, wait_max),
         );
     }
 
@@ -128,6 +136,6 @@ const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
 /// Replicas are polled less often, because each request opens a new connection.
 const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-const REFRESH_WAIT_MAX: Duration = Duration::from_millis(700);
+const KNOWN_FAULT_WAIT: Duration = Duration::from_millis(200);
 /// The maximum number of sites to remember after they are gone from the catalog.
 const GONE_SITES_MAX: usize = 1_000;

@@ -100,11 +100,11 @@ impl ProjectFollower {
             last_error.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().last_error.is_none() {
             let interval = self.project().status_interval();
-            // Wait briefly for the status if there is no recent one, as at startup or after a time
-            // without viewers.
+            // Wait for the status if there is no recent one, as at startup or after a time without
+            // viewers. It has the problems of the sites.
             let is_recent =
                 self.status_poll.age().is_some_and(|age| age < interval + ANSWER_TIMEOUT);
-            let wait_max = if is_recent { Duration::ZERO } else { FIRST_STATUS_TIMEOUT };
+            let wait_max = if is_recent { Duration::ZERO } else { ANSWER_TIMEOUT };
             self.status_poll.refresh(interval, wait_max).await;
         }
     }
@@ -222,7 +222,6 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a master that did not answer the previous request.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
-const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);
 /// If two overviews are further apart than this, the load history is fetched again.
 const GAP_MAX_MS: u64 = 5_000;

@@ -28,6 +28,8 @@ pub fn init(format: LogFormat) {
     };
     let directives = env::var("MUSTER_LOG").ok();
     let filter = directives.and_then(|text| EnvFilter::try_new(expand_legacy_targets(&text)).ok());
+    // The module of an event matters only to someone who selects modules.
+    let shows_modules = filter.is_some();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new(level)))
         .with_ansi(false)
@@ -39,7 +41,9 @@ pub fn init(format: LogFormat) {
         LogFormat::Command => {
             builder.with_writer(|| LogWriter).without_time().with_target(false).try_init()
         }
-        LogFormat::Daemon => builder.with_writer(RepeatFilter::new()).try_init(),
+        LogFormat::Daemon => {
+            builder.with_writer(RepeatFilter::new()).with_target(shows_modules).try_init()
+        }
         LogFormat::DaemonJson => {
             builder.with_writer(RepeatFilter::new()).json().flatten_event(true).try_init()
         }

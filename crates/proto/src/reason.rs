@@ -19,6 +19,6 @@ pub use explanation::{
     CacheState, CurrentState, Explanation, FileInCache, FileKeeper, TaskEnd, TaskEvent,
 };
 pub use note::{HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
-pub use problem::{Problem, ProblemKind};
+pub use problem::{Problem, ProblemKind, without_symptoms};
 pub use sentence::{HasSentence, Kinds, Sentence};
 pub use wait::{TasksAhead, Wait, WaitCause};

@@ -17,4 +17,5 @@ pub mod rank_plot;
 pub mod stacked_bars;
 
 pub use event_marks::{EventMark, letter, list_events};
-pub use figure::Figure;
+pub use figure::{Canvas, Drawing, Figure};
+pub(crate) use style::shorten;

@@ -11,11 +11,13 @@ pub mod federation;
 pub mod metrics;
 pub mod pages;
 pub mod replay;
+pub mod site_state;
 pub mod stream;
 pub mod tables;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,9 +25,10 @@ use muster_proto::TaskId;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::{Phase, PhaseCounts};
-use muster_proto::reason::{Note, NoteKind, Sentence};
+use muster_proto::reason::{Note, NoteKind, Sentence, without_symptoms};
 use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
+use self::site_state::{Severity, site_linked_by_tcp};
 use crate::amounts::{about, count, number};
 
 /// The project state that a live view displays.
@@ -105,13 +108,19 @@ impl LiveProject {
         self.notes().filter_map(Sentence::problem)
     }
 
-    /// Returns all notes except the `share_notes`, with problems first. Adds a note if the number
-    /// of running tasks is only an estimate.
-    pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
+    /// Returns the notes that a view lists, the most severe first. Omits the `share_notes`, and
+    /// notes that a site's state replaces. Adds a note if the number of running tasks is an estimate.
+    pub fn notices(&self) -> Vec<Sentence<Note>> {
+        let is_in_site_state = |note: &Sentence<Note>| {
+            site_linked_by_tcp(note)
+                .is_some_and(|name| self.sites().iter().any(|site| site.site == name))
+        };
+        let notes = self.notes().filter(|note| !note.is_share() && !is_in_site_state(note));
+        let mut notices = Vec::from_iter(notes.cloned());
+        notices.sort_by_key(|note| Reverse(Severity::of(note)));
         let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
-        let others = self.notes().filter(|note| !note.is_share() && note.problem().is_none());
-        let warnings = self.problems().map(|problem| problem.note).chain(others).cloned();
-        warnings.chain(is_estimate.then(|| NoteKind::RunningEstimated.into()))
+        notices.extend(is_estimate.then(|| NoteKind::RunningEstimated.into()));
+        notices
     }
 
     /// Returns the notes that report a project's actual and entitled share of a site.
@@ -121,9 +130,8 @@ impl LiveProject {
 
     fn notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
         let overview_notes = &self.overview.status.notes;
-        overview_notes
-            .iter()
-            .chain(self.site_notes.iter().filter(|note| !overview_notes.contains(note)))
+        let site_notes = self.site_notes.iter().filter(|note| !overview_notes.contains(note));
+        without_symptoms(overview_notes.iter().chain(site_notes)).into_iter()
     }
 
     /// Returns the polling interval for the full status. Each poll causes a packet on every link of

@@ -23,6 +23,11 @@ impl PoolCapacities {
         self.spare_by_link.insert(link, workers);
     }
 
+    /// Returns the links whose pools have reported their spare capacity.
+    pub fn links(&self) -> impl Iterator<Item = LinkId> {
+        self.spare_by_link.keys().copied()
+    }
+
     /// Returns whether the pools at a link have reported their spare capacity.
     pub fn contains(&self, link: LinkId) -> bool {
         self.spare_by_link.contains_key(&link)

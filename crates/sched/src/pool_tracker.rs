@@ -57,6 +57,12 @@ impl PoolTracker {
         self.capacities.is_ready(link)
     }
 
+    /// Returns whether the pools behind any link are ready. Workers whose jobs are pending count as
+    /// workers that a pool can start.
+    pub fn is_starting_workers(&self) -> bool {
+        self.capacities.links().any(|link| self.is_ready(link))
+    }
+
     /// Returns how many workers all pools can still start.
     pub fn total_spare_capacity(&self) -> u32 {
         self.capacities.total()

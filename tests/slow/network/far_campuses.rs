@@ -132,7 +132,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
     until_true("site one falls back to TCP", LONG, || {
         let status = fixture.run("status --project p", SOON).stdout;
         let mut lines = status.lines();
-        lines.any(|line| line.contains("one/") && line.contains("linked by TCP"))
+        lines.any(|line| line.starts_with("one ") && line.contains("linked by TCP"))
     });
     campuses.set_udp("open");
     running.finish(LONG).ended_with(0);

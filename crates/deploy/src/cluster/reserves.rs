@@ -55,12 +55,7 @@ pub fn unreachable_reserves(
         let is_unresponsive = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
             matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
         });
-        // In these three states, the master gives the site no reserve.
-        let may_have_reserve = !matches!(
-            reserve.state,
-            ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
-        );
-        reserve.state == ReserveState::Disconnected || is_unresponsive && may_have_reserve
+        reserve.state == ReserveState::Disconnected || is_unresponsive && reserve.is_configured()
     })
 }
 

@@ -51,8 +51,8 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "activity": status.activity.iter().flat_map(|activity| &activity.sites).map(activity_json).collect::<Vec<_>>(),
         "losses": losses,
         "links": links,
-        "cache": cache_json(&status.cache),
-        "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
+        "cache": cache_json(&status.cache, status),
+        "sites": status.sites.iter().map(|site| site_json(site, status)).collect::<Vec<_>>(),
         "pools": status.pools,
         "reserves": status.reserves.iter().map(reserve_json).collect::<Vec<_>>(),
         "people": status.people.iter().map(|person| json!({
@@ -147,7 +147,7 @@ fn reserve_json(reserve: &ReserveStatus) -> Value {
     })
 }
 
-fn site_json(site: &SiteStatus) -> Value {
+fn site_json(site: &SiteStatus, status: &StatusReply) -> Value {
     json!({
         "site": site.peer.site,
         "foreman": site.peer.name,
@@ -158,11 +158,11 @@ fn site_json(site: &SiteStatus) -> Value {
         "sent_bytes": site.sent_bytes,
         "received_bytes": site.received_bytes,
         "rss_bytes": site.rss_bytes,
-        "cache": cache_json(&site.cache),
+        "cache": cache_json(&site.cache, status),
     })
 }
 
-fn cache_json(cache: &CacheStatus) -> Value {
+fn cache_json(cache: &CacheStatus, status: &StatusReply) -> Value {
     json!({
         "files": cache.files,
         "bytes": cache.bytes,
@@ -176,12 +176,13 @@ fn cache_json(cache: &CacheStatus) -> Value {
         "evicted": cache.evicted,
         "evicted_bytes": cache.evicted_bytes,
         "spoiled": cache.spoiled,
-        "busiest": cache.busiest.iter().map(file_json).collect::<Vec<_>>(),
+        "busiest": cache.busiest.iter().map(|file| file_json(file, status)).collect::<Vec<_>>(),
     })
 }
 
-fn file_json(file: &FileStatistics) -> Value {
+fn file_json(file: &FileStatistics, status: &StatusReply) -> Value {
     json!({
+        "name": status.name_of(file.digest),
         "digest": file.digest.to_string(),
         "bytes": file.bytes,
         "wanted": file.wanted,

@@ -179,6 +179,7 @@ impl Master {
             core_times: &self.journal.core_times,
             users: &self.users,
             calling_tasks: &self.views.calling_tasks,
+            file_names: &self.views.file_names,
             phases: self.phase_view(),
             recovery: self.attempts.queues.recovery(),
             job_ends: &self.attempts.queues.job_ends,

@@ -52,6 +52,7 @@ impl Master {
         for input in submit.files() {
             self.files.collector.mark_submitted(now, input.file.digest);
         }
+        self.views.file_names.add(&submit);
         let first = self.state().numbering.next_task();
         let sender = Sender {
             link,

@@ -218,7 +218,11 @@ impl Explainer<'_> {
             WaitReason::Excluded => WaitCause::Excluded { names: template.excluded.clone() },
             WaitReason::HostsFail { until } => WaitCause::HostsFail { wait: until.since(now) },
             WaitReason::NoChild if self.leases.children.connected().next().is_some() => {
-                WaitCause::NoSlots
+                if self.pools.is_starting_workers() {
+                    WaitCause::PoolStarting
+                } else {
+                    WaitCause::NoSlots
+                }
             }
             WaitReason::NoChild => WaitCause::NoChild,
             WaitReason::NothingFits { nearest } => {

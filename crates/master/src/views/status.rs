@@ -38,6 +38,7 @@ pub(crate) struct StatusView<'a> {
     pub core_times: &'a CoreTimes,
     pub users: &'a crate::users::Users,
     pub calling_tasks: &'a super::calling_tasks::CallingTasks,
+    pub file_names: &'a super::file_names::FileNames,
 }
 
 impl StatusView<'_> {
@@ -102,6 +103,7 @@ impl StatusView<'_> {
             pool_notes: text_only_notes,
             idle_pools: idle_pools(self.pools).collect(),
             cache: Box::default(),
+            file_names: self.file_names.of_busiest(state, &site_replies.sites).into(),
             sites: site_replies.sites,
             owner: self.owner.map(Box::from),
             certificates_left: site_replies.certificates_left,

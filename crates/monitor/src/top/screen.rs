@@ -4,6 +4,7 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::wire::{SubmitProgress, pool_of_worker};
 use muster_report::amounts::{bytes, count, seconds, share};
 use muster_report::escape::escape_control;
+use muster_report::live::site_state::Severity;
 use muster_report::live::stream::Steps;
 use muster_report::live::tables::{self, cores, place_of};
 use muster_report::live::{LiveProject, describe_phases};
@@ -11,7 +12,7 @@ use muster_report::outcome::describe_failure;
 use ratatui::Frame;
 use ratatui::layout::Constraint::{self, Fill, Length, Min};
 use ratatui::layout::{Layout, Rect};
-use ratatui::style::{Modifier, Style};
+use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Sparkline, Table, Wrap};
 
@@ -42,7 +43,14 @@ impl View {
             Page::Site => {
                 let tables = tables::site(&self.project.status, &self.selected.site);
                 let text: String = tables.iter().map(|table| table.plain()).collect();
-                let rows = text.lines().map(|line| [line.to_owned()]).collect();
+                let reserves = self.project.reserve_lines(|reserve| {
+                    reserve.site == self.selected.site && reserve.is_configured()
+                });
+                let reserves = reserves
+                    .iter()
+                    .flat_map(|line| wrap(&format!("reserve of {line}"), body.width.into()));
+                let rows =
+                    reserves.chain(text.lines().map(str::to_owned)).map(|line| [line]).collect();
                 self.draw_table(frame, body, [("site", Fill(1))], rows);
             }
             Page::Failed => self.draw_failed(frame, body),
@@ -80,15 +88,16 @@ impl View {
         if project.sites().is_empty() {
             return self.draw_links(frame, bottom);
         }
-        let rows = tables::sites(project.sites()).rows.into_iter();
+        let rows = tables::sites(project).rows.into_iter();
         let rows = rows.filter_map(|row| row.try_into().ok()).collect();
         let columns = [
-            ("site", Min(12)),
+            ("site", Min(11)),
             ("workers", Length(7)),
             ("cores in use", Length(14)),
             ("running", Length(7)),
             ("staging", Length(7)),
-            ("state", Min(20)),
+            ("reserve", Length(10)),
+            ("state", Min(18)),
         ];
         self.draw_table(frame, bottom, columns, rows);
     }
@@ -247,13 +256,15 @@ fn header_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         lines.push(Line::raw(counts.drain(..at + 2).collect::<String>()));
     }
     lines.push(Line::raw(counts));
-    lines.extend(
-        project
-            .warnings()
-            .take(WARNINGS_SHOWN.max(project.problems().count()))
-            .flat_map(|note| wrap(&note.with_remedy(), width))
-            .map(|line| bold(&line)),
-    );
+    for note in project.notices().iter().take(WARNINGS_SHOWN.max(project.problems().count())) {
+        let style = match Severity::of(note) {
+            Severity::Information => Style::new(),
+            Severity::Caution => Style::new().add_modifier(Modifier::BOLD),
+            Severity::Fault => Style::new().add_modifier(Modifier::BOLD).fg(Color::Red),
+        };
+        let wrapped = wrap(&note.with_remedy(), width).into_iter();
+        lines.extend(wrapped.map(|line| Line::styled(escape_control(&line), style)));
+    }
     let losses = project.overview.status.losses.iter().filter(|(_, lost)| *lost > 0);
     let lost: Vec<String> = losses.map(|(cause, lost)| format!("{lost} {cause}")).collect();
     lines.extend((!lost.is_empty()).then(|| {

@@ -58,6 +58,3 @@ function follow() {
 
 document.addEventListener("visibilitychange", follow);
 follow();
-// A narrow screen shows the latest part of the history first.
-const chart = document.querySelector("#live-title")?.closest(".drawing");
-if (chart) chart.scrollLeft = chart.scrollWidth;

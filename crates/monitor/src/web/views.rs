@@ -17,6 +17,7 @@ use muster_report::live::LiveProject;
 use muster_report::live::federation::Federation;
 use muster_report::live::metrics::{MetricsFormat, metrics_with_catalog};
 use muster_report::live::pages::{self, TaskListFilter, WorkerListFilter, query_value};
+use muster_report::live::site_state::Severity;
 use muster_report::markup::{Markup, all};
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -106,7 +107,10 @@ impl ServedProjects {
                 let page = details.map(|details| {
                     pages::task(details.record.as_ref(), &details.output, &details.history)
                 });
-                (page.unwrap_or_else(|| pages::alert(NO_ANSWER)), follower.workers_interval())
+                (
+                    page.unwrap_or_else(|| pages::banner(Severity::Caution, NO_ANSWER)),
+                    follower.workers_interval(),
+                )
             }
             _ => return None,
         };
@@ -187,13 +191,13 @@ impl ServedProjects {
             distinct.push(project);
         }
         let is_truncated = catalog.as_ref().is_some_and(|view| view.projects.len() > PROJECTS_MAX);
-        let truncation_alert =
-            is_truncated.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
+        let truncation_note = is_truncated
+            .then(|| pages::information(&format!("Only {PROJECTS_MAX} projects are shown.")));
         let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
         Page {
             title: "Federation".to_owned(),
             navigation: pages::federation_navigation(self.home.is_some()),
-            sections: all(truncation_alert.into_iter().chain([page])),
+            sections: all(truncation_note.into_iter().chain([page])),
             interval: UPDATE_INTERVAL,
         }
     }
@@ -208,8 +212,10 @@ fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandl
 async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
     match follower.request_details(async |client| client.workers().await).await {
         Some(Some(page)) => pages::workers(&WorkerListFilter::of_query(query), &page),
-        Some(None) => pages::alert("The master runs an earlier release that cannot list workers."),
-        None => pages::alert(NO_ANSWER),
+        Some(None) => {
+            pages::information("The master runs an earlier release that cannot list workers.")
+        }
+        None => pages::banner(Severity::Caution, NO_ANSWER),
     }
 }
 
@@ -224,7 +230,7 @@ async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
             .map(|submit| submit.ranges.iter().copied().collect()),
     };
     let Some(searched_tasks) = searched_tasks else {
-        return pages::alert(
+        return pages::information(
             "This submit is no longer in the overview. Look for its tasks in the list of all tasks.",
         );
     };
@@ -233,7 +239,7 @@ async fn tasks_page(follower: &ProjectFollower, query: &str) -> Markup {
         .await
     {
         Some(found) => pages::tasks(&filter, &found.records, found.next, &found.notes),
-        None => pages::alert(NO_ANSWER),
+        None => pages::banner(Severity::Caution, NO_ANSWER),
     }
 }
 

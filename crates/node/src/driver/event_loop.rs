@@ -447,7 +447,7 @@ where
         if new_link.relation == Relation::User {
             tracing::debug!(link = %new_link.id, peer = %new_link.link.peer(), "user link established");
         } else {
-            tracing::info!(link = %new_link.id, peer = %new_link.link.peer(), side = ?new_link.relation, link_state = %super::link_log::UP, "link established");
+            tracing::info!(link = %new_link.id, peer = %new_link.link.peer(), link_state = %super::link_log::UP, "link established");
         }
         self.links.insert(new_link);
         self.handle(input);

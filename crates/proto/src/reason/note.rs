@@ -14,7 +14,7 @@ use super::Sentence;
 use crate::counted::Counted;
 use crate::legacy::sentences;
 use crate::outcome::{Failure, Loss, MixedInput};
-use crate::peer::Peer;
+use crate::peer::{Peer, Role};
 use crate::wire::JobEnd;
 use crate::{Span, TaskId};
 
@@ -218,13 +218,10 @@ impl Sentence<Note> {
     /// Returns the site that this note comes from or is about.
     pub fn site(&self) -> Option<&str> {
         match self {
-            Sentence::Typed(note) => {
-                if let NoteKind::HostFails(failure) = &note.kind {
-                    return Some(&failure.site);
-                }
+            Sentence::Typed(note) => note.kind.site().or_else(|| {
                 let peer = note.origin.as_ref().or(note.kind.peer())?;
                 Some(&peer.site)
-            }
+            }),
             Sentence::Text(text) => sentences::site_of_note(text),
         }
     }
@@ -292,6 +289,18 @@ impl NoteKind {
                 | NoteKind::ExcludedBySites { has_other_sites: false, .. }
                 | NoteKind::OutlastsJob { .. }
         )
+    }
+
+    /// Returns the site that the note is about, if it names one site or its foreman.
+    pub fn site(&self) -> Option<&str> {
+        match self {
+            NoteKind::HostFails(HostFailure { site, .. })
+            | NoteKind::PoolsIdle { site, .. }
+            | NoteKind::SiteLost { site }
+            | NoteKind::TunnelDown { site, .. } => Some(site),
+            NoteKind::NotReached { sites, .. } if sites.len() == 1 => Some(&sites[0]),
+            _ => self.peer().filter(|peer| peer.role == Role::Foreman).map(|peer| &*peer.site),
+        }
     }
 
     /// Returns the process that the note is about.

@@ -1,9 +1,14 @@
 //! Decides which status notes are problems that need a person's attention, and suggests remedies.
 //! All status displays use this classification.
+//!
+//! A site that is cut off causes several notes. Displays show only the one that is closest to the
+//! cause, because only its remedy helps.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{Note, NoteKind, Sentence};
+use crate::Role;
 use crate::wire::{StandbyState, StatusReply};
 
 /// A status note that needs a person's attention.
@@ -25,6 +30,13 @@ pub struct ProblemKind {
     remedy: Option<&'static str>,
 }
 
+impl Problem<'_> {
+    /// Returns whether the problem is that a site is cut off.
+    pub fn is_about_link(&self) -> bool {
+        self.note.link_state().is_some()
+    }
+}
+
 impl fmt::Display for Problem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.note.fmt(f)?;
@@ -35,7 +47,7 @@ impl fmt::Display for Problem<'_> {
 impl StatusReply {
     /// Returns the problems of a project and its sites. A healthy project has none.
     pub fn problems(&self) -> impl Iterator<Item = Problem<'_>> {
-        self.notes.iter().filter_map(Sentence::problem)
+        without_symptoms(&self.notes).into_iter().filter_map(Sentence::problem)
     }
 
     /// Returns whether tasks can currently finish. If not, status displays show no estimated
@@ -61,6 +73,31 @@ impl StatusReply {
     }
 }
 
+/// Returns `notes`, except those about a site's link that another note explains better.
+pub fn without_symptoms<'a>(
+    notes: impl IntoIterator<Item = &'a Sentence<Note>>,
+) -> Vec<&'a Sentence<Note>> {
+    let mut notes = Vec::from_iter(notes);
+    let mut causes = BTreeMap::new();
+    for (site, trouble) in notes.iter().copied().filter_map(Sentence::link_state) {
+        let cause = causes.entry(site).or_insert(trouble);
+        *cause = trouble.max(*cause);
+    }
+    notes.retain(|note| note.link_state().is_none_or(|(site, trouble)| causes[site] == trouble));
+    notes
+}
+
+/// What a note says about the link to a site. A later variant explains the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LinkTrouble {
+    UnansweredRequest,
+    Silent,
+    Lost,
+    /// The site's foreman is running, but cannot connect.
+    NotReached,
+    TunnelDown,
+}
+
 impl Sentence<Note> {
     /// Returns this note as a problem, or `None` if it is only informational.
     pub fn problem(&self) -> Option<Problem<'_>> {
@@ -71,9 +108,27 @@ impl Sentence<Note> {
     pub fn with_remedy(&self) -> String {
         self.problem().map_or_else(|| self.to_string(), |problem| problem.to_string())
     }
+
+    /// Returns the site whose link this note is about, and what is wrong with that link.
+    fn link_state(&self) -> Option<(&str, LinkTrouble)> {
+        let kind = &self.typed()?.kind;
+        kind.site().zip(kind.link_trouble())
+    }
 }
 
 impl NoteKind {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few notes are about links")]
+    fn link_trouble(&self) -> Option<LinkTrouble> {
+        Some(match self {
+            NoteKind::NoAnswer { .. } | NoteKind::LinkLost { .. } => LinkTrouble::UnansweredRequest,
+            NoteKind::LinkSilent { .. } | NoteKind::ChildSilent { .. } => LinkTrouble::Silent,
+            NoteKind::SiteLost { .. } => LinkTrouble::Lost,
+            NoteKind::NotReached { .. } => LinkTrouble::NotReached,
+            NoteKind::TunnelDown { .. } => LinkTrouble::TunnelDown,
+            _ => return None,
+        })
+    }
+
     pub(super) fn problem(&self) -> Option<ProblemKind> {
         Some(match self {
             NoteKind::JobsPending(_) => warning("jobs_pending")
@@ -112,6 +167,8 @@ impl NoteKind {
                 .remedy("ask the site's operator"),
             NoteKind::NotReached { .. } => fault("link_missing"),
             NoteKind::LinkSilent { .. } => fault("link_silent").remedy(CHECK_LINK),
+            NoteKind::ChildSilent { child, .. } if child.role == Role::Foreman => fault("link_silent")
+                .remedy("if it lasts, start that foreman, or run `muster net check` there"),
             NoteKind::LinkLossy { .. } => warning("link_lossy").remedy(CHECK_LINK),
             NoteKind::CertificateExpires { .. } | NoteKind::RenewalWaits { .. } => warning("certificate_expires")
                 .remedy("check that a daemon runs on the host with the federation's key"),

@@ -95,6 +95,9 @@ pub enum WaitCause {
     FasterSite,
     /// A user has put the task on hold.
     Held,
+    /// The connected sites have no workers yet, but a pool is ready to start some, or has submitted
+    /// their jobs.
+    PoolStarting,
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

@@ -41,6 +41,7 @@ impl Display for WaitCause {
             WaitCause::NoChild => f.write_str(
                 "no worker or foreman is connected; start a worker, or add a pool to a foreman",
             ),
+            WaitCause::PoolStarting => f.write_str("no worker is running yet; a pool starts one as soon as it can"),
             WaitCause::NoSlots => f.write_str(
                 "the connected sites offer no slots: they have no workers, or are stopped or draining, or have spent their budget",
             ),

@@ -204,6 +204,14 @@ impl fmt::Display for ReserveStatus {
 }
 
 impl ReserveStatus {
+    /// Returns whether the site and its master are set up for reserves.
+    pub fn is_configured(&self) -> bool {
+        !matches!(
+            self.state,
+            ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
+        )
+    }
+
     fn describe_held(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "can run {} without the master", counted(self.ready_tasks, "more task"))?;
         match self.span.map(Span::as_secs_f64) {

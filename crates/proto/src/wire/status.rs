@@ -13,11 +13,11 @@ use crate::peer::Peer;
 use crate::phase::PhaseCounts;
 use crate::protection::Protection;
 use crate::reason::{Note, NoteKind, OmittedItems, Sentence};
-use crate::tagged_fields;
 use crate::text::quantity::counted;
 use crate::time::Span;
 use crate::wire::activity::{ActivitySummary, Load};
 use crate::wire::pools::PoolSummary;
+use crate::{RelPath, tagged_fields};
 
 /// Requests the status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,8 @@ pub struct StatusReply {
     /// How long each site could continue without the master, using its reserve of waiting tasks. A
     /// foreman lists its own reserves.
     pub reserves: ThinVec<super::ReserveStatus>,
+    /// The names that tasks have given to the sites' busiest files, as far as the master knows.
+    pub file_names: ThinVec<(Digest, RelPath)>,
 }
 
 /// The tasks of one person in a project, at all sites.
@@ -99,7 +101,8 @@ tagged_fields!(StatusReply {
         activity,
         people,
         idle_pools,
-        reserves
+        reserves,
+        file_names
     ],
     kinds: note_kinds of notes,
 });
@@ -128,6 +131,11 @@ impl StatusReply {
             Sentence::Typed(note) => note.origin.is_none() && note.kind.is_obstacle(),
             Sentence::Text(text) => self.pool_notes.contains(text),
         })
+    }
+
+    /// Returns the name of a file in the sites' caches, if it is known.
+    pub fn name_of(&self, digest: Digest) -> Option<&str> {
+        self.file_names.iter().find(|(named, _)| *named == digest).map(|(_, name)| name.as_str())
     }
 
     /// Returns whether the count of running tasks is an estimate, because a process runs an earlier
@@ -174,6 +182,8 @@ impl StatusReply {
             .sum::<usize>();
         self.reserves.truncate(crate::limits::SITES_LISTED_MAX);
         bytes += self.reserves.iter().map(|reserve| reserve.site.len() + 40).sum::<usize>();
+        self.file_names.truncate(FILE_NAMES_MAX);
+        bytes += self.file_names.iter().map(|(_, name)| name.as_str().len() + 40).sum::<usize>();
         // Count the notes twice, because a version 9 peer also gets some of them in `pool_notes`.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|summary| &summary.sites);
@@ -201,6 +211,9 @@ impl StatusReply {
         self
     }
 }
+
+/// The maximum number of file names in a reply.
+const FILE_NAMES_MAX: usize = 64;
 
 /// The number of tasks in each state.
 ///

@@ -41,10 +41,10 @@ fn samples_cover_every_note_and_wait_variant() {
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    // `wait_causes` omits the last three variants, which are newer than the golden files. The next
+    // `wait_causes` omits the last four variants, which are newer than the golden files. The next
     // test covers them.
-    assert!(is_variant::<WaitCause>(wait_causes().len() + 2));
-    assert!(!is_variant::<WaitCause>(wait_causes().len() + 3));
+    assert!(is_variant::<WaitCause>(wait_causes().len() + 3));
+    assert!(!is_variant::<WaitCause>(wait_causes().len() + 4));
 }
 
 #[test]
@@ -57,7 +57,9 @@ fn newest_wait_causes_format_and_round_trip() {
     );
     let line = |cause: WaitCause| state_of_t7(CurrentState::Waiting(cause.into())).into();
     let frame = Frame::from(ExplainReply {
-        lines: vec![line(ahead.into()), line(WaitCause::FasterSite), line(WaitCause::Held)],
+        lines: [ahead.into(), WaitCause::FasterSite, WaitCause::Held, WaitCause::PoolStarting]
+            .map(line)
+            .into(),
     });
     assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }
@@ -116,7 +118,7 @@ fn old_peers_get_only_text() {
 fn note_text_keeps_the_phrases_that_old_peers_match() {
     let classify = |note: &Sentence<Note>| {
         let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
-        (note.site().map(str::to_owned), note.is_share(), note.is_silent_link(), pools)
+        (note.is_share(), note.is_silent_link(), pools)
     };
     let relayed = notes().into_iter().map(|note| note.relayed_from(&foreman()));
     let status = StatusReply {
@@ -131,10 +133,13 @@ fn note_text_keeps_the_phrases_that_old_peers_match() {
 
     assert_eq!(received.notes.len(), status.notes.len());
     for (text, typed) in received.notes.iter().zip(&status.notes) {
-        // Skip the `HostFails` note, whose text mentions `--exclude`. An older client cannot find
-        // the site in that text, and shows the note for all sites.
-        if !text.to_string().contains("--exclude") {
-            assert_eq!(classify(text), classify(typed), "{text}");
+        assert_eq!(classify(text), classify(typed), "{text}");
+        // An older client finds a site only at the start of the text, where a foreman is named.
+        let note = typed.typed().expect("a typed note");
+        if let Some(origin) = &note.origin {
+            assert_eq!(text.site(), Some(&*origin.site), "{text}");
+        } else if text.site().is_some() {
+            assert_eq!(text.site(), typed.site(), "{text}");
         }
     }
     let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));

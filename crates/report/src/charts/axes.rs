@@ -1,6 +1,7 @@
 //! The plot area of a chart, with its two scales.
 
 use super::scale::{Scale, Ticks};
+use super::shorten;
 use crate::markup::{Markup, all, px, tag};
 
 /// A rectangular plot area with an x scale and a y scale.
@@ -45,6 +46,11 @@ impl Axes {
         self.left + self.width
     }
 
+    /// Returns about how many ticks the bottom axis has space for.
+    pub fn x_tick_count(&self) -> u32 {
+        ((self.width / 70.0) as u32).clamp(2, 8)
+    }
+
     /// Draws the left axis: grid lines, numbers and a title.
     pub fn left_axis(&self, ticks: &Ticks, title: &str) -> Markup {
         let marks = ticks.positions.iter().map(|number| {
@@ -87,7 +93,7 @@ impl Axes {
         let title_text = title_text
             .coord("x", self.left + self.width / 2.0)
             .coord("y", bottom + 42.0)
-            .text(title);
+            .text(shorten(title, self.width + 2.0 * self.left.min(24.0)));
         all(marks.chain([self.baseline(), title_text]))
     }
 

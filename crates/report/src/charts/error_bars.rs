@@ -1,7 +1,7 @@
 //! A plot of means with error bars.
 
 use super::axes::Axes;
-use super::figure::Figure;
+use super::figure::{Canvas, Drawing, Figure};
 use super::scale::Scale;
 use super::style;
 use crate::amounts::number;
@@ -31,13 +31,19 @@ pub struct Point {
 
 impl ErrorBarPlot {
     pub fn draw(&self, id: &'static str) -> Figure {
+        Figure::new(id, &self.title, &self.description, self.values(), |canvas| {
+            self.draw_on(canvas)
+        })
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let bar_ends = |point: &Point| [point.mean - point.deviation, point.mean + point.deviation];
         let xs = || self.points.iter().map(|point| point.x);
         let margin = 0.04 * xs().fold(0.0, f64::max);
         let axes = Axes {
             left: 68.0,
             top: 16.0,
-            width: 430.0,
+            width: canvas.width - 80.0,
             height: 236.0,
             x: Scale::new(
                 xs().fold(f64::INFINITY, f64::min) - margin,
@@ -46,12 +52,7 @@ impl ErrorBarPlot {
             y: Scale::around(self.points.iter().flat_map(bar_ends)),
         };
         let line = style::path(self.points.iter().map(|point| axes.point_px(point.x, point.mean)));
-        Figure {
-            id,
-            title: self.title.clone(),
-            values: self.values(),
-            description: self.description.clone(),
-            width: 510.0,
+        Drawing {
             height: axes.bottom() + 54.0,
             elements: vec![
                 axes.left_axis(&axes.y.ticks(5), &self.y_title),
@@ -100,8 +101,7 @@ mod tests {
             points: points.to_vec(),
             ..ErrorBarPlot::default()
         };
-        let figure = points.draw("energy").html();
-        let figure = figure.as_str();
+        let figure = points.draw("energy").svg_file();
         assert_eq!(figure.matches("class=\"spread\"").count(), 2, "{figure}");
         assert_eq!(figure.matches("<circle").count(), 2, "{figure}");
         assert!(!figure.contains("NaN"), "{figure}");

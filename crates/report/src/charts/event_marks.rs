@@ -15,27 +15,37 @@ pub struct EventMark {
     pub description: String,
 }
 
-/// The height of the row of letters above the axes.
-pub const HEIGHT_PX: f64 = 52.0;
+/// Returns the height of the letters above axes of this `width`.
+pub fn height(marks: &[EventMark], width: f64) -> f64 {
+    if marks.is_empty() { 0.0 } else { LETTER_GAP_PX * (row_count(marks, width) + 1) as f64 }
+}
 
-/// Draws a letter above `axes` for each event, with a line down to `bottom`.
+/// Draws a letter above `axes` for each event, with a line down to `bottom`. Letters that do not
+/// fit into one row alternate between several.
 ///
 /// Events beyond [`LETTERS_MAX`] have no letter.
 pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
+    let rows = row_count(marks, axes.width);
     let marks = &marks[..marks.len().min(LETTERS_MAX)];
     let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_px(mark.at)).collect();
-    let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX, axes.right());
-    let y = axes.top - 36.0;
-    all(event_xs.iter().zip(label_xs).zip(marks).map(|((x, label_x), mark)| {
-        let line = style::path([(label_x, y + 10.0), (*x, axes.top - 6.0), (*x, bottom)]);
+    let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX / rows as f64, axes.right());
+    let (mut lines, mut letters) = (Vec::new(), Vec::new());
+    for (n, mark) in marks.iter().enumerate() {
+        let (x, label_x) = (event_xs[n], label_xs[n]);
+        let y = axes.top - 36.0 - LETTER_GAP_PX * (n % rows) as f64;
+        let line = style::path([(label_x, y + 10.0), (x, axes.top - 6.0), (x, bottom)]);
+        lines.push(tag("path").attr("class", "event").attr("d", line).empty());
         let circle = tag("circle").attr("class", "letter").coord("cx", label_x);
+        letters.push(circle.coord("cy", y).coord("r", 11.0).empty());
         let letter = tag("text").attr("class", "letter").coord("x", label_x);
-        all([
-            tag("path").attr("class", "event").attr("d", line).empty(),
-            circle.coord("cy", y).coord("r", 11.0).empty(),
-            letter.coord("y", y + 4.5).text(truncate_label(&mark.label)),
-        ])
-    }))
+        letters.push(letter.coord("y", y + 4.5).text(truncate_label(&mark.label)));
+    }
+    all(lines.into_iter().chain(letters))
+}
+
+fn row_count(marks: &[EventMark], width: f64) -> usize {
+    let letters = marks.len().clamp(1, LETTERS_MAX);
+    (letters as f64 * LETTER_GAP_PX / width).ceil() as usize
 }
 
 /// Lists the events with their letters, for a page.
@@ -62,7 +72,7 @@ fn truncate_label(label: &str) -> String {
 
 const LETTER_GAP_PX: f64 = 26.0;
 
-/// Maximum number of letters, chosen to fit above a plot that is 840 pixels wide.
+/// Maximum number of letters, chosen to fit into one row above a wide plot.
 const LETTERS_MAX: usize = 32;
 
 #[cfg(test)]

@@ -1,28 +1,71 @@
 //! An SVG drawing with a title and a description, which can be embedded in a page or saved as a
 //! file.
+//!
+//! A figure is drawn twice, wide and narrow, because the text of a wide drawing would be unreadable
+//! on a phone. The page's style sheet shows the drawing that suits the available width.
 
 use crate::markup::{Markup, px, tag, text};
 use crate::table::Table;
 
-/// A drawing with its title and description.
+/// Two drawings of the same data, with their title and description.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Figure {
-    /// Identifies the figure within its page.
-    pub id: &'static str,
     pub title: String,
     /// A description of the figure, for the caption and for screen readers.
     pub description: String,
-    /// Width in pixels. A page scales the figure to its own width.
+    /// The plotted data, as an accessible alternative to the drawing.
+    pub values: Table,
+    wide: (Canvas, Drawing),
+    narrow: (Canvas, Drawing),
+}
+
+/// The space that a drawing must fit into.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Canvas {
+    /// Identifies the drawing within its page.
+    pub id: String,
+    /// Width in pixels. A page scales the drawing to its own width.
     pub width: f64,
+}
+
+/// The contents of a canvas.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Drawing {
     /// Height in pixels.
     pub height: f64,
     /// The SVG elements, from back to front.
     pub elements: Vec<Markup>,
-    /// The plotted data, as an accessible alternative to the drawing.
-    pub values: Table,
+}
+
+impl Canvas {
+    pub fn is_narrow(&self) -> bool {
+        self.width < WIDE_PX
+    }
 }
 
 impl Figure {
+    /// Calls `draw` for a wide and a narrow canvas. `id` identifies the figure within its page.
+    pub fn new(
+        id: &str,
+        title: &str,
+        description: &str,
+        values: Table,
+        draw: impl Fn(&Canvas) -> Drawing,
+    ) -> Figure {
+        let drawn = |id: String, width: f64| {
+            let canvas = Canvas { id, width };
+            let drawing = draw(&canvas);
+            (canvas, drawing)
+        };
+        Figure {
+            title: title.to_owned(),
+            description: description.to_owned(),
+            values,
+            wide: drawn(id.to_owned(), WIDE_PX),
+            narrow: drawn(format!("{id}-narrow"), NARROW_PX),
+        }
+    }
+
     /// Returns the figure for a page, with a caption below.
     pub fn html(&self) -> Markup {
         let caption = tag("figcaption").holding([
@@ -30,19 +73,17 @@ impl Figure {
             text(" "),
             text(&self.description),
         ]);
-        // Wide drawings scroll on small screens, so make them focusable for keyboard users.
-        let frame = tag("div");
-        let frame = if self.width > SHRINK_WIDTH_MAX_PX {
-            frame.attr("class", "drawing wide").attr("tabindex", 0)
-        } else {
-            frame.attr("class", "drawing")
-        };
         let values =
             tag("details").holding([tag("summary").text("As a table"), self.values.html()]);
-        tag("figure").holding([frame.holding([self.svg([])]), values, caption])
+        tag("figure").holding([
+            tag("div").attr("class", "wide").holding([self.svg(&self.wide, [])]),
+            tag("div").attr("class", "narrow").holding([self.svg(&self.narrow, [])]),
+            values,
+            caption,
+        ])
     }
 
-    /// Returns the figure as the text of an SVG file.
+    /// Returns the wide drawing as the text of an SVG file.
     ///
     /// The file uses the light theme's colours as literal values, because SVG-to-PDF converters do
     /// not support CSS variables.
@@ -53,12 +94,16 @@ impl Figure {
             .attr("height", "100%")
             .attr("fill", "#ffffff")
             .empty();
-        self.svg([style, background]).as_str().to_owned()
+        self.svg(&self.wide, [style, background]).as_str().to_owned()
     }
 
-    /// Returns the SVG element, with `background` behind the figure's own elements.
-    fn svg(&self, background: impl IntoIterator<Item = Markup>) -> Markup {
-        let (title, description) = (format!("{}-title", self.id), format!("{}-says", self.id));
+    /// Returns the SVG element, with `background` behind the drawing's own elements.
+    fn svg(
+        &self,
+        (canvas, drawing): &(Canvas, Drawing),
+        background: impl IntoIterator<Item = Markup>,
+    ) -> Markup {
+        let (title, description) = (format!("{}-title", canvas.id), format!("{}-says", canvas.id));
         let labels = [
             tag("title").attr("id", &title).text(&self.title),
             tag("desc").attr("id", &description).text(&self.description),
@@ -66,17 +111,18 @@ impl Figure {
         let elements = labels.into_iter().chain(background);
         tag("svg")
             .attr("xmlns", "http://www.w3.org/2000/svg")
-            .attr("viewBox", format!("0 0 {} {}", px(self.width), px(self.height)))
+            .attr("viewBox", format!("0 0 {} {}", px(canvas.width), px(drawing.height)))
             .attr("role", "img")
             .attr("aria-labelledby", format!("{title} {description}"))
-            .holding(elements.chain(self.elements.iter().cloned()))
+            .holding(elements.chain(drawing.elements.iter().cloned()))
     }
 }
 
 const STYLESHEET: &str = include_str!("figure.css");
 
-/// Wider drawings scroll on small screens instead of shrinking.
-const SHRINK_WIDTH_MAX_PX: f64 = 600.0;
+const WIDE_PX: f64 = 1020.0;
+/// A phone shows 358 pixels, which makes the text 11 pixels high.
+const NARROW_PX: f64 = 420.0;
 
 #[cfg(test)]
 mod tests {
@@ -84,17 +130,12 @@ mod tests {
 
     #[test]
     fn svg_file_is_self_contained() {
-        let figure = Figure {
-            id: "a",
-            title: "<A>".to_owned(),
-            description: "what & how".to_owned(),
-            width: 10.0,
-            height: 20.0,
-            values: Table::default(),
-            elements: vec![tag("text").holding([text("x < y")])],
-        };
+        let draw = |_: &Canvas| Drawing { height: 20.0, elements: vec![tag("text").text("x < y")] };
+        let figure = Figure::new("a", "<A>", "what & how", Table::default(), draw);
         let svg = figure.svg_file();
-        assert!(svg.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 10 20\""));
+        assert!(
+            svg.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 1020 20\"")
+        );
         assert!(svg.contains("&lt;A&gt;") && svg.contains("what &amp; how"), "{svg}");
         assert!(!svg.contains("var(") && !svg.contains("url(http"), "{svg}");
         assert!(figure.html().as_str().contains("<figcaption>"));

@@ -2,7 +2,7 @@
 //! range.
 
 use super::axes::Axes;
-use super::figure::Figure;
+use super::figure::{Canvas, Drawing, Figure};
 use super::scale::{Scale, Ticks};
 use super::style::{self, LegendEntry, SeriesStyle};
 use crate::amounts::number;
@@ -61,6 +61,21 @@ impl Axis {
 
 impl LinePlot {
     pub fn draw(&self, id: &'static str) -> Figure {
+        let title = format!("{} by {}.", self.y_title, self.x_title);
+        let mut values =
+            Table::new(&title, ["line", &self.x_title, &self.y_title, "half of the interval"]);
+        for (name, points) in &self.lines {
+            for point in points {
+                let numbers = [point.x, point.mean, point.half_width].map(number);
+                values.push([name.clone()].into_iter().chain(numbers));
+            }
+        }
+        let description =
+            "A mark for each setting. With several seeds, a bar is the 95 % interval of the mean.";
+        Figure::new(id, &title, description, values, |canvas| self.draw_on(canvas))
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let points = || self.lines.iter().flat_map(|(_, points)| points);
         let x_axis = Axis::covering(points().map(|point| point.x), std::iter::empty());
         let upper_bounds = points().map(|point| point.mean + point.half_width);
@@ -71,11 +86,11 @@ impl LinePlot {
                 label: line.0.clone(),
                 style: SeriesStyle::Line(n),
             }));
-        let (legend, legend_height) = style::legend(id, &entries, 80.0, 4.0, 840.0);
+        let (legend, legend_height) = style::legend(canvas, &entries, 80.0);
         let axes = Axes {
             left: 80.0,
             top: legend_height + 20.0,
-            width: 840.0,
+            width: canvas.width - 106.0,
             height: 300.0,
             x: x_axis.scale,
             y: y_axis.scale,
@@ -85,9 +100,6 @@ impl LinePlot {
             axes.left_axis(&y_axis.ticks(), &self.y_title),
             axes.bottom_axis(&x_axis.ticks(), &self.x_title),
         ];
-        let title = format!("{} by {}.", self.y_title, self.x_title);
-        let mut values =
-            Table::new(&title, ["line", &self.x_title, &self.y_title, "half of the interval"]);
         // `side` selects the interval's lower end (-1), the mean (0) or the upper end (1).
         let to_pixels = |point: &IntervalPoint, side: f64| {
             axes.point_px(
@@ -95,7 +107,7 @@ impl LinePlot {
                 y_axis.to_scale_value(point.mean + side * point.half_width),
             )
         };
-        for (n, (name, points)) in self.lines.iter().enumerate() {
+        for (n, (_, points)) in self.lines.iter().enumerate() {
             elements.push(
                 SeriesStyle::Line(n)
                     .line(style::path(points.iter().map(|point| to_pixels(point, 0.0)))),
@@ -106,26 +118,9 @@ impl LinePlot {
                 elements.push(bar.attr("d", interval).empty());
                 let (left, top) = to_pixels(point, 0.0);
                 elements.push(style::marker(n, left, top));
-                values.push([
-                    name.clone(),
-                    number(point.x),
-                    number(point.mean),
-                    number(point.half_width),
-                ]);
             }
         }
-        let description =
-            "A mark for each setting. With several seeds, a bar is the 95 % interval of the mean."
-                .to_owned();
-        Figure {
-            id,
-            title,
-            description,
-            width: 960.0,
-            height: axes.bottom() + 54.0,
-            elements,
-            values,
-        }
+        Drawing { height: axes.bottom() + 54.0, elements }
     }
 }
 

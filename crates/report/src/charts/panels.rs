@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::axes::Axes;
 use super::event_marks::{self, EventMark};
-use super::figure::Figure;
+use super::figure::{Canvas, Drawing, Figure};
 use super::scale::{Scale, Ticks};
 use super::style::{self, LegendEntry, SeriesStyle};
 use crate::amounts::number;
@@ -60,13 +60,20 @@ pub struct Series {
 
 impl Panels {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let entries = self.legend_entries();
+        Figure::new(id, &self.title, &self.description, self.values(), |canvas| {
+            self.draw_on(canvas)
+        })
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
+        let (id, entries) = (&canvas.id, self.legend_entries());
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
-            _ => style::legend(id, &entries, LEFT_PX, 4.0, WIDTH_PX),
+            _ => style::legend(canvas, &entries, LEFT_PX),
         };
-        let events_height = if self.events.is_empty() { 0.0 } else { event_marks::HEIGHT_PX };
-        let all_axes = self.all_axes(legend_height + events_height + 14.0);
+        let width = canvas.width - LEFT_PX - RIGHT_PX;
+        let top = legend_height + event_marks::height(&self.events, width) + 14.0;
+        let all_axes = self.all_axes(top, width);
         let bottom = all_axes.last().map_or(0.0, Axes::bottom);
         let mut elements = vec![style::hatch_patterns(id, entries.len()), legend];
         let mut first_series = 0;
@@ -77,18 +84,10 @@ impl Panels {
             first_series += panel.series.len();
         }
         if let Some((first, last)) = all_axes.first().zip(all_axes.last()) {
-            elements.push(last.bottom_axis(&last.x.ticks(8), &self.x_title));
+            elements.push(last.bottom_axis(&last.x.ticks(last.x_tick_count()), &self.x_title));
             elements.push(event_marks::draw(&self.events, first, bottom));
         }
-        Figure {
-            id,
-            title: self.title.clone(),
-            values: self.values(),
-            description: self.description.clone(),
-            width: LEFT_PX + WIDTH_PX + RIGHT_PX,
-            height: bottom + 56.0,
-            elements,
-        }
+        Drawing { height: bottom + 56.0, elements }
     }
 
     /// Builds the data table by sampling each series at up to `TABLE_ROWS_MAX` x positions.
@@ -111,14 +110,14 @@ impl Panels {
         table
     }
 
-    fn all_axes(&self, top: f64) -> Vec<Axes> {
+    fn all_axes(&self, top: f64, width: f64) -> Vec<Axes> {
         let mut top = top;
         let x = self.x_scale();
         let all_axes = self.panels.iter().map(|panel| {
             let axes = Axes {
                 left: LEFT_PX,
                 top,
-                width: WIDTH_PX,
+                width,
                 height: HEIGHT_PX,
                 x,
                 y: Scale::new(0.0, panel.maximum() * 1.06),
@@ -277,8 +276,7 @@ fn add_elementwise(left: &[f64], right: &[f64]) -> Vec<f64> {
 }
 
 const LEFT_PX: f64 = 72.0;
-const RIGHT_PX: f64 = 28.0;
-const WIDTH_PX: f64 = 920.0;
+const RIGHT_PX: f64 = 20.0;
 const HEIGHT_PX: f64 = 180.0;
 
 #[cfg(test)]
@@ -314,7 +312,7 @@ mod tests {
     fn layers_are_stacked_and_empty_layers_are_skipped() {
         let panels = panels(PanelStyle::StackedAreas);
         assert_eq!(panels.panels[0].maximum(), 4.0);
-        let drawn = panels.draw("w").html();
+        let drawn = panels.draw("w").svg_file();
         // Expect two layers and three legend entries.
         assert_eq!(drawn.as_str().matches("class=\"area").count(), 5, "{}", drawn.as_str());
         assert_eq!(drawn.as_str().matches("class=\"event\"").count(), 1);

@@ -1,7 +1,7 @@
 //! Percentiles of several distributions on a logarithmic scale.
 
 use super::axes::Axes;
-use super::figure::Figure;
+use super::figure::{Canvas, Drawing, Figure};
 use super::scale::Scale;
 use super::style;
 use crate::amounts::number;
@@ -34,13 +34,19 @@ pub struct PercentileRow {
 
 impl PercentileChart {
     pub fn draw(&self, id: &'static str) -> Figure {
-        let longest_name = self.rows.iter().map(|row| row.name.chars().count()).max();
-        let left = 40.0 + longest_name.unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX;
+        Figure::new(id, &self.title, &self.description, self.values(), |canvas| {
+            self.draw_on(canvas)
+        })
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
+        let name_widths = self.rows.iter().map(|row| style::text_width(&row.name));
+        let left = NAME_GAP_PX + name_widths.fold(0.0, f64::max).min(canvas.width / 3.0) + 2.0;
         let count = self.rows.len().max(1) as f64;
         let axes = Axes {
             left,
             top: 40.0,
-            width: FIGURE_WIDTH_PX - left - 40.0,
+            width: canvas.width - left - 30.0,
             height: ROW_PX * count,
             x: self.exponents(),
             y: Scale::new(0.0, count),
@@ -52,19 +58,14 @@ impl PercentileChart {
         // Draw the axis without ticks, because `draw_grid` draws the labels.
         let mut no_ticks = axes.x.ticks(1);
         no_ticks.positions.clear();
-        Figure {
+        Drawing {
             elements: vec![
-                self.legend(left),
+                self.legend(if canvas.is_narrow() { 10.0 } else { left }),
                 draw_grid(&axes),
                 all(self.limits.iter().map(|limit| limit_line(&axes, *limit))),
                 all(rows),
                 axes.bottom_axis(&no_ticks, &self.x_title),
             ],
-            id,
-            title: self.title.clone(),
-            values: self.values(),
-            description: self.description.clone(),
-            width: FIGURE_WIDTH_PX,
             height: axes.bottom() + 54.0,
         }
     }
@@ -96,7 +97,7 @@ impl PercentileChart {
         all(self.percentile_names.iter().enumerate().map(|(n, name)| {
             let label = tag("text").coord("x", x + 12.0).coord("y", 18.5).text(name);
             let entry = all([style::marker(n, x, 14.0), label]);
-            x += 40.0 + name.chars().count() as f64 * style::CHARACTER_WIDTH_PX;
+            x += 36.0 + style::text_width(name);
             entry
         }))
     }
@@ -108,28 +109,29 @@ fn limit_line(axes: &Axes, limit: f64) -> Markup {
     line.coord("y1", axes.top).coord("y2", axes.bottom()).empty()
 }
 
-/// Draws a line and a label at each power of ten.
+/// Draws a line at each power of ten, and labels as many lines as there is space for.
 fn draw_grid(axes: &Axes) -> Markup {
     let (low, high) = (axes.x.low as i32, axes.x.high as i32);
+    let label_stride = (f64::from(high - low) * LABEL_WIDTH_PX / axes.width).ceil().max(1.0) as i32;
     all((low..=high).map(|exponent| {
         let x = axes.x_px(f64::from(exponent));
         let line = tag("line").attr("class", "grid").coord("x1", x).coord("x2", x);
         let label = tag("text").attr("class", "tick").attr("text-anchor", "middle");
         let decimals = usize::try_from(-exponent).unwrap_or(0);
-        all([
-            line.coord("y1", axes.top).coord("y2", axes.bottom()).empty(),
-            label
-                .coord("x", x)
-                .coord("y", axes.bottom() + 20.0)
-                .text(format!("{:.decimals$}", 10_f64.powi(exponent))),
-        ])
+        let label = label.coord("x", x).coord("y", axes.bottom() + 20.0);
+        let label = (exponent % label_stride == 0)
+            .then(|| label.text(format!("{:.decimals$}", 10_f64.powi(exponent))));
+        all([line.coord("y1", axes.top).coord("y2", axes.bottom()).empty()]
+            .into_iter()
+            .chain(label))
     }))
 }
 
 /// Draws one row at height `y`: its name, and its percentile markers joined by a line.
 fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
-    let name = name.coord("x", axes.left - 14.0).coord("y", y + 4.5);
+    let name = name.coord("x", axes.left - NAME_GAP_PX).coord("y", y + 4.5);
+    let name = name.text(style::shorten(&row.name, axes.left - NAME_GAP_PX));
     let to_pixels = |value: f64| {
         let exponent = if value > 0.0 { value.log10() } else { axes.x.low };
         (axes.x_px(exponent.clamp(axes.x.low, axes.x.high)), y)
@@ -137,12 +139,15 @@ fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let points: Vec<_> = row.values.iter().map(|value| to_pixels(*value)).collect();
     let line = tag("path").attr("class", "line faint");
     let marks = points.iter().enumerate().map(|(n, &(x, y))| style::marker(n, x, y));
-    all([name.text(&row.name), line.attr("d", style::path(points.iter().copied())).empty()]
+    all([name, line.attr("d", style::path(points.iter().copied())).empty()]
         .into_iter()
         .chain(marks))
 }
 
-const FIGURE_WIDTH_PX: f64 = 1020.0;
+/// The distance between a row's name and the plot area.
+const NAME_GAP_PX: f64 = 14.0;
+/// The space for one number on the axis.
+const LABEL_WIDTH_PX: f64 = 52.0;
 const ROW_PX: f64 = 30.0;
 
 /// The axis is clamped to this power of ten in both directions.

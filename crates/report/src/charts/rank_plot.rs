@@ -3,7 +3,7 @@
 //! temperature, from coldest to hottest.
 
 use super::axes::Axes;
-use super::figure::Figure;
+use super::figure::{Canvas, Drawing, Figure};
 use super::scale::Scale;
 use super::style::{self, LegendEntry, SeriesStyle};
 use crate::markup::{Markup, all, px, tag};
@@ -25,30 +25,31 @@ pub struct RankPlot {
 impl RankPlot {
     /// Draws the chart, and highlights the replicas that started coldest and hottest.
     pub fn draw(&self, id: &'static str) -> Figure {
+        Figure::new(id, &self.title, &self.description, self.values(), |canvas| {
+            self.draw_on(canvas)
+        })
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let rounds = self.paths.iter().map(|path| path.len().saturating_sub(1)).max().unwrap_or(0);
-        let (legend, legend_height) =
-            style::legend(id, &self.legend_entries(), LEFT_PX, 4.0, WIDTH_PX);
+        let (legend, legend_height) = style::legend(canvas, &self.legend_entries(), LEFT_PX);
+        let steps = self.rank_names.len().max(2).saturating_sub(1) as f64;
         let axes = Axes {
             left: LEFT_PX,
             top: legend_height + 20.0,
-            width: WIDTH_PX,
-            height: ROW_PX * self.rank_names.len().max(2).saturating_sub(1) as f64,
+            width: canvas.width - LEFT_PX - RIGHT_PX,
+            height: (HEIGHT_PX / steps).clamp(ROW_MIN_PX, ROW_MAX_PX) * steps,
             x: Scale::new(0.0, rounds as f64),
-            y: Scale::new(0.0, self.rank_names.len().max(2).saturating_sub(1) as f64),
+            y: Scale::new(0.0, steps),
         };
         // The x axis is drawn a little below the lowest rank.
         let base = Axes { height: axes.height + 14.0, ..axes };
-        Figure {
-            id,
-            title: self.title.clone(),
-            values: self.values(),
-            description: self.description.clone(),
-            width: LEFT_PX + WIDTH_PX + 44.0,
+        Drawing {
             height: axes.bottom() + 68.0,
             elements: vec![
                 legend,
                 self.draw_grid(&axes),
-                base.bottom_axis(&axes.x.ticks_whole(10), "rounds"),
+                base.bottom_axis(&axes.x.ticks_whole(axes.x_tick_count()), "rounds"),
                 all(self.drawing_order().map(|replica| self.draw_replica(&axes, replica))),
             ],
         }
@@ -154,8 +155,11 @@ fn curve(points: &[(f64, f64)]) -> String {
 }
 
 const LEFT_PX: f64 = 104.0;
-const WIDTH_PX: f64 = 872.0;
-const ROW_PX: f64 = 34.0;
+const RIGHT_PX: f64 = 30.0;
+/// The preferred height of the plot area, as far as the limits on the distance of ranks allow.
+const HEIGHT_PX: f64 = 400.0;
+const ROW_MIN_PX: f64 = 15.0;
+const ROW_MAX_PX: f64 = 34.0;
 
 #[cfg(test)]
 mod tests {
@@ -176,8 +180,7 @@ mod tests {
             paths: vec![vec![0, 1, 1], vec![1, 0, 0], vec![2, 2, 2]],
             ..RankPlot::default()
         };
-        let figure = plot.draw("walks").html();
-        let figure = figure.as_str();
+        let figure = plot.draw("walks").svg_file();
         for replica in 0..3 {
             let label_count = figure.matches(&format!(">{replica}</text>")).count();
             assert!(label_count >= 2, "{replica}: {figure}");

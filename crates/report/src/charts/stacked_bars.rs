@@ -1,8 +1,8 @@
 //! A chart of horizontal bars, each made of segments.
 
 use super::axes::Axes;
-use super::figure::Figure;
-use super::scale::Scale;
+use super::figure::{Canvas, Drawing, Figure};
+use super::scale::{Scale, Ticks};
 use super::style::{self, LegendEntry, SeriesStyle};
 use crate::amounts::number;
 use crate::markup::{Markup, all, tag};
@@ -33,38 +33,38 @@ pub struct StackedBar {
 
 impl StackedBarChart {
     pub fn draw(&self, id: &'static str) -> Figure {
+        Figure::new(id, &self.title, &self.description, self.values(), |canvas| {
+            self.draw_on(canvas)
+        })
+    }
+
+    fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let entries: Vec<LegendEntry> = self
             .segments
             .iter()
             .enumerate()
             .map(|(n, text)| LegendEntry { label: text.clone(), style: SeriesStyle::Area(n) })
             .collect();
-        let left = self.left_margin();
+        let mut axes = self.axes(canvas);
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
-            _ => style::legend(id, &entries, left, 4.0, FIGURE_WIDTH_PX - left),
+            _ => style::legend(canvas, &entries, axes.left),
         };
-        let axes = self.axes(left, legend_height + 12.0);
-        let rows = self.rows.iter().enumerate().map(|(n, row)| {
-            let center_y = axes.top + ROW_PX * (n as f64 + 0.5);
-            draw(id, &axes, row, center_y)
+        axes.top += legend_height;
+        let ticks = axes.x.ticks(axes.x_tick_count().min(5));
+        let row_height = axes.height / self.rows.len().max(1) as f64;
+        let rows = self.rows.iter().zip(1..).map(|(row, n)| {
+            let center_y = axes.top + row_height * f64::from(n) - ROW_PX / 2.0;
+            all([draw_bar(canvas, &axes, row, center_y), draw_labels(canvas, &axes, row, center_y)])
         });
         let elements = vec![
-            style::hatch_patterns(id, self.segments.len()),
+            style::hatch_patterns(&canvas.id, self.segments.len()),
             legend,
-            grid_lines(&axes),
+            grid_lines(&axes, &ticks),
             all(rows),
-            axes.bottom_axis(&axes.x.ticks(5), &self.x_title),
+            axes.bottom_axis(&ticks, &self.x_title),
         ];
-        Figure {
-            id,
-            title: self.title.clone(),
-            values: self.values(),
-            description: self.description.clone(),
-            width: FIGURE_WIDTH_PX,
-            height: axes.bottom() + 54.0,
-            elements,
-        }
+        Drawing { height: axes.bottom() + 54.0, elements }
     }
 
     fn values(&self) -> Table {
@@ -77,78 +77,95 @@ impl StackedBarChart {
         table
     }
 
-    fn max_label_width(&self, label_of: fn(&StackedBar) -> &str) -> f64 {
-        let lengths = self.rows.iter().map(|row| truncate_label(label_of(row)).chars().count());
-        lengths.max().unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX
-    }
-
-    /// Returns the x position at which the bars start, leaving space for the longest label.
-    fn left_margin(&self) -> f64 {
-        (self.max_label_width(|row| &row.name) + 20.0).max(LEFT_MIN_PX)
-    }
-
-    fn axes(&self, left: f64, top: f64) -> Axes {
-        let right_margin = self.max_label_width(|row| &row.note) * BOLD_FACTOR + 16.0;
-        let sums = self.rows.iter().map(|row| row.lengths.iter().sum::<f64>());
-        let longest_bar = sums.filter(|sum| sum.is_finite()).fold(0.0, f64::max);
+    /// Returns the plot area. A wide canvas has margins for the names and notes. A narrow canvas
+    /// has them above each bar.
+    fn axes(&self, canvas: &Canvas) -> Axes {
+        let label_width = |label_of: fn(&StackedBar) -> &str| {
+            let widths = self.rows.iter().map(|row| style::text_width(label_of(row)));
+            widths.fold(0.0, f64::max).min(LABEL_WIDTH_MAX_PX)
+        };
+        let (left, right, row_height) = if canvas.is_narrow() {
+            (NARROW_LEFT_PX, RIGHT_MIN_PX, ROW_PX + LABEL_LINE_PX)
+        } else {
+            let left = label_width(|row| &row.name) + 20.0;
+            let right = label_width(|row| &row.note) * BOLD_FACTOR + 16.0;
+            (left.max(LEFT_MIN_PX), right.max(RIGHT_MIN_PX), ROW_PX)
+        };
+        let sums = self.rows.iter().map(|row| row.drawn_lengths().sum());
         let count = self.rows.len().max(1) as f64;
         Axes {
             left,
-            top,
-            width: FIGURE_WIDTH_PX - left - right_margin.max(RIGHT_MIN_PX),
-            height: ROW_PX * count,
-            x: Scale::new(0.0, longest_bar),
+            top: 12.0,
+            width: canvas.width - left - right,
+            height: row_height * count,
+            x: Scale::new(0.0, sums.fold(0.0, f64::max)),
             y: Scale::new(0.0, count),
         }
     }
 }
 
-fn grid_lines(axes: &Axes) -> Markup {
-    all(axes.x.ticks(5).positions.into_iter().map(|number| {
-        let x = axes.x_px(number);
+impl StackedBar {
+    /// Returns the length of each segment, with zero for an invalid length.
+    fn drawn_lengths(&self) -> impl Iterator<Item = f64> {
+        self.lengths.iter().map(|length| if length.is_finite() { length.max(0.0) } else { 0.0 })
+    }
+}
+
+fn grid_lines(axes: &Axes, ticks: &Ticks) -> Markup {
+    all(ticks.positions.iter().map(|number| {
+        let x = axes.x_px(*number);
         let line = tag("line").attr("class", "grid").coord("x1", x).coord("x2", x);
         line.coord("y1", axes.top).coord("y2", axes.bottom()).empty()
     }))
 }
 
-/// Draws one bar with its name and its note.
-fn draw(id: &str, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
-    let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
-    let name = name.coord("x", axes.left - 10.0).coord("y", center_y + 4.5);
-    let mut elements = vec![name.text(truncate_label(&row.name))];
+fn draw_bar(canvas: &Canvas, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
     let (top, bottom) = (center_y - 0.32 * ROW_PX, center_y + 0.32 * ROW_PX);
     let mut segment_start = 0.0;
-    for (n, length) in row.lengths.iter().enumerate() {
-        if length.is_finite() && *length > 0.0 {
-            let (left, right) = (axes.x_px(segment_start), axes.x_px(segment_start + length));
-            let corners = [(left, top), (right, top), (right, bottom), (left, bottom)];
-            elements.push(style::hatched_area(id, n, style::path(corners) + "Z"));
-            segment_start += length;
-        }
-    }
-    let note = tag("text").attr("class", "direct");
-    let note = note.coord("x", axes.x_px(segment_start) + 10.0).coord("y", center_y + 4.5);
-    elements.push(note.text(truncate_label(&row.note)));
-    all(elements)
+    let segments = row.drawn_lengths().enumerate().filter(|(_, length)| *length > 0.0);
+    all(segments.map(|(n, length)| {
+        let (left, right) = (axes.x_px(segment_start), axes.x_px(segment_start + length));
+        segment_start += length;
+        let corners = [(left, top), (right, top), (right, bottom), (left, bottom)];
+        style::hatched_area(&canvas.id, n, style::path(corners) + "Z")
+    }))
 }
 
-/// Truncates a label to `LABEL_CHARS_MAX` characters.
-fn truncate_label(text: &str) -> String {
-    if text.chars().count() <= LABEL_CHARS_MAX {
-        return text.to_owned();
+/// Draws the name and the note of a bar.
+fn draw_labels(canvas: &Canvas, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
+    let label = |class: &str, anchor: &str, x: f64, y: f64, text: String| {
+        let label = tag("text").attr("class", class).attr("text-anchor", anchor);
+        label.coord("x", x).coord("y", y + 4.5).text(text)
+    };
+    let note = style::shorten(&row.note, LABEL_WIDTH_MAX_PX);
+    if canvas.is_narrow() {
+        let y = center_y - ROW_PX / 2.0 - 5.0;
+        let name_width = axes.width - style::text_width(&note) * BOLD_FACTOR - 8.0;
+        let name = style::shorten(&row.name, name_width);
+        all([
+            label("tick", "start", axes.left + 4.0, y, name),
+            label("direct", "end", axes.right(), y, note),
+        ])
+    } else {
+        let name = style::shorten(&row.name, LABEL_WIDTH_MAX_PX);
+        let bar_end = axes.x_px(row.drawn_lengths().sum());
+        all([
+            label("tick", "end", axes.left - 10.0, center_y, name),
+            label("direct", "start", bar_end + 10.0, center_y, note),
+        ])
     }
-    let start: String = text.chars().take(LABEL_CHARS_MAX - 1).collect();
-    start + "\u{2026}"
 }
 
 /// Width of bold text relative to regular text.
 const BOLD_FACTOR: f64 = 1.15;
 
-const FIGURE_WIDTH_PX: f64 = 1020.0;
 const LEFT_MIN_PX: f64 = 72.0;
+const NARROW_LEFT_PX: f64 = 14.0;
 const RIGHT_MIN_PX: f64 = 28.0;
 const ROW_PX: f64 = 34.0;
-const LABEL_CHARS_MAX: usize = 40;
+/// The height of the line with the name and note above a bar on a narrow canvas.
+const LABEL_LINE_PX: f64 = 16.0;
+const LABEL_WIDTH_MAX_PX: f64 = 296.0;
 
 #[cfg(test)]
 mod tests {
@@ -165,8 +182,7 @@ mod tests {
             }],
             ..StackedBarChart::default()
         };
-        let figure = chart.draw("s").html();
-        let figure = figure.as_str();
+        let figure = chart.draw("s").svg_file();
         assert_eq!(
             figure.matches("class=\"area").count(),
             4,

@@ -1,6 +1,7 @@
 //! The hatch pattern, dash pattern, marker and colour of each series, and the legend that explains
 //! them.
 
+use super::Canvas;
 use crate::markup::{Markup, Tag, all, px, tag};
 
 /// Number of colours in the style sheet. Additional series reuse them with different dash patterns.
@@ -80,27 +81,37 @@ pub fn spread_labels(preferred: &[f64], gap: f64, position_max: f64) -> Vec<f64>
     positions
 }
 
-/// Draws a legend that wraps at `width`; returns it with its height.
-pub fn legend(
-    figure_id: &str,
-    entries: &[LegendEntry],
-    left: f64,
-    top: f64,
-    width: f64,
-) -> (Markup, f64) {
+/// Shortens `text` with an ellipsis, so that it is at most `width` pixels wide.
+pub fn shorten(text: &str, width: f64) -> String {
+    let chars_max = (width / CHARACTER_WIDTH_PX) as usize;
+    if text.chars().count() <= chars_max {
+        return text.to_owned();
+    }
+    text.chars().take(chars_max.saturating_sub(1)).chain(['\u{2026}']).collect()
+}
+
+/// Returns the approximate width of `text` in pixels.
+pub fn text_width(text: &str) -> f64 {
+    text.chars().count() as f64 * CHARACTER_WIDTH_PX
+}
+
+/// Draws a legend at the top of `canvas`, and returns it with its height. On a wide canvas, it
+/// begins at `left`.
+pub fn legend(canvas: &Canvas, entries: &[LegendEntry], left: f64) -> (Markup, f64) {
+    let (left, top) = (if canvas.is_narrow() { 4.0 } else { left }, 4.0);
     let mut elements = Vec::new();
     let (mut x, mut y) = (left, top + LEGEND_ROW_PX / 2.0);
     for entry in entries {
-        let entry_width =
-            SAMPLE_WIDTH_PX + 8.0 + entry.label.chars().count() as f64 * CHARACTER_WIDTH_PX + 22.0;
-        if x > left && x + entry_width > left + width {
+        let text = shorten(&entry.label, canvas.width - left - SAMPLE_WIDTH_PX - 8.0);
+        let entry_width = SAMPLE_WIDTH_PX + 8.0 + text_width(&text);
+        if x > left && x + entry_width > canvas.width {
             x = left;
             y += LEGEND_ROW_PX;
         }
-        elements.push(entry.style.draw_legend_sample(figure_id, x, y));
+        elements.push(entry.style.draw_legend_sample(&canvas.id, x, y));
         let label = tag("text").coord("x", x + SAMPLE_WIDTH_PX + 8.0).coord("y", y + 4.5);
-        elements.push(label.text(&entry.label));
-        x += entry_width;
+        elements.push(label.text(text));
+        x += entry_width + 22.0;
     }
     (all(elements), y + LEGEND_ROW_PX / 2.0 - top)
 }
@@ -182,7 +193,7 @@ fn dashed(class: String, n: usize) -> Tag {
 const SAMPLE_WIDTH_PX: f64 = 26.0;
 
 /// Mean width of a character in the figures' 13 pixel font, rounded up so that labels do not overlap.
-pub const CHARACTER_WIDTH_PX: f64 = 7.3;
+const CHARACTER_WIDTH_PX: f64 = 7.3;
 
 const LEGEND_ROW_PX: f64 = 22.0;
 

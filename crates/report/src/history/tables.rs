@@ -100,7 +100,7 @@ fn stats_cells(name: &str, stats: &TaskStats) -> Vec<String> {
 
 /// Breaks down attempts by how they ended. The rows sum to the number of assigned attempts.
 pub fn attempts(history: &History) -> Table {
-    let mut table = Table::new("Attempts", ["", "count", "share"]);
+    let mut table = Table::new("How the attempts ended", ["end", "count", "share"]);
     let mut accounted = 0;
     let mut row = |name: String, attempts: u64| {
         accounted += attempts;

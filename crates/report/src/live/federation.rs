@@ -1,14 +1,14 @@
 //! The data for a view of the federation (all projects and sites). It combines each master's status
 //! with the listings of the catalog, the replicated directory of projects and sites.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::reason::{Note, Sentence};
-use muster_proto::wire::{Load, SiteActivity, StandbyState};
+use muster_proto::wire::{Load, SiteActivity};
 
 use super::LiveProject;
-use crate::amounts::seconds;
+use super::site_state::{Severity, SiteState};
 
 /// The catalog's listings.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +38,8 @@ pub struct Federation<'a> {
 pub struct Site<'a> {
     /// The summary from a master connected to the site, or else from the catalog.
     pub summary: &'a SiteActivity,
+    /// The most severe state in which a project sees the site, or `None` if it serves no project.
+    pub state: Option<SiteState>,
     /// The load of each project that is connected to the site.
     pub project_loads: Vec<ProjectLoad<'a>>,
 }
@@ -52,14 +54,15 @@ pub struct ProjectLoad<'a> {
     pub load: Load,
 }
 
-/// Something that an operator should look at.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Warning {
+/// Something that an operator should know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    pub severity: Severity,
     pub subject: Subject,
     pub text: String,
 }
 
-/// What a warning is about.
+/// What a notice is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Catalog,
@@ -71,7 +74,7 @@ impl<'a> Federation<'a> {
     /// Combines the catalog's listings with the status of each project.
     pub fn new(catalog: Option<&'a CatalogView>, projects: Vec<&'a LiveProject>) -> Federation<'a> {
         let catalog_sites = catalog.into_iter().flat_map(|catalog| catalog.sites.values());
-        let site = |summary| Site { summary, project_loads: Vec::new() };
+        let site = |summary| Site { summary, state: None, project_loads: Vec::new() };
         let mut sites: BTreeMap<&str, Site<'_>> =
             catalog_sites.map(|summary| (summary.site.as_str(), site(summary))).collect();
         let reachable_projects =
@@ -84,6 +87,7 @@ impl<'a> Federation<'a> {
                 if entry.project_loads.is_empty() || entry.summary.is_silent {
                     entry.summary = summary;
                 }
+                entry.state = entry.state.take().max(Some(live.site_state(summary)));
                 let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
                 entry.project_loads.push(ProjectLoad { project, parent_site, load });
             }
@@ -91,81 +95,65 @@ impl<'a> Federation<'a> {
         Federation { catalog, projects, sites }
     }
 
-    /// Returns the deduplicated warnings about the catalog, projects and sites.
-    pub fn warnings(&self) -> BTreeSet<Warning> {
-        let mut warnings = BTreeSet::new();
-        let mut warn = |subject, text| warnings.extend([Warning { subject, text }]);
-        if let Some(catalog) = self.catalog {
-            if let Some(error) = &catalog.last_error {
-                warn(Subject::Catalog, format!("The catalog does not answer: {error}"));
-            }
-            for (name, _) in catalog.replicas.iter().filter(|(_, role)| role.is_none()) {
-                warn(Subject::Catalog, format!("Replica {name} of the catalog is unreachable."));
-            }
-            for site in
-                catalog.gone_sites.iter().filter(|site| !self.sites.contains_key(site.as_str()))
-            {
-                warn(
-                    Subject::Site(site.clone()),
-                    format!("Site {site} is silent, or has left: the catalog no longer lists it."),
-                );
-            }
-        }
+    /// Returns the notices about the catalog, projects and sites, the most severe first.
+    pub fn notices(&self) -> Vec<Notice> {
+        let mut notices = self.catalog.map(CatalogView::notices).unwrap_or_default();
         for project in &self.projects {
-            for text in project_warnings(project) {
-                warn(Subject::Project(project.name.clone()), text);
-            }
-            let notes = project.warnings().filter(|note| !self.is_about_paused_pool(note));
-            for note in notes.filter(|_| project.last_error.is_none()) {
-                let subject = self.site_of_note(&note);
-                let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
-                warn(subject, format!("{}: {}", project.name, note.with_remedy()));
-            }
+            notices.extend(project.last_error.as_ref().map(|error| Notice {
+                severity: Severity::Fault,
+                subject: Subject::Project(project.name.clone()),
+                text: format!("The master of {} does not answer: {error}", project.name),
+            }));
         }
-        for (name, site) in &self.sites {
-            let subject = || Subject::Site((*name).to_owned());
-            if site.summary.is_silent {
-                warn(subject(), format!("Site {name} is silent."));
-            }
-            for pool in &site.summary.paused_pools {
-                warn(subject(), format!("Pool {pool} of site {name} is paused."));
-            }
-        }
-        warnings
+        notices.extend(self.project_notes().into_iter().map(|(note, projects)| Notice {
+            severity: Severity::of(&note),
+            subject: match note.site() {
+                Some(site) if self.sites.contains_key(site) => Subject::Site(site.to_owned()),
+                Some(_) | None => Subject::Project(projects[0].to_owned()),
+            },
+            text: format!("{}: {}", projects.join(", "), note.with_remedy()),
+        }));
+        // The projects know better why a site that they use has left the catalog.
+        let gone_sites = self.catalog.into_iter().flat_map(|catalog| &catalog.gone_sites);
+        let gone_sites = gone_sites.filter(|site| !self.sites.contains_key(site.as_str()));
+        notices.extend(gone_sites.map(|site| Notice {
+            severity: Severity::Information,
+            subject: Subject::Site(site.clone()),
+            text: format!("Site {site} has left the catalog."),
+        }));
+        notices.sort_by_key(|notice| Reverse(notice.severity));
+        notices
     }
 
-    /// Returns whether a note (a warning from a project's master) is about a paused pool. Such
-    /// notes are skipped, because `warnings` already reports each paused pool under its site.
-    fn is_about_paused_pool(&self, note: &Sentence<Note>) -> bool {
-        self.sites.iter().any(|(name, site)| {
-            let mut pools = site.summary.paused_pools.iter();
-            pools.any(|pool| note.is_about_pool(name, pool))
-        })
-    }
-
-    /// Returns the site that a note comes from or is about.
-    fn site_of_note(&self, note: &Sentence<Note>) -> Option<Subject> {
-        let site = note.site()?;
-        self.sites.contains_key(site).then(|| Subject::Site(site.to_owned()))
+    /// Returns the notices of the reachable projects, each with the projects that report it.
+    /// Several masters report the same note about a site that they share.
+    fn project_notes(&self) -> Vec<(Sentence<Note>, Vec<&'a str>)> {
+        let mut notes: Vec<(Sentence<Note>, Vec<&str>)> = Vec::new();
+        for project in self.projects.iter().filter(|project| project.last_error.is_none()) {
+            for note in project.notices() {
+                let mut about_sites = notes.iter_mut().filter(|_| note.site().is_some());
+                match about_sites.find(|(known, _)| known.is_like(&note)) {
+                    Some((_, projects)) => projects.push(&project.name),
+                    None => notes.push((note, vec![&project.name])),
+                }
+            }
+        }
+        notes
     }
 }
 
-fn project_warnings(project: &LiveProject) -> Vec<String> {
-    let (name, status) = (&project.name, &project.overview.status);
-    if let Some(error) = &project.last_error {
-        return vec![format!("The master of {name} does not answer: {error}")];
+impl CatalogView {
+    fn notices(&self) -> Vec<Notice> {
+        let silent_replicas = self.replicas.iter().filter(|(_, role)| role.is_none());
+        let texts = match &self.last_error {
+            Some(error) => vec![format!("The catalog does not answer: {error}")],
+            None => Vec::from_iter(silent_replicas.map(|(name, _)| {
+                format!(
+                    "Replica {name} of the catalog does not answer; start it, or run `muster catalog remove {name}` if it is gone for good."
+                )
+            })),
+        };
+        let notice = |text| Notice { severity: Severity::Fault, subject: Subject::Catalog, text };
+        texts.into_iter().map(notice).collect()
     }
-    let standby = status.standby.iter().filter(|standby| standby.state != StandbyState::InSync);
-    let standby = standby
-        .map(|standby| format!("The standby of {name} is out of sync: {}", standby.describe()));
-    let time_to_expiry =
-        [status.certificates_left, project.status.certificates_left].into_iter().flatten().min();
-    // A `Span` holds microseconds.
-    let certificate = time_to_expiry
-        .filter(|time_to_expiry| time_to_expiry.0 / 1_000 <= WARNING_MS)
-        .map(|time_to_expiry| {
-            let time_to_expiry = seconds(time_to_expiry.as_secs_f64());
-            format!("A certificate of {name} or of one of its sites expires in {time_to_expiry}.")
-        });
-    standby.chain(certificate).collect()
 }

@@ -20,6 +20,7 @@ pub use tasks::{PhaseFilter, TaskListFilter, tasks};
 pub use workers::{WorkerListFilter, workers};
 
 use super::LiveProject;
+use super::site_state::Severity;
 use crate::markup::{Markup, tag, text};
 
 /// Renders a project's navigation bar, highlighting the page `current`.
@@ -48,9 +49,21 @@ pub fn unreachable_alert(project: &LiveProject) -> Markup {
     })
 }
 
-/// Renders a highlighted warning paragraph.
-pub fn alert(message: &str) -> Markup {
-    tag("p").attr("class", "alert").text(message)
+/// Renders a highlighted paragraph.
+pub fn banner(severity: Severity, message: &str) -> Markup {
+    tag("p").attr("class", severity.class()).text(message)
+}
+
+/// Renders a highlighted paragraph about something that is no problem.
+pub fn information(message: &str) -> Markup {
+    banner(Severity::Information, message)
+}
+
+/// Renders the project's notices, each with its remedy.
+fn notices(project: &LiveProject) -> Markup {
+    let banners =
+        project.notices().into_iter().map(|note| banner(Severity::of(&note), &note.with_remedy()));
+    tag("div").holding(banners)
 }
 
 /// Returns the value of a URL query parameter.

@@ -5,7 +5,7 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
 use muster_proto::served_people::OWNER;
 use muster_proto::wire::{
-    CacheStatus, PoolTime, SiteActivity, StatusReply, SubmitProgress, WorkerInfo, pool_of_worker,
+    CacheStatus, PoolTime, StatusReply, SubmitProgress, WorkerInfo, pool_of_worker,
 };
 use muster_proto::{Span, TaskId};
 
@@ -31,28 +31,21 @@ pub fn people(status: &StatusReply) -> Option<Table> {
     status.people.iter().any(|person| person.name != OWNER).then_some(table)
 }
 
-/// Tabulates each site's workers and tasks.
-pub fn sites(sites: &[SiteActivity]) -> Table {
-    let columns = ["site", "workers", "cores in use", "running", "staging", "state"];
+/// Tabulates each site's workers, tasks, state and reserve.
+pub fn sites(project: &LiveProject) -> Table {
+    let columns = ["site", "workers", "cores in use", "running", "staging", "reserve", "state"];
     let mut table =
         Table::new("Each site: the cores of all projects, the tasks of this one", columns);
-    for site in sites {
+    for site in project.sites() {
         let load = site.load();
-        let paused = site.paused_pools.iter().map(|pool| format!("pool {pool} paused"));
-        let states = [
-            site.is_silent.then(|| if site.is_lost() { "lost" } else { "silent" }.to_owned()),
-            (load.unreachable > 0).then(|| format!("{} unreachable", count(load.unreachable))),
-            (!site.parent_site.is_empty()).then(|| format!("below {}", site.parent_site)),
-            site.is_estimate.then(|| "estimated".to_owned()),
-        ];
-        let states: Vec<String> = states.into_iter().flatten().chain(paused).collect();
         table.push([
             site.site.clone(),
             count(site.workers),
             format!("{} of {}", cores(site.used_cores_milli), cores(site.cores_milli)),
             count(load.running),
             count(load.staging),
-            if states.is_empty() { "linked".to_owned() } else { states.join(", ") },
+            project.reserve_size(&site.site).unwrap_or_else(|| "none".to_owned()),
+            project.site_state(site).label,
         ]);
     }
     table

@@ -1,7 +1,7 @@
 //! Tests of the live pages and metrics, with hostile names and large federations.
 
 use muster_proto::wire::{
-    ActivitySummary, LinkStatus, Load, StandbyState, StandbyStatus, StatusReply, WaitingQueue,
+    ActivitySummary, LinkStatus, Load, ReserveState, ReserveStatus, StatusReply, WaitingQueue,
 };
 use muster_proto::{MasterId, Peer, Role, Span};
 
@@ -171,50 +171,122 @@ fn chart_shows_mean_per_site_and_zero_while_idle() {
     assert_eq!(rounded("b"), [0.5, 0.0, 0.5]);
 }
 
-#[test]
-fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_replicas() {
-    let site = |name: &str, parent: &str| SiteActivity {
+fn site(name: &str, parent: &str) -> SiteActivity {
+    SiteActivity {
         site: name.to_owned(),
         parent_site: parent.to_owned(),
+        workers: 1,
         cores_milli: 8_000,
         loads: vec![(MasterId(1), Load { running: 1, cores_milli: 2_000, ..Load::default() })],
         ..SiteActivity::default()
+    }
+}
+
+fn project_with(sites: Vec<SiteActivity>, notes: Vec<NoteKind>) -> LiveProject {
+    let reserve = ReserveStatus {
+        site: "a".to_owned(),
+        state: ReserveState::Held,
+        tasks: 9,
+        ready_tasks: 7,
+        span: None,
     };
-    let with_sites = |sites| StatusReply {
+    project(StatusReply {
         activity: Some(Box::new(ActivitySummary { sites, ..ActivitySummary::default() })),
-        certificates_left: Some(Span::secs(20 * 86_400)),
+        notes: notes.into_iter().map(Sentence::from).collect(),
+        reserves: [reserve].into(),
         ..StatusReply::default()
-    };
+    })
+}
+
+/// Returns the pages that show the sites of `project`. On the federation page, two projects share
+/// these sites.
+fn site_pages(project: &LiveProject) -> [String; 3] {
+    let other = LiveProject { name: "q".to_owned(), ..project.clone() };
+    let federation = pages::federation(&Federation::new(None, vec![project, &other]));
+    [pages::overview(project, ""), pages::sites(project), federation]
+        .map(|page| page.as_str().to_owned())
+}
+
+fn foreman_of_a() -> Peer {
+    Peer { role: Role::Foreman, site: "a".to_owned(), name: "head".to_owned() }
+}
+
+#[test]
+fn a_healthy_site_has_its_state_and_reserve_and_no_banner() {
     // Sites that name each other as their parent must not hang the diagram.
-    let mut sites = vec![site("a", "b"), site("b", "a"), site("c", "")];
-    let healthy = project(with_sites(sites.clone()));
-    (sites[0].is_silent, sites[2].paused_pools) = (true, vec!["gpu".to_owned()]);
-    let unhealthy = project(StatusReply {
-        certificates_left: Some(Span::secs(3 * 86_400)),
-        standby: Some(Box::new(StandbyStatus {
-            host: "<second>".to_owned(),
-            state: StandbyState::Lost,
-            lag_records: 0,
-            lag: Span::ZERO,
-        })),
-        ..with_sites(sites)
-    });
+    let mut sites = vec![site("a", ""), site("b", "c"), site("c", "b")];
+    sites[0].paused_pools = vec!["gpu".to_owned()];
+    let project = project_with(sites, vec![NoteKind::LinkByTcp { peer: foreman_of_a() }]);
+
+    for page in site_pages(&project) {
+        assert!(
+            page.contains(">linked by TCP, pool gpu paused<") && page.contains("7 tasks<"),
+            "{page}"
+        );
+        for class in ["alert", "caution", "note"] {
+            assert!(!page.contains(&format!("{class}\">")), "{page}");
+        }
+    }
+}
+
+/// Tries every combination of the notes that a broken link causes.
+#[test]
+fn a_site_that_is_cut_off_has_one_state_and_one_remedy() {
+    let site_name = || "a".to_owned();
+    // Each note explains those before it.
+    let notes = [
+        (
+            NoteKind::ChildSilent { child: foreman_of_a(), tasks: 1, wait: Span::secs(9) },
+            "link silent",
+            "if it lasts",
+        ),
+        (NoteKind::SiteLost { site: site_name() }, "site lost", "site forget"),
+        (
+            NoteKind::NotReached {
+                sites: vec![site_name()],
+                addresses: Vec::new(),
+                translated: None,
+            },
+            "link missing",
+            "names the step",
+        ),
+        (
+            NoteKind::TunnelDown { site: site_name(), reason: String::new(), needs_login: true },
+            "tunnel needs login",
+            "site add a",
+        ),
+    ];
+    for subset in 1..1_usize << notes.len() {
+        let chosen = notes.iter().enumerate().filter(|(n, _)| subset >> n & 1 == 1);
+        let mut kinds = Vec::from_iter(chosen.map(|(_, (kind, ..))| kind.clone()));
+        kinds.push(NoteKind::LinkLost { foreman: foreman_of_a() });
+        kinds.rotate_left(subset % 2);
+        let (_, state, remedy) = notes[subset.ilog2() as usize];
+        let project = project_with(vec![SiteActivity { is_silent: true, ..site("a", "") }], kinds);
+
+        assert_eq!(project.status.problems().count(), 1);
+        for page in site_pages(&project) {
+            assert_eq!(page.matches("<p class=\"alert\">").count(), 1, "{page}");
+            assert!(!page.contains("<p class=\"note\">"), "{page}");
+            assert!(page.contains(&format!(">{state}</td>")), "{state} in {page}");
+            for (_, _, advice) in &notes {
+                assert_eq!(page.contains(advice), *advice == remedy, "{advice} in {page}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_federation_names_a_replica_that_does_not_answer() {
+    let project = project_with(vec![site("a", "")], Vec::new());
     let catalog = CatalogView { replicas: vec![("r1".to_owned(), None)], ..CatalogView::default() };
 
-    let page = pages::federation(&Federation::new(Some(&catalog), vec![&unhealthy]));
+    let page = pages::federation(&Federation::new(Some(&catalog), vec![&project]));
 
-    assert!(Federation::new(None, vec![&healthy]).warnings().is_empty());
-    for expected in [
-        "Site a is silent",
-        "Pool gpu of site c is paused",
-        "expires in 3.00 d",
-        "out of sync: &lt;second&gt;",
-        "Replica r1",
-        // Each site uses 2 of its 8 cores.
-        "25.0 %",
-    ] {
-        assert!(page.as_str().contains(expected), "{expected}");
-    }
+    let page = page.as_str();
+    assert!(page.contains("<p class=\"alert\">Replica r1") && !page.contains("None."), "{page}");
+    // The site uses 2 of its 8 cores.
+    assert!(page.contains("25.0 %"), "{page}");
 }
 
 #[test]

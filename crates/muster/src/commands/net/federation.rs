@@ -15,7 +15,7 @@ use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::reason::NoteKind;
+use muster_proto::reason::{NoteKind, Problem};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, PoolSummary, StandbyState, StatusReply};
@@ -265,10 +265,16 @@ fn check_sites(
     for site in status.activity.iter().flat_map(|activity| &activity.sites) {
         let name = &site.site;
         if site.is_silent {
-            let text = format!(
-                "{name} has lost its link to {project}: start its foreman, or run this check there; if it is gone for good, run `muster site forget {name}`"
-            );
-            steps.add("site", false, text);
+            // `Steps::add_problems` reports the cause, if the master names one.
+            let is_cause =
+                |problem: Problem<'_>| problem.is_about_link() && problem.note.site() == Some(name);
+            if !status.problems().any(is_cause) {
+                steps.add(
+                    "site",
+                    false,
+                    format!("{name} has lost its link to {project}: run this check there"),
+                );
+            }
         } else if status.sites.iter().any(|linked| linked.peer.site == *name) {
             steps.add(
                 "site",

@@ -5,7 +5,7 @@
 
 use muster_frontend::connect::status_json;
 use muster_proto::outcome::Failure;
-use muster_proto::reason::NoteKind;
+use muster_proto::reason::Sentence;
 use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, SiteActivity, SiteStatus, StatusReply, WaitingQueue};
@@ -49,8 +49,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         add("keys", describe_protection(status));
     }
     add("standby", Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())));
-    add("reserve", describe_reserves(status));
-    add("note", describe_notes(status));
+    add("reserve", live.reserve_lines(|reserve| reserve.is_configured() || details.is_verbose));
+    add("note", describe_notes(live));
     if details.is_verbose {
         add("epoch", Vec::from_iter((status.epoch > 0).then(|| status.epoch.to_string())));
         add("memory", vec![bytes(status.rss_bytes as f64)]);
@@ -59,7 +59,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         text += &people.plain_without_caption();
     }
     if !live.sites().is_empty() {
-        text += &tables::sites(live.sites()).plain_without_caption();
+        text += &tables::sites(live).plain_without_caption();
     }
     // Without `--verbose`, show these tables only for a foreman, or for an older master that
     // reports no site activity. The epoch counts a master's starts, so 0 means a foreman.
@@ -209,18 +209,6 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
     }
 }
 
-/// Describes each site's reserve: the work that it could continue without the master. Sites with
-/// the same description share a line.
-fn describe_reserves(status: &StatusReply) -> Vec<String> {
-    let mut sites: std::collections::BTreeMap<String, Vec<&str>> = Default::default();
-    for reserve in &status.reserves {
-        sites.entry(reserve.to_string()).or_default().push(&reserve.site);
-    }
-    let lines =
-        sites.iter().map(|(description, sites)| format!("{}: {description}", sites.join(", ")));
-    std::collections::BTreeSet::from_iter(lines).into_iter().collect()
-}
-
 /// Returns a line for each way in which workers hide their keys from tasks.
 fn describe_protection(status: &StatusReply) -> Vec<String> {
     let lines = (status.protection.iter()).map(|(mechanism, workers)| {
@@ -252,13 +240,10 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
     })
 }
 
-fn describe_notes(status: &StatusReply) -> Vec<String> {
-    let is_estimate = status.phases().running > 0 && status.is_estimate();
-    let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
-    (status.notes.iter().map(muster_proto::reason::Sentence::with_remedy))
-        .chain(estimate)
-        .chain(warn_of_idle(status))
-        .collect()
+fn describe_notes(live: &LiveProject) -> Vec<String> {
+    let notices = live.notices();
+    let notes = notices.iter().chain(live.share_notes()).map(Sentence::with_remedy);
+    notes.chain(warn_of_idle(&live.status)).collect()
 }
 
 fn link_table(links: &[LinkStatus]) -> String {

@@ -144,6 +144,7 @@ impl Draw {
         StatusReply {
             reserves: Default::default(),
             idle_pools: Default::default(),
+            file_names: Default::default(),
             people: thin_vec::ThinVec::new(),
             activity: None,
             standby: None,

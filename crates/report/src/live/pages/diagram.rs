@@ -1,11 +1,14 @@
 //! Draws a federation in columns: projects, their sites, and child sites. The catalog replicas are
-//! in a row at the top.
+//! at the top. On a narrow canvas, child sites stand below their parent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use muster_proto::text::quantity::counted;
 
 use crate::amounts::{count, share};
-use crate::charts::Figure;
-use crate::live::federation::{Federation, Site, Subject, Warning};
+use crate::charts::{Canvas, Drawing, Figure, shorten};
+use crate::live::federation::{Federation, Notice, Site, Subject};
+use crate::live::site_state::Severity;
 use crate::live::tables::cores;
 use crate::markup::{Markup, all, px, tag};
 use crate::table::Table;
@@ -13,20 +16,72 @@ use crate::table::Table;
 /// The upper left corner of a box, as `(x, y)` in pixels.
 type Corner = (f64, f64);
 
-pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
-    let has_warning = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
-    let replicas = federation.catalog.map_or(&[][..], |catalog| &catalog.replicas);
-    let top = if replicas.is_empty() { 30.0 } else { 130.0 };
-    let project_corner = |row: usize| (MARGIN_PX, top + row as f64 * ROW_PX);
-    let corners = place_sites(federation, top);
-    let mut elements = vec![replica_row(replicas), heading((MARGIN_PX, top), "projects")];
-    elements.push(heading((MARGIN_PX + COLUMN_PX, top), "sites"));
+/// The sizes that depend on the canvas, in pixels.
+#[derive(Clone, Copy)]
+struct Layout {
+    is_narrow: bool,
+    left: f64,
+    box_width: f64,
+    /// The distance between the left edges of two columns.
+    column_width: f64,
+    replica_width: f64,
+    replicas_per_row: usize,
+}
+
+const WIDE: Layout = Layout {
+    is_narrow: false,
+    left: 4.0,
+    box_width: 256.0,
+    column_width: 368.0,
+    replica_width: 184.0,
+    replicas_per_row: 5,
+};
+const NARROW: Layout = Layout {
+    is_narrow: true,
+    left: 2.0,
+    box_width: 180.0,
+    column_width: 218.0,
+    replica_width: 126.0,
+    replicas_per_row: 3,
+};
+
+pub(super) fn diagram(federation: &Federation<'_>, notices: &[Notice]) -> Figure {
+    let corners = place_sites(federation, WIDE, 0.0);
     let mut link_table = Table::new("Links", ["from", "to site", "running there"]);
-    for ((from, to), (start, class, running)) in collect_links(federation, &corners, project_corner)
-    {
+    for ((from, to), (.., running)) in collect_links(federation, &corners, |_| (0.0, 0.0)) {
         link_table.push([from.to_owned(), to.to_owned(), count(running)]);
+    }
+    let is_truncated = federation.projects.len().max(federation.sites.len()) > BOXES_MAX;
+    let truncation_note = if is_truncated {
+        " Projects and sites that do not fit are in the tables below."
+    } else {
+        ""
+    };
+    let description = format!(
+        "Each line is a connection; a thicker line means more running tasks. The bar of a site shows its cores, in the colour of the project that uses them.{truncation_note}"
+    );
+    Figure::new("federation", "The federation.", &description, link_table, |canvas| {
+        draw(federation, notices, canvas)
+    })
+}
+
+fn draw(federation: &Federation<'_>, notices: &[Notice], canvas: &Canvas) -> Drawing {
+    let layout = if canvas.is_narrow() { NARROW } else { WIDE };
+    let severity_of = |subject: Subject| {
+        let notices = notices.iter().filter(|notice| notice.subject == subject);
+        notices.map(|notice| notice.severity).max().unwrap_or(Severity::Information)
+    };
+    let replicas = federation.catalog.map_or(&[][..], |catalog| &catalog.replicas);
+    let replica_rows = replicas.len().div_ceil(layout.replicas_per_row) as f64;
+    let top = if replicas.is_empty() { 30.0 } else { 66.0 + replica_rows * REPLICA_ROW_PX };
+    let project_corner = |row: usize| (layout.left, top + row as f64 * ROW_PX);
+    let corners = place_sites(federation, layout, top);
+    let mut elements =
+        vec![draw_replicas(layout, replicas), heading((layout.left, top), "projects")];
+    elements.push(heading((layout.left + layout.column_width, top), "sites"));
+    for ((_, to), (start, class, running)) in collect_links(federation, &corners, project_corner) {
         let is_silent = federation.sites[to].summary.is_silent;
-        elements.push(draw_link(start, corners[to], &class, running, is_silent));
+        elements.push(draw_link(layout, [start, corners[to]], &class, running, is_silent));
     }
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
         let (phases, standby) = (project.phases(), &project.overview.status.standby);
@@ -40,40 +95,25 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         let lines =
             [project.name.clone(), state, standby.unwrap_or_else(|| "no standby".to_owned())];
         let corner = project_corner(row);
-        let is_warned = has_warning(Subject::Project(project.name.clone()));
-        elements.push(draw_box(corner, &lines, is_warned));
+        let severity = severity_of(Subject::Project(project.name.clone()));
+        elements.push(draw_box(layout, corner, &lines, severity));
         elements.push(rectangle(&color_classes(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
-        let site = &federation.sites[name];
-        let is_warned = has_warning(Subject::Site((*name).to_owned()));
-        elements.push(draw_site_box(*corner, site, is_warned));
+        let severity = severity_of(Subject::Site((*name).to_owned()));
+        elements.push(draw_site_box(layout, *corner, &federation.sites[name], severity));
     }
-    let rows = federation.projects.len().clamp(1, BOXES_MAX);
-    let (_, last_project_top) = project_corner(rows - 1);
+    let (_, last_project_top) = project_corner(federation.projects.len().clamp(1, BOXES_MAX) - 1);
     let bottom = corners.values().fold(last_project_top, |lowest_y, &(_, top)| lowest_y.max(top));
-    let is_truncated =
-        federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
-    let truncation_note = if is_truncated {
-        " Projects and sites that do not fit are in the tables below."
-    } else {
-        ""
-    };
-    Figure {
-        id: "federation",
-        title: "The federation.".to_owned(),
-        description: format!(
-            "Each line is a connection; a thicker line means more running tasks. The bar of a site shows its cores, in the colour of the project that uses them.{truncation_note}"
-        ),
-        width: 2.0 * MARGIN_PX + 2.0 * COLUMN_PX + BOX_WIDTH_PX,
-        height: bottom + BOX_HEIGHT_PX + MARGIN_PX,
-        elements,
-        values: link_table,
-    }
+    Drawing { height: bottom + BOX_HEIGHT_PX + 4.0, elements }
 }
 
-/// Places the sites linked to a master in the second column, and their child sites next to them.
-fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
+/// Places the sites linked to a master in the second column, followed by their child sites.
+fn place_sites<'a>(
+    federation: &Federation<'a>,
+    layout: Layout,
+    top: f64,
+) -> BTreeMap<&'a str, Corner> {
     // Each project reports the site's parent site, or "" if the site connects directly to the
     // master. If the projects disagree, `min` prefers the direct connection.
     let parent_of = |name: &str| {
@@ -91,14 +131,16 @@ fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, C
         trees.entry(root_of(name)).or_default().extend((root_of(name) != name).then_some(name));
     }
     let (mut corners, mut row) = (BTreeMap::new(), 0);
-    let corner =
-        |column: f64, row: usize| (MARGIN_PX + column * COLUMN_PX, top + row as f64 * ROW_PX);
+    let corner = |column: f64, row: usize| {
+        (layout.left + column * layout.column_width, top + row as f64 * ROW_PX)
+    };
     for (root, descendants) in trees {
         corners.extend((row < BOXES_MAX).then_some((root, corner(1.0, row))));
-        for (row, name) in (row..BOXES_MAX).zip(&descendants) {
-            corners.insert(*name, corner(2.0, row));
+        let (column, first_row) = if layout.is_narrow { (1.0, row + 1) } else { (2.0, row) };
+        for (row, name) in (first_row..BOXES_MAX).zip(&descendants) {
+            corners.insert(*name, corner(column, row));
         }
-        row += descendants.len().max(1);
+        row = (first_row + descendants.len()).max(row + 1);
     }
     corners
 }
@@ -133,12 +175,18 @@ fn collect_links<'a>(
 }
 
 /// Draws a curved link between two boxes. Its width grows with the logarithm of `running`.
-fn draw_link(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
-    let ((from_left, from_top), (to_left, to_top)) = (from, to);
-    let (x0, y0) = (from_left + BOX_WIDTH_PX, from_top + BOX_HEIGHT_PX / 2.0);
+fn draw_link(
+    layout: Layout,
+    ends: [Corner; 2],
+    class: &str,
+    running: u64,
+    is_silent: bool,
+) -> Markup {
+    let [(from_left, from_top), (to_left, to_top)] = ends;
+    let (x0, y0) = (from_left + layout.box_width, from_top + BOX_HEIGHT_PX / 2.0);
     // If both sites are in the last column, connect their right edges.
     let x1 = if from_left < to_left { to_left } else { x0 };
-    let (y1, bend) = (to_top + BOX_HEIGHT_PX / 2.0, (x0 + MARGIN_PX).max((x0 + x1) / 2.0));
+    let (y1, bend) = (to_top + BOX_HEIGHT_PX / 2.0, (x0 + BEND_PX).max((x0 + x1) / 2.0));
     let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
     let silent = if is_silent { " silent" } else { "" };
     tag("path")
@@ -149,17 +197,19 @@ fn draw_link(from: Corner, to: Corner, class: &str, running: u64, is_silent: boo
 }
 
 /// Draws a site's box, with a bar that shows the cores that each project uses.
-fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
+fn draw_site_box(layout: Layout, corner: Corner, site: &Site<'_>, severity: Severity) -> Markup {
     let summary = site.summary;
-    let size = if summary.is_silent {
-        "silent".to_owned()
-    } else {
-        let (used, total) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
-        let noun = if summary.workers == 1 { "worker" } else { "workers" };
-        format!("{} {noun}, {used} of {total} cores", count(summary.workers))
+    let used =
+        format!("{} of {} cores", cores(summary.used_cores_milli), cores(summary.cores_milli));
+    let state = match &site.state {
+        Some(state) if state.severity > Severity::Information || summary.is_silent => {
+            state.label.clone()
+        }
+        Some(_) | None if layout.is_narrow => used,
+        Some(_) | None => format!("{}, {used}", counted(count(summary.workers), "worker")),
     };
     let (box_left, box_top) = corner;
-    let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, box_left + 16.0, box_top + 53.0);
+    let (width, mut left, top) = (layout.box_width - 32.0, box_left + 16.0, box_top + 53.0);
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
     let parts = site.project_loads.iter().map(|project_load| {
@@ -169,37 +219,41 @@ fn draw_site_box(corner: Corner, site: &Site<'_>, has_warning: bool) -> Markup {
         left += part_width;
         rectangle(&color_classes(project_load.project), (left - part_width, top), part_width, 10.0)
     });
-    all([draw_box(corner, &[summary.site.clone(), size], has_warning), track, all(parts)])
+    all([draw_box(layout, corner, &[summary.site.clone(), state], severity), track, all(parts)])
 }
 
 /// Draws the catalog replicas from (name, Raft role) pairs. An unreachable replica has no role.
-fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
+fn draw_replicas(layout: Layout, replicas: &[(String, Option<&str>)]) -> Markup {
     let boxes = replicas.iter().enumerate().map(|(number, (name, role))| {
-        let (left, top) = (MARGIN_PX + number as f64 * 196.0, 30.0);
-        let class = if role.is_some() { "node" } else { "node warned" };
+        let (row, column) = (number / layout.replicas_per_row, number % layout.replicas_per_row);
+        let left = layout.left + column as f64 * (layout.replica_width + 10.0);
+        let top = 30.0 + row as f64 * REPLICA_ROW_PX;
+        let class = if role.is_some() { "node" } else { "node alert" };
         all([
-            rectangle(class, (left, top), 184.0, 52.0),
-            label(left + 12.0, top + 22.0, "direct", &shorten(name, 20)),
-            label(left + 12.0, top + 41.0, "tick", role.unwrap_or("not reached")),
+            rectangle(class, (left, top), layout.replica_width, 52.0),
+            label(left + 12.0, top + 22.0, "direct", &shorten(name, layout.replica_width - 32.0)),
+            label(left + 12.0, top + 41.0, "tick", role.unwrap_or("no answer")),
         ])
     });
     let title =
-        (!replicas.is_empty()).then(|| heading((MARGIN_PX, 30.0), "replicas of the catalog"));
+        (!replicas.is_empty()).then(|| heading((layout.left, 30.0), "replicas of the catalog"));
     all(title.into_iter().chain(boxes))
 }
 
 /// Draws a box of text. The first line is the title (CSS class `direct`), and the other lines are
 /// styled like axis labels (`tick`).
-fn draw_box(corner: Corner, lines: &[String], has_warning: bool) -> Markup {
+fn draw_box(layout: Layout, corner: Corner, lines: &[String], severity: Severity) -> Markup {
     let (box_left, box_top) = corner;
-    let class = if has_warning { "node warned" } else { "node" };
     let lines = lines.iter().enumerate().map(|(row, line)| {
-        let (class, max_chars) = if row == 0 { ("direct", 26) } else { ("tick", 36) };
-        label(box_left + 16.0, box_top + 23.0 + 20.0 * row as f64, class, &shorten(line, max_chars))
+        let (class, margins) = if row == 0 { ("direct", 56.0) } else { ("tick", 10.0) };
+        let line = shorten(line, layout.box_width - margins);
+        label(box_left + 16.0, box_top + 23.0 + 20.0 * row as f64, class, &line)
     });
-    let mark =
-        has_warning.then(|| label(box_left + BOX_WIDTH_PX - 18.0, box_top + 23.0, "warning", "!"));
-    let frame = rectangle(class, corner, BOX_WIDTH_PX, BOX_HEIGHT_PX);
+    let has_problem = severity > Severity::Information;
+    let mark = has_problem
+        .then(|| label(box_left + layout.box_width - 18.0, box_top + 23.0, "warning", "!"));
+    let class = if has_problem { format!("node {}", severity.class()) } else { "node".to_owned() };
+    let frame = rectangle(&class, corner, layout.box_width, BOX_HEIGHT_PX);
     all([frame].into_iter().chain(lines).chain(mark))
 }
 
@@ -221,17 +275,10 @@ fn color_classes(project: usize) -> String {
     format!("hue s{}", project % 6)
 }
 
-fn shorten(text: &str, max_chars: usize) -> String {
-    match text.char_indices().nth(max_chars) {
-        Some((end, _)) => format!("{}\u{2026}", &text[..end]),
-        None => text.to_owned(),
-    }
-}
-
-const MARGIN_PX: f64 = 20.0;
-const BOX_WIDTH_PX: f64 = 256.0;
+/// How far a link between two sites of one column bends to the right.
+const BEND_PX: f64 = 20.0;
 const BOX_HEIGHT_PX: f64 = 76.0;
-const COLUMN_PX: f64 = 364.0;
+const REPLICA_ROW_PX: f64 = 62.0;
 const ROW_PX: f64 = 92.0;
 /// Maximum number of boxes in a column.
 const BOXES_MAX: usize = 24;

@@ -1,13 +1,14 @@
-//! The dashboard's federation page: warnings, a diagram, a table of projects, and each project's
-//! share of each site.
+//! The dashboard's federation page: warnings, a diagram, tables of projects and sites, and each
+//! project's share of each site.
 
 use muster_proto::phase::Phase;
 
-use super::alert;
+use super::banner;
 use super::diagram::diagram;
 use super::sites::share_list;
 use crate::amounts::{count, percent, share};
-use crate::live::federation::Federation;
+use crate::live::federation::{Federation, ProjectLoad};
+use crate::live::site_state::Severity;
 use crate::live::tables::cores;
 use crate::markup::{Markup, all, tag};
 use crate::page::section;
@@ -15,22 +16,23 @@ use crate::table::Table;
 
 /// Renders the page. It links to each project's pages under `/p/NAME/`.
 pub fn federation(federation: &Federation<'_>) -> Markup {
-    let warnings = federation.warnings();
-    let alerts = warnings.iter().take(WARNINGS_MAX).map(|warning| alert(&warning.text));
-    let summary = match warnings.len() {
-        0 => Some("None.".to_owned()),
-        1..=WARNINGS_MAX => None,
-        all => Some(format!("and {} more", all - WARNINGS_MAX)),
-    };
+    let notices = federation.notices();
+    let is_healthy = notices.iter().all(|notice| notice.severity == Severity::Information);
+    let none = is_healthy.then(|| tag("p").text("None."));
+    let banners =
+        notices.iter().take(NOTICES_MAX).map(|notice| banner(notice.severity, &notice.text));
+    let omitted = notices.len().saturating_sub(NOTICES_MAX);
+    let omitted = (omitted > 0).then(|| tag("p").text(format!("and {omitted} more")));
     let no_catalog = federation.catalog.is_none().then(|| {
         tag("p")
             .text("No catalog is known, so only this project is shown: pass --catalog ADDR:PORT.")
     });
-    let figure = diagram(federation, &warnings);
+    let figure = diagram(federation, &notices);
     all([
-        section("Warnings", alerts.chain(summary.map(|message| tag("p").text(message)))),
-        section("Projects, sites and links", no_catalog.into_iter().chain([figure.html()])),
+        section("Warnings", none.into_iter().chain(banners).chain(omitted)),
+        section("Structure", no_catalog.into_iter().chain([figure.html()])),
         section("Projects", [projects(federation).html()]),
+        section("Sites", [sites(federation).html()]),
         section("Shares", shares(federation)),
     ])
 }
@@ -68,44 +70,56 @@ fn projects(federation: &Federation<'_>) -> Table {
     table
 }
 
+fn sites(federation: &Federation<'_>) -> Table {
+    let columns = ["site", "workers", "cores in use", "reserve", "state"];
+    let mut table = Table::new("Workers, reserves and state of each site", columns);
+    for (row, (name, site)) in federation.sites.iter().enumerate() {
+        let projects = site.project_loads.iter().map(|load| federation.projects[load.project]);
+        let reserves = Vec::from_iter(projects.clone().filter_map(|project| {
+            Some(format!("{}: {}", project.name, project.reserve_size(name)?))
+        }));
+        table.push([
+            (*name).to_owned(),
+            count(site.summary.workers),
+            format!(
+                "{} of {}",
+                cores(site.summary.used_cores_milli),
+                cores(site.summary.cores_milli)
+            ),
+            if reserves.is_empty() { "none".to_owned() } else { reserves.join(", ") },
+            site.state.as_ref().map_or("in the catalog", |state| &state.label).to_owned(),
+        ]);
+        if let Some(project) = projects.clone().next() {
+            table.link(row, 1, format!("/p/{}/workers?site={name}", project.name));
+        }
+    }
+    table
+}
+
 /// Renders how much of each site each project uses. A list below the table compares that use with
 /// the share to which the project is entitled.
 fn shares(federation: &Federation<'_>) -> [Markup; 2] {
-    let columns =
-        ["site", "workers", "cores", "project", "running", "cores used", "share of the site"];
+    let columns = ["site", "project", "running", "cores used", "share of the site"];
     let mut table = Table::new("What each project uses of each site", columns);
     for (name, site) in &federation.sites {
-        let summary = site.summary;
-        let site_cells = [(*name).to_owned(), count(summary.workers), cores(summary.cores_milli)];
         let active_loads = site.project_loads.iter().filter(|share| share.load.running > 0);
-        for project_load in active_loads.clone() {
-            let (row, project) =
-                (table.rows.len(), &federation.projects[project_load.project].name);
-            let used =
-                percent(share(project_load.load.cores_milli as f64, summary.cores_milli as f64));
-            let cells = [
+        for ProjectLoad { project, load, .. } in active_loads {
+            let (row, project) = (table.rows.len(), &federation.projects[*project].name);
+            table.push([
+                (*name).to_owned(),
                 project.clone(),
-                count(project_load.load.running),
-                cores(project_load.load.cores_milli),
-                used,
-            ];
-            table.push(site_cells.iter().cloned().chain(cells));
-            // Link the cells in the columns "workers" (1) and "running" (4).
-            table.link(row, 1, format!("/p/{project}/workers?site={name}"));
-            table.link(row, 4, format!("/p/{project}/tasks?state=running&site={name}"));
-        }
-        if active_loads.count() == 0 {
-            let cells = if site.project_loads.is_empty() || summary.is_silent {
-                ["unknown", "\u{2013}", "\u{2013}", "\u{2013}"]
-            } else {
-                ["none", "0", "0", "0.0 %"]
-            };
-            table.push(site_cells.into_iter().chain(cells.map(str::to_owned)));
+                count(load.running),
+                cores(load.cores_milli),
+                percent(share(load.cores_milli as f64, site.summary.cores_milli as f64)),
+            ]);
+            table.link(row, 2, format!("/p/{project}/tasks?state=running&site={name}"));
         }
     }
     let projects = federation.projects.iter();
-    [table.html(), share_list(projects.flat_map(|project| project.share_notes()))]
+    let table =
+        if table.rows.is_empty() { tag("p").text("No task is running.") } else { table.html() };
+    [table, share_list(projects.flat_map(|project| project.share_notes()))]
 }
 
-/// Maximum number of warnings to list.
-const WARNINGS_MAX: usize = 50;
+/// Maximum number of notices to list.
+const NOTICES_MAX: usize = 50;

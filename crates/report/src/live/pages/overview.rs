@@ -5,7 +5,7 @@ use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::sites::{links, site_table};
 use super::submits::submits;
-use super::{address, alert, link, nav_link, query_value};
+use super::{address, link, nav_link, notices, query_value};
 use crate::amounts::{about, count, number};
 use crate::history::tables::truncate_cell;
 use crate::live::{LiveProject, UNKNOWN_OUTCOME_LABEL, stream, tables};
@@ -24,7 +24,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
     all([
         phases(project),
         key_numbers(project),
-        tag("div").holding(project.warnings().map(|note| alert(&note.with_remedy()))),
+        notices(project),
         submits(project),
         all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
         history_section(project, &query_value(query, "window").unwrap_or_default()),

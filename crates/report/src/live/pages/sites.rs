@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use muster_proto::reason::{Note, Sentence};
-use muster_proto::wire::LinkStatus;
+use muster_proto::wire::{LinkStatus, ReserveStatus};
 
-use super::{ROWS_MAX, address, alert};
+use super::{ROWS_MAX, address, information, notices};
 use crate::amounts::{bytes, count};
+use crate::history::tables::truncate_cell;
 use crate::live::LiveProject;
 use crate::live::tables::{self, hit_rate, site};
 use crate::markup::{Markup, all, tag};
@@ -22,11 +23,17 @@ pub fn sites(project: &LiveProject) -> Markup {
         status.pools.iter().map(|pool| &pool.site).chain(foremen).collect();
     let details = names.into_iter().take(ROWS_MAX);
     let details = details.map(|name| section(name, site(status, name).iter().map(Table::html)));
+    let reserves = project.reserve_lines(ReserveStatus::is_configured);
+    let reserves = (!reserves.is_empty()).then(|| {
+        section("Reserves", [tag("ul").holding(reserves.iter().map(|line| tag("li").text(line)))])
+    });
     all([
+        notices(project),
         section(
             "Sites",
             [site_table(project), links(project, ROWS_MAX), share_list(project.share_notes())],
         ),
+        reserves.unwrap_or_default(),
         side_by_side(details),
     ])
 }
@@ -46,8 +53,10 @@ pub fn files(project: &LiveProject) -> Markup {
             "damaged",
         ],
     );
-    let mut busiest =
-        Table::new("Most requested files", ["file", "site", "size", "wanted", "fetched"]);
+    let mut busiest = Table::new(
+        "The files whose caching saves the most",
+        ["file", "digest", "site", "size", "wanted", "fetched"],
+    );
     for site in &project.status.sites {
         let cache = &site.cache;
         table.push([
@@ -63,6 +72,10 @@ pub fn files(project: &LiveProject) -> Markup {
         for file in &cache.busiest {
             let digest: String = file.digest.to_string().chars().take(12).collect();
             busiest.push([
+                project
+                    .status
+                    .name_of(file.digest)
+                    .map_or_else(|| "\u{2013}".to_owned(), truncate_cell),
                 digest,
                 site.peer.site.clone(),
                 bytes(file.bytes as f64),
@@ -79,7 +92,7 @@ pub fn files(project: &LiveProject) -> Markup {
 
 /// Renders each site's task and worker counts, linked to the detailed lists.
 pub(super) fn site_table(project: &LiveProject) -> Markup {
-    let mut table = tables::sites(project.sites());
+    let mut table = tables::sites(project);
     for (row, site) in project.sites().iter().enumerate() {
         let name = ("site", site.site.as_str());
         // Column 1 counts the workers, and column 3 the running tasks.
@@ -114,7 +127,7 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     if !links.is_empty() {
         all([table.html()].into_iter().chain(omitted))
     } else if project.sites().is_empty() {
-        alert(
+        information(
             "No worker or site is connected. Start one with muster worker, muster foreman or \
              muster pool add.",
         )

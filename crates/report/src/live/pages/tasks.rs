@@ -5,7 +5,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::text::quantity::counted;
 
-use super::{address, alert, link, nav_link, query_value, search_form};
+use super::{address, information, link, nav_link, query_value, search_form};
 use crate::history::{History, tables};
 use crate::live::tables::{place_of, run_time_of};
 use crate::markup::{Markup, all, tag, text};
@@ -188,7 +188,7 @@ pub fn tasks(
     let next_link = next.map(|next| tag("p").holding([link(&filter.address(next), "next tasks")]));
     all([
         filter.controls(),
-        all(notes.iter().map(|note| alert(note))),
+        all(notes.iter().map(|note| information(note))),
         failure_summary(filter, records),
         table.html(),
         next_link.unwrap_or_default(),

@@ -3,7 +3,7 @@
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{WorkerInfo, WorkerPage};
 
-use super::{ROWS_MAX, address, alert, link, query_value, search_form};
+use super::{ROWS_MAX, address, information, link, query_value, search_form};
 use crate::live::tables::{WORKER_TASKS_COLUMN, worker_matches, workers as worker_table};
 use crate::markup::{Markup, all, tag};
 
@@ -61,7 +61,7 @@ pub fn workers(filter: &WorkerListFilter, page: &WorkerPage) -> Markup {
             "Site, name, host or batch job",
             &filter.words,
         ),
-        all(page.notes.iter().map(|note| alert(&note.to_string()))),
+        all(page.notes.iter().map(|note| information(&note.to_string()))),
         table.html(),
         next_link.unwrap_or_default(),
     ])
