@@ -1,12 +1,14 @@
-//! Runs and times simulations on all cores, and reports when each starts and finishes.
+//! Runs and times simulations on all cores, and reports their progress on standard error.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, mpsc};
 
 use muster_node::host;
+use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
-use muster_sim::run::{RunOptions, RunReport, run};
+use muster_report::amounts::{count, seconds};
+use muster_sim::run::{Progress, RunOptions, RunReport, run_with_progress};
 use muster_sim::scenario::{Override, Scenario};
 use muster_sim_report::simulation;
 use muster_transport::clock::Clock;
@@ -126,17 +128,41 @@ pub fn simulate_scenario(
         lists_tasks,
         placement: None,
     };
-    let overrides_text: String =
-        options.overrides.iter().map(|overrides| format!(" {overrides}")).collect();
-    eprintln!("muster: simulating {}, seed {}{overrides_text}", options.name, options.seed);
+    // The name of a sweep's simulation already has its overrides.
+    let unnamed_overrides = options.overrides.iter().filter(|text| !name.contains(text.as_str()));
+    let overrides_text: String = unnamed_overrides.map(|text| format!(" {text}")).collect();
+    let title = format!("{name}, seed {seed}{overrides_text}");
+    eprintln!("muster: simulating {title}");
     let clock = Clock::start();
     let started = clock.now();
-    let mut report = run(scenario, &options);
+    let mut next_line_at = started + PROGRESS_INTERVAL_MIN;
+    let mut report = run_with_progress(scenario, &options, &mut |progress| {
+        let now = clock.now();
+        if now >= next_line_at {
+            eprintln!("muster: {title}: {}", describe_progress(scenario, progress));
+            // Lengthen the interval, so that an hour takes only a few dozen lines.
+            next_line_at = now + PROGRESS_INTERVAL_MIN.max(Span(now.since(started).0 / 5));
+        }
+    });
     report.wall_s = clock.now().since(started).as_secs_f64();
     report.event_us = report.wall_s * 1e6 / report.events.max(1) as f64;
-    eprintln!("muster: {}", simulation::completion(&report));
+    eprintln!("muster: {title}: {}", simulation::completion(&report));
     report
 }
+
+fn describe_progress(scenario: &Scenario, progress: Progress) -> String {
+    let planned = scenario.span.map(|span| format!(" of {}", seconds(span.0.as_secs_f64())));
+    format!(
+        "{}{} simulated, {} of {} tasks ended",
+        seconds(progress.simulated.as_secs_f64()),
+        planned.unwrap_or_default(),
+        count(progress.tasks_ended),
+        count(progress.tasks)
+    )
+}
+
+/// The shortest time between two lines of progress.
+const PROGRESS_INTERVAL_MIN: Span = Span::secs(2);
 
 /// Returns monotonic time in nanoseconds. The resolution is one microsecond, but rounding errors
 /// cancel out over many measurements.

@@ -76,6 +76,8 @@ pub enum LocalEffect {
     FreeCaches,
     /// Read what a run has written so far.
     ReadOutput(Box<OutputRead>),
+    /// Log that a master repeats this task, with the cause's name in the event log.
+    LogRepeat(muster_proto::TaskId, &'static str),
 }
 
 /// An input that is specific to one role: worker, foreman or user.
@@ -244,6 +246,13 @@ pub enum Observation<'a> {
         /// The size of the requested contents.
         bytes: u64,
         result: muster_proto::machine::FetchResult,
+    },
+    /// A master has given up the current attempt of a task, and will repeat the task.
+    TaskRepeated {
+        actor: ActorId,
+        task: muster_proto::TaskId,
+        /// The cause's name in the event log.
+        cause: &'static str,
     },
     /// Contents were deleted from a store.
     ContentDeleted { actor: ActorId, digest: Digest },

@@ -138,6 +138,8 @@ impl Observer for EventHash {
                 self.add_event(8, *actor, *result as u64);
                 self.add_digest(*digest);
             }
+            // The frames that follow a repeat are hashed.
+            Observation::TaskRepeated { .. } => {}
             Observation::DataWritten { file, .. } => self.add_digest(file.digest),
             Observation::ContentDeleted { actor, digest } => {
                 self.add_event(9, *actor, 0);

@@ -17,7 +17,7 @@ use muster_proto::{Digest, Epoch, Lsn, MasterId, Resources, TaskKey, Time, WallS
 use muster_sched::SiteGrace;
 use muster_worker::Worker;
 
-use self::local::{foreman_effect, foreman_input, worker_effect, worker_input};
+use self::local::{foreman_effect, foreman_input, master_effect, worker_effect, worker_input};
 use crate::actor::{LocalEffect, LocalInput, RoleStateMachine};
 use crate::demand_reader::DemandReader;
 use crate::network::IDLE_TIMEOUT;
@@ -334,6 +334,7 @@ fn start_master(
         open_max: QueueSize { tasks: u64::MAX, bytes: u64::MAX },
     };
     let master = Master::new(now, config, files, events)
+        .with_logged_repeats()
         .with_site_grace(now, settings.site_grace)
         .with_output_cache(settings.output_cache_bytes)
         .with_unsent_streams(
@@ -352,10 +353,9 @@ impl Machine for RoleMachine {
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match self {
-            // Drop a master's local inputs and effects, because simulated masters have no event
-            // log.
+            // Drop a master's local inputs, because simulated masters have no event log.
             RoleMachine::Master(master) => {
-                pass_input(&mut **master, now, input, |_| None, |_| None, out)
+                pass_input(&mut **master, now, input, |_| None, master_effect, out)
             }
             RoleMachine::Foreman(foreman) => {
                 pass_input(&mut **foreman, now, input, foreman_input, foreman_effect, out)

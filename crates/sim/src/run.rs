@@ -50,19 +50,43 @@ pub struct RunOptions {
     pub placement: Option<std::sync::Arc<dyn PlacementPolicy>>,
 }
 
+/// How far a simulation has come.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// The simulated time so far.
+    pub simulated: Span,
+    pub tasks_ended: u64,
+    /// The number of tasks in the whole scenario.
+    pub tasks: u64,
+}
+
 /// Runs `scenario` for its configured duration (`span`). Without a `span`, runs it until every task
 /// has an outcome, or until no more progress is possible.
 pub fn run(scenario: &Scenario, options: &RunOptions) -> RunReport {
-    run_to_end(scenario, options, build_world(scenario, &[], options))
+    run_with_progress(scenario, options, &mut |_| {})
+}
+
+/// Like [`run`], but calls `on_progress` every few thousand events.
+pub fn run_with_progress(
+    scenario: &Scenario,
+    options: &RunOptions,
+    on_progress: &mut dyn FnMut(Progress),
+) -> RunReport {
+    run_to_end(scenario, options, build_world(scenario, &[], options), on_progress)
 }
 
 /// Runs a single-master scenario with `work` in place of the scenario's own tasks. `work` must be
 /// in submission order.
 pub fn run_recorded(scenario: &Scenario, work: &[RecordedWork], options: &RunOptions) -> RunReport {
-    run_to_end(scenario, options, build_world(scenario, work, options))
+    run_to_end(scenario, options, build_world(scenario, work, options), &mut |_| {})
 }
 
-fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -> RunReport {
+fn run_to_end(
+    scenario: &Scenario,
+    options: &RunOptions,
+    built: BuiltScenario,
+    on_progress: &mut dyn FnMut(Progress),
+) -> RunReport {
     let BuiltScenario { mut world, mut pools, actors_by_name, task_count } = built;
     let deadline = scenario.span.map(|span| Time(0) + span.0);
     let last_event_at = Time(0) + scenario.last_action_at().0;
@@ -70,7 +94,12 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         pools.schedule(Time(0) + event.at.0, PoolEvent::ScenarioEvent(n));
     }
     let mut is_measuring = false;
-    loop {
+    for step in 1_u64.. {
+        if step.is_multiple_of(PROGRESS_STEPS) {
+            let (simulated, tasks_ended) =
+                (world.now().since(Time(0)), world.observer.tasks_ended());
+            on_progress(Progress { simulated, tasks_ended, tasks: task_count });
+        }
         // Measure CPU load from the first submit onwards.
         if !is_measuring && world.observer.has_submit() {
             is_measuring = true;
@@ -110,6 +139,8 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     metrics::make_report(scenario, options, world, job_time, exhausted_pools, task_count)
 }
 
+/// The number of events between two reports of progress.
+const PROGRESS_STEPS: u64 = 4_096;
 /// The simulation gives up after this long without a running task or a submit.
 const STALL_TIMEOUT: Span = Span::secs(60 * 24 * 3_600);
 
@@ -128,17 +159,18 @@ fn perform_event(
     actors_by_name: &build::ActorsByName,
 ) {
     let event = &scenario.events[n];
+    let now = world.now();
     let description = match &event.action {
         EventAction::Add { pool, workers } => {
             pools.request_workers(pool, *workers, world);
-            format!("{workers} workers are asked for in {pool}")
+            format!("{workers} workers are requested in {pool}")
         }
         EventAction::Remove { pool, workers } => {
             pools.remove_workers(pool, *workers, world);
-            format!("{workers} workers of {pool} are taken away")
+            format!("{workers} workers of {pool} are removed")
         }
         EventAction::Cut { site, duration } => {
-            let heals_at = world.now() + duration.0;
+            let heals_at = now + duration.0;
             if let Some(foreman) = actors_by_name.get(site) {
                 for parent in world.parents(*foreman).to_vec() {
                     world.cut_direction(*foreman, parent, heals_at);
@@ -150,17 +182,18 @@ fn perform_event(
         EventAction::Crash { name, duration } => {
             if let Some(actor) = actors_by_name.get(name) {
                 world.observer.kill_cause = LossCause::Crash;
+                world.observer.add_outage(now, *actor, duration.0);
                 world.kill_process(*actor, Some(duration.0));
             }
             format!("{name} dies, and is back after {} h", span_in_hours(duration.0))
         }
         EventAction::Suspend { name, duration } => {
             if let Some(actor) = actors_by_name.get(name) {
+                world.observer.add_outage(now, *actor, duration.0);
                 world.pause_process(*actor, duration.0);
             }
             format!("{name} is suspended for {} h", span_in_hours(duration.0))
         }
     };
-    let at = world.now();
-    world.observer.add_mark(at, &event.label, description);
+    world.observer.add_mark(now, &event.label, description);
 }

@@ -22,6 +22,7 @@ mod measured_times;
 mod overrides;
 mod parse;
 mod quantity;
+mod rows;
 mod shipped;
 mod suggestions;
 mod table_reader;
@@ -48,6 +49,7 @@ pub use measured_times::{InvalidTimes, MeasuredTimes};
 pub use overrides::{Override, RUNS_MAX, Variant, sweep};
 pub use parse::InvalidScenario;
 pub use quantity::{Bytes, Duration, InvalidQuantity, Rate};
+pub use rows::{InvalidRow, UnreadableRows};
 pub use shipped::{SHIPPED, shipped};
 
 /// The scenario reference manual, which lists the keys of each TOML table.
@@ -526,17 +528,6 @@ impl PoolSpec {
     const MEMORY: Bytes = Bytes(1_000_000_000);
     /// The default disk of a worker: one core's share of a batch node's scratch disk.
     const DISK: Bytes = Bytes(20_000_000_000);
-}
-
-/// Creates a CSV reader that returns every row, including any header. Rows that begin with `#` are
-/// comments.
-fn csv_reader(text: &str) -> csv::Reader<&[u8]> {
-    csv::ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .comment(Some(b'#'))
-        .trim(csv::Trim::All)
-        .from_reader(text.as_bytes())
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ pub fn latency(report: &RunReport) -> PercentileChart {
         name: hop.hop.clone(),
         values: vec![hop.p50_s, hop.p90_s, hop.p99_s],
     });
-    let names = ["median", "9 of 10 within", "99 of 100 within"];
+    let names = ["median", "90th percentile", "99th percentile"];
     PercentileChart {
         limits: Vec::new(),
         title: "Latency by hop.".to_owned(),

@@ -41,6 +41,7 @@ pub fn report() -> RunReport {
         scaling: scaling(),
         groups: groups(),
         is_complete: false,
+        planned_end_s: None,
         ended_pools: BTreeMap::new(),
         links: links(),
         // The masters are the top of the hierarchy.

@@ -78,8 +78,11 @@ impl Metric {
         };
         let Estimate { mean, half_width, .. } = estimate;
         match half_width {
-            // Omit the interval if all runs agree, as they often do for task counts.
-            None | Some(0.0) => self.format_one(mean),
+            None => self.format_one(mean),
+            // Omit the interval if all runs agree to the digits that are shown.
+            Some(half_width) if half_width <= NEGLIGIBLE_SPREAD * mean.abs() => {
+                self.format_one(mean)
+            }
             Some(_) if self.unit == Unit::Boolean => amounts::percent(mean),
             Some(half_width) if self.unit == Unit::Seconds => {
                 let (unit_s, unit) = amounts::time_unit(mean);
@@ -138,6 +141,9 @@ impl Metric {
     }
 }
 
+/// An interval below this share of its mean is smaller than the mean's third digit.
+const NEGLIGIBLE_SPREAD: f64 = 0.000_5;
+
 /// The time from the first submit to the last outcome.
 pub fn makespan() -> Metric {
     Metric::new("/makespan_s", "Makespan", Unit::Seconds)
@@ -191,14 +197,14 @@ pub fn most_common_bottleneck(runs: &[Value]) -> String {
 pub fn sweep_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut metrics = vec![
         Metric::new("/makespan_s", "makespan", Unit::Seconds),
-        Metric::new("/is_complete", "complete", Unit::Boolean),
+        Metric::new("/is_complete", "all ended", Unit::Boolean),
         Metric::new("/received", "received", Unit::Count),
         Metric::new("/goodput", "goodput", Unit::Share),
         Metric::new("/core_days/lost", "lost core days", Unit::Number),
         Metric::new("/top/messages", "top messages", Unit::Count),
         Metric::new("/top/bytes", "top bytes", Unit::Bytes),
     ];
-    metrics.extend(loss_metrics(reports, ""));
+    metrics.extend(loss_metrics(reports));
     metrics
 }
 
@@ -210,13 +216,13 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/received", "Results received", Unit::Count),
         Metric::new("/failed", "Tasks failed", Unit::Count),
     ];
-    metrics.extend(loss_metrics(reports, "lost: "));
+    metrics.extend(loss_metrics(reports));
     metrics.extend([
         makespan(),
         Metric::new("/done/p50_s", "Half of the outcomes after", Unit::Seconds),
         Metric::new("/done/p95_s", "95 % of the outcomes after", Unit::Seconds),
         Metric::new("/done/p99_s", "99 % of the outcomes after", Unit::Seconds),
-        Metric::new("/is_complete", "Complete", Unit::Boolean),
+        Metric::new("/is_complete", "All tasks ended", Unit::Boolean),
         Metric::new("/execution_minutes/mean", "Execution time, average (min)", Unit::Number),
         Metric::new("/execution_minutes/sd", "Execution time, std. dev. (min)", Unit::Number),
         Metric::new("/workers", "Workers", Unit::Count),
@@ -241,7 +247,7 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
 }
 
 /// Returns a metric for each cause of loss in any of the reports.
-fn loss_metrics(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
+fn loss_metrics(reports: &[Value]) -> Vec<Metric> {
     let causes: BTreeSet<&String> = reports
         .iter()
         .filter_map(|report| report.get("losses")?.as_object())
@@ -250,7 +256,7 @@ fn loss_metrics(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
     let metrics = causes.into_iter().map(|cause| {
         let label = match cause.as_str() {
             "open" => "open at the end".to_owned(),
-            cause => format!("{label_prefix}{}", super::tables::loss_label(cause)),
+            cause => format!("lost: {}", super::tables::loss_label(cause)),
         };
         Metric::new(&format!("/losses/{}", escape_key(cause)), &label, Unit::Count)
     });
@@ -352,6 +358,14 @@ mod tests {
             (makespan().differs(&incomplete, &base), makespan().ratio(&incomplete, &base)),
             (None, None)
         );
+    }
+
+    #[test]
+    fn an_interval_below_the_shown_digits_is_omitted() {
+        let runs =
+            |spread: f64| [62e9, 62e9 + spread].map(|bytes| json!({"top": {"bytes": bytes}}));
+        assert_eq!(master_bytes().format(&runs(3.0)), "62.0 GB");
+        assert_eq!(master_bytes().format(&runs(2e8)), "62.1 GB ± 1.27 GB");
     }
 
     #[test]

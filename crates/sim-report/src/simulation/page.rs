@@ -17,6 +17,7 @@ pub fn page(report: &RunReport) -> String {
     let sections = [
         headline_numbers(report),
         page::checks(checks),
+        workers(report),
         section("What was simulated", paragraphs(&report.about)),
         section(
             "Results",
@@ -33,7 +34,6 @@ pub fn page(report: &RunReport) -> String {
                 .chain([tables::loads(report).html()]),
         ),
         waiting_section(report),
-        workers(report),
         section("Tasks over time", [figures::tasks(report).draw("tasks").html()]),
         section("Core time", [figures::core_time(report).draw("core-time").html()]),
         run_times(report),
@@ -65,7 +65,7 @@ fn headline_numbers(report: &RunReport) -> Markup {
 /// Checks that every task succeeded, and that no attempt is unaccounted for. `ledger` breaks the
 /// attempts down into successful, lost and still open, which must add up to the total.
 fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
-    let complete = match report.is_complete {
+    let complete = match report.is_complete || report.planned_end_s.is_some() {
         true if report.failed == 0 => CheckResult::Ok,
         true => CheckResult::NotOk,
         false => CheckResult::Open,
@@ -179,7 +179,7 @@ mod tests {
         let html = page(&fixture::report());
         assert!(html.contains("<h1>sample, seed 7, with fast_abort=2</h1>"));
         assert!(html.contains("default-src &#39;none&#39;"));
-        assert_eq!(html.matches("<svg").count(), 7);
+        assert_eq!(html.matches("<figure").count(), 7);
         for forbidden in ["NaN", "@import", "url(http"] {
             assert!(!html.contains(forbidden), "{forbidden}");
         }

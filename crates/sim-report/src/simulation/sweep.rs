@@ -66,7 +66,8 @@ impl Sweep {
     pub fn text(&self) -> String {
         let table = self.table().plain();
         let runs = || self.reports.iter().flatten();
-        let incomplete = runs().filter(|report| !report.is_complete);
+        let incomplete =
+            runs().filter(|report| !report.is_complete && report.planned_end_s.is_none());
         let mut text = escape_lines(&table);
         if let count @ 1.. = incomplete.count() {
             text += &format!("{count} of {} are not complete\n", runs().count());
@@ -176,8 +177,7 @@ impl Sweep {
         let metrics = metrics::sweep_metrics(&self.json_reports.concat());
         let labels = metrics.iter().map(|metric| metric.label.clone());
         let columns = self.swept_keys.iter().cloned().chain(labels);
-        let caption = format!("{}; after the bytes, losses by cause", self.title());
-        let mut table = Table::new(caption, columns);
+        let mut table = Table::new(self.title(), columns);
         for row in self.rows() {
             let figures = metrics.iter().map(|metric| metric.format(row.json));
             table.push(self.swept_values(row.setting).chain(figures));
@@ -391,10 +391,10 @@ mod tests {
     fn a_row_for_each_setting_with_losses_by_cause() {
         let sweep = sweep(&[("1.5", "20ms"), ("2", "20ms")]);
         let expected = "\
-sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
-  fast_abort  makespan  complete  received  goodput  lost core days  top messages  top bytes  evicted  failed  fast abort  open at the end
-  1.5         > 30.0 d        no   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
-  2             60.0 d       yes   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
+sample by fast_abort, seed 7, latency=20ms
+  fast_abort  makespan  all ended  received  goodput  lost core days  top messages  top bytes  lost: evicted  lost: failed  lost: fast abort  open at the end
+  1.5         > 30.0 d         no   122 141   83.5 %            2100       900 000    40.0 GB        161 000            86               600                3
+  2             60.0 d        yes   122 141   83.5 %            2100       900 000    40.0 GB        161 000            86               600                3
 1 of 2 are not complete
 ";
         assert_eq!(sweep.text().split("Scaling").next(), Some(expected));

@@ -170,7 +170,7 @@ pub fn groups(report: &RunReport) -> Table {
         "attempts lost",
         "goodput",
         "wait, median",
-        "19 of 20 within",
+        "95th percentile",
     ];
     let mut table = Table::new("Results and waiting times", columns);
     for group in &report.groups {
@@ -191,7 +191,7 @@ pub fn groups(report: &RunReport) -> Table {
 /// Messages and bytes that crossed links. "Down" is the direction away from the master.
 pub fn links(report: &RunReport) -> Table {
     let columns = ["link", "messages down", "up", "bytes down", "up", "files down", "up"];
-    let mut table = Table::new("Links", columns);
+    let mut table = Table::new("Messages and files on each kind of link", columns);
     for link in &report.links {
         table.push([
             link_name(link),
@@ -231,7 +231,7 @@ pub fn caches(report: &RunReport) -> Table {
 
 /// Files that crossed links, the most expensive first.
 pub fn files(report: &RunReport) -> Table {
-    let columns = ["files", "length", "to masters", "to foremen", "to workers", "crossed links"];
+    let columns = ["files", "size", "to masters", "to foremen", "to workers", "crossed links"];
     let mut table = Table::new("Files on links", columns);
     for file in &report.files {
         table.push([
@@ -251,7 +251,7 @@ pub fn files(report: &RunReport) -> Table {
 
 /// Tabulates the latency of each hop, that is, each stage of an attempt, such as "lease to start".
 pub fn latency(report: &RunReport) -> Table {
-    let columns = ["from", "measured", "median", "9 of 10 within", "99 of 100 within"];
+    let columns = ["from", "measured", "median", "90th percentile", "99th percentile"];
     let mut table = Table::new("Latency by hop", columns);
     for hop in &report.latency {
         table.push([
@@ -278,8 +278,7 @@ pub fn master_load(report: &RunReport) -> Table {
 
 /// Tabulates the most heavily loaded components.
 pub fn loads(report: &RunReport) -> Table {
-    let mut table =
-        Table::new("Share of the run's time that each would need alone", ["what", "load"]);
+    let mut table = Table::new("Busy time as a share of the makespan", ["what", "load"]);
     for component in &report.scaling.loads {
         table.push([component.name.clone(), amounts::percent(component.load)]);
     }

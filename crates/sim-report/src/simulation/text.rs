@@ -55,8 +55,17 @@ pub fn completion(report: &RunReport) -> String {
     let done = report.received.saturating_add(report.failed);
     let open = amounts::count(report.submitted.saturating_sub(done));
     let submitted = amounts::count(report.submitted);
-    let mut text =
-        format!("not complete: after {makespan} {open} of {submitted} tasks had no outcome");
+    let mut text = match report.planned_end_s.map(amounts::seconds) {
+        Some(span) => {
+            let received = amounts::count(report.received);
+            format!(
+                "ended as planned after {span}, with {received} results; {open} tasks were left"
+            )
+        }
+        None => {
+            format!("not complete: after {makespan} {open} of {submitted} tasks had no outcome")
+        }
+    };
     if report.failed > 0 {
         text += &format!(", and {} had failed", amounts::count(report.failed));
     }
@@ -144,6 +153,15 @@ mod tests {
         let expected = include_str!("sample.txt");
         let text = text(&fixture::report());
         assert_eq!(text, expected, "the text is:\n{text}");
+    }
+
+    #[test]
+    fn a_run_that_ends_at_its_planned_time_is_not_called_incomplete() {
+        let report = RunReport { planned_end_s: Some(86_400.0 * 30.0), ..fixture::report() };
+        assert_eq!(
+            completion(&report),
+            "ended as planned after 30.0 d, with 122 141 results; 7842 tasks were left, and 17 had failed"
+        );
     }
 
     #[test]

@@ -236,7 +236,7 @@ impl Observer for Transcript {
             Observation::ContentDeleted { actor, digest } => {
                 self.tasks.is_empty().then(|| format!("{} forgot {digest:?}", actor.0))
             }
-
+            Observation::TaskRepeated { .. } => None,
             Observation::Operated { actor, action } => {
                 self.actor_line(*actor, &describe_action(action))
             }

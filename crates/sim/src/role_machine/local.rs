@@ -1,5 +1,5 @@
 //! Converts between the simulator's `LocalInput` and `LocalEffect` and the role-specific inputs and
-//! effects of workers and foremen.
+//! effects of workers, foremen and masters.
 //!
 //! "Local" means on the process's own host: a worker starts and stops runs (executions of a task's
 //! program), and a foreman reads and writes its site's data files.
@@ -7,11 +7,20 @@
 use std::sync::Arc;
 
 use muster_foreman::{ForemanInput, LocalRequest};
+use muster_master::{LogEntry, LogEvent, LogRequest};
 use muster_proto::Time;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_worker::{RunId, RunnerCommand, RunnerEvent};
 
 use crate::actor::{LocalEffect, LocalInput, SimulatedRun};
+
+pub(super) fn master_effect(request: LogRequest) -> Option<LocalEffect> {
+    let LogRequest::Add(LogEntry { event: LogEvent::Repeated { task, cause }, .. }) = request
+    else {
+        return None;
+    };
+    Some(LocalEffect::LogRepeat(task, cause))
+}
 
 pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> LocalEffect {
     match command {

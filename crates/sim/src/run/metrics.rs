@@ -11,6 +11,7 @@
 //! - Task statistics are summed by *group*. Each master, category, pool and site is a group with
 //!   its own row in the report.
 
+mod absences;
 mod attempts;
 mod file_traffic;
 mod groups;
@@ -217,6 +218,13 @@ impl RunMetrics {
         self.attempts.latest_outcome
     }
 
+    /// Records that the process of `actor` is down or suspended from `now` for `duration`.
+    pub fn add_outage(&mut self, now: Time, actor: ActorId, duration: Span) {
+        if self.level_of(actor) == ActorLevel::Master {
+            self.attempts.absences.add(now, now + duration);
+        }
+    }
+
     /// Adds an event of the scenario to the timeline.
     pub fn add_mark(&mut self, now: Time, label: &str, what: String) {
         self.event_marks.push(Mark { at_s: now.0 / 1_000_000, label: label.to_owned(), what });
@@ -325,9 +333,6 @@ impl RunMetrics {
                 .iter()
                 .map(|entry| TaskKey { master: reserve.master, task: entry.task });
             self.attempts.reserved.extend(keys);
-        }
-        if let Frame::Cancel(cancel) = frame {
-            self.attempts.attempts_cancelled(now, cancel);
         }
         if let Frame::Assign(assign) = frame
             && self.level_of(from) == ActorLevel::Master
@@ -475,6 +480,10 @@ impl Observer for RunMetrics {
             }
             Observation::RunKilled { actor, attempt, .. } => {
                 self.run_ended(now, *actor, *attempt, attempts::RunEndKind::Killed)
+            }
+            Observation::TaskRepeated { actor, task, cause } => {
+                let key = TaskKey { master: self.actors[actor.0].master_id, task: *task };
+                self.attempts.task_repeated(key, cause);
             }
             Observation::InvariantBroken { checker, description } => {
                 panic!("{checker}: {description}")

@@ -54,6 +54,9 @@ pub struct RunReport {
     pub groups: Vec<GroupReport>,
     /// Whether every task has an outcome.
     pub is_complete: bool,
+    /// The scenario's `span` in seconds, if the simulation stopped there as planned, before every
+    /// task had an outcome.
+    pub planned_end_s: Option<f64>,
     /// Maps the name of each pool that ran out of workers for good to the time, in seconds, at
     /// which its last worker left. Empty if every task has an outcome.
     pub ended_pools: BTreeMap<String, f64>,

@@ -177,7 +177,7 @@ mod tests {
     fn cases() -> Vec<(Dist, f64, f64)> {
         let [mean, long] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
         let zero = Duration::default();
-        let measured = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
+        let (measured, _) = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
         vec![
             (Dist::Fixed(mean), 600.0, 0.0),
             (Dist::Uniform { low: mean, high: long }, 900.0, 600.0 / 12_f64.sqrt()),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use muster_proto::Span;
 
-use super::csv_reader;
 use super::job_list::{InvalidJobs, parse_instant, time_origin};
+use super::rows::{csv_records, numbered, read_rows};
 
 /// The hosts of a pool, each with its sorted `(from, to)` intervals of availability.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,14 +14,13 @@ pub struct HostTimes(Arc<[Vec<(Span, Span)>]>);
 
 impl HostTimes {
     /// Reads a table with the columns `host`, `from` and `to`. Times are seconds since the start,
-    /// unless they have a unit.
+    /// unless they have a unit. Also returns a note if rows were skipped.
     ///
     /// # Errors
-    /// Fails if a column is missing, or a row is invalid.
-    pub fn read(text: &str) -> Result<HostTimes, InvalidJobs> {
-        let mut reader = csv_reader(text);
-        let mut rows = (1..).zip(reader.records().flatten());
-        let (_, header) = rows.next().ok_or(InvalidJobs::Empty)?;
+    /// Fails if a column is missing, or most rows are invalid.
+    pub fn read(text: &str) -> Result<(HostTimes, Option<String>), InvalidJobs> {
+        let mut rows = numbered(csv_records(text));
+        let header = rows.next().ok_or(InvalidJobs::Empty)?.cells;
         let column = |wanted: &'static str, example: &'static str| {
             let found = header.iter().position(|name| name.eq_ignore_ascii_case(example));
             found.ok_or(InvalidJobs::NoColumn { wanted, example })
@@ -30,21 +29,16 @@ impl HostTimes {
         let from = column("the start times of their availability", "from")?;
         let to = column("the end times of their availability", "to")?;
         let mut hosts: BTreeMap<String, Vec<(Span, Span)>> = BTreeMap::new();
-        for (row, cells) in rows {
-            let time = |column: usize| {
-                let found = cells.get(column).unwrap_or_default();
-                parse_instant(found).ok_or_else(|| InvalidJobs::InvalidRow {
-                    row,
-                    wanted: "a time, in seconds or with a unit,",
-                    found: found.to_owned(),
-                })
+        let skipped = read_rows(&header, rows, |row| {
+            let time = |column| {
+                row.required(Some(column), "a time, in seconds or with a unit,", parse_instant)
             };
             let (from, to) = (time(from)?, time(to)?);
-            let name = cells.get(host).unwrap_or_default().to_owned();
             if from < to {
-                hosts.entry(name).or_default().push((from, to));
+                hosts.entry(row.text(Some(host)).to_owned()).or_default().push((from, to));
             }
-        }
+            Ok(())
+        })?;
         let earliest = hosts.values().flatten().map(|(from, _)| *from).min();
         // If the table has absolute dates, the earliest becomes time zero.
         let offset = time_origin(earliest.ok_or(InvalidJobs::Empty)?);
@@ -53,7 +47,7 @@ impl HostTimes {
             let times = times.into_iter();
             times.map(|(from, to)| (from - offset, to - offset)).collect()
         });
-        Ok(HostTimes(hosts.collect()))
+        Ok((HostTimes(hosts.collect()), skipped))
     }
 
     /// Returns each host's periods of availability.
@@ -70,7 +64,7 @@ mod tests {
     fn parses_and_sorts_availability_intervals() {
         // The last row is an empty interval, which is dropped.
         let text = "host,from,to\nb,0,1h\na,7200,3h\na,10,20\na,5,5\n";
-        let times = HostTimes::read(text).expect("the table is valid");
+        let (times, _) = HostTimes::read(text).expect("the table is valid");
         let hosts: Vec<_> = times.hosts().collect();
         let secs = |from, to| (Span::secs(from), Span::secs(to));
         assert_eq!(hosts, [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]);

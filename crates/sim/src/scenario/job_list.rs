@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::Span;
 
+use super::rows::{InvalidRow, Row, UnreadableRows, read_rows};
 use cells::seconds_to_span;
 pub(super) use cells::{parse_instant, time_origin};
 pub use graph::{LinkedFile, NamedFile, TaskLinks, TaskNames};
@@ -118,16 +119,12 @@ pub enum InvalidJobs {
     /// The output of `sacct` has fixed-width columns, which truncate long values.
     #[error("is the output of `sacct` without `-P`; export the jobs with `{SACCT_COMMAND}`")]
     AlignedSacct,
-    /// A row has an invalid value.
-    #[error("has {found:?} in row {row} where {wanted} should be")]
-    InvalidRow {
-        /// The row number. The header is row 1.
-        row: usize,
-        /// A description of a valid value.
-        wanted: &'static str,
-        /// The invalid text.
-        found: String,
-    },
+    /// Most rows cannot be read.
+    #[error(transparent)]
+    Rows(#[from] UnreadableRows),
+    /// Most rows of the output of `sacct` cannot be read.
+    #[error("{0}; export the jobs with `{SACCT_COMMAND}`")]
+    SacctRows(UnreadableRows),
     /// There are more jobs than can be simulated.
     #[error("has more than {JOBS_MAX} jobs")]
     TooMany,
@@ -161,14 +158,27 @@ pub struct ParsedJob {
 #[derive(Default)]
 struct ParsedJobs {
     jobs: Vec<ParsedJob>,
-    /// The lines that list the used and the ignored columns.
-    column_notes: Vec<String>,
+    /// The lines that list the used and the ignored columns, and the rows that cannot be read.
+    notes: Vec<String>,
     /// The number of rows that were skipped or changed, by reason.
     rows_by_reason: BTreeMap<&'static str, u64>,
 }
 
 impl ParsedJobs {
     const NEVER_RAN: &str = "jobs skipped because they never ran";
+
+    /// Parses the jobs in `rows`, which should have the cells of `header`. `read_row` adds the job
+    /// of one row.
+    fn of_rows(
+        header: &csv::StringRecord,
+        rows: impl Iterator<Item = Row>,
+        mut read_row: impl FnMut(&mut ParsedJobs, &Row) -> Result<(), InvalidRow>,
+    ) -> Result<ParsedJobs, UnreadableRows> {
+        let mut parsed = ParsedJobs::default();
+        let skipped = read_rows(header, rows, |row| read_row(&mut parsed, row))?;
+        parsed.notes.extend(skipped);
+        Ok(parsed)
+    }
 
     fn count_row(&mut self, reason: &'static str) {
         *self.rows_by_reason.entry(reason).or_default() += 1;
@@ -192,14 +202,14 @@ impl ParsedJobs {
 /// the settings that the list omits.
 ///
 /// # Errors
-/// Fails if there are no jobs, or invalid ones.
+/// Fails if there are no jobs, or most rows are invalid.
 pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, InvalidJobs> {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     let mut parsed = ParsedJobs::default();
     if wfformat::is_json(text) {
         parsed.jobs = wfformat::read(text, defaults)?;
     } else if transactions::is_log(text) {
-        parsed.jobs = transactions::read(text, defaults);
+        parsed = transactions::read(text, defaults);
     } else if sacct::is_aligned(text) {
         return Err(InvalidJobs::AlignedSacct);
     } else if swf::is_swf(text) {
@@ -217,7 +227,7 @@ pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, Inval
     let counts = parsed.rows_by_reason.iter().map(|(reason, count)| format!("{reason}: {count}"));
     let mut list = JobList {
         description: parsed
-            .column_notes
+            .notes
             .into_iter()
             .chain(counts)
             .map(|line| format!("{name}: {line}"))

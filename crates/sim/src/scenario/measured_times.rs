@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use super::csv_reader;
 use muster_proto::Span;
+
+use super::rows::{UnreadableRows, csv_records, numbered, read_rows};
 
 /// A non-empty list of measured durations.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,34 +29,19 @@ pub enum InvalidTimes {
     /// There are several columns and none was requested.
     #[error("has several columns, so say which one as {{ trace = {{ file = .., column = .. }} }}")]
     AmbiguousColumn,
-    /// A row is shorter than the heading.
-    #[error("ends in row {row} before the column")]
-    ShortRow {
-        /// The row number, counted from 1 and including the header.
-        row: usize,
-    },
-    /// A row has no valid time.
-    #[error("has {found:?} in row {row} where a number of seconds from 0 to a century should be")]
-    InvalidRow {
-        /// The row number, counted from 1 and including the header.
-        row: usize,
-        /// The invalid text.
-        found: String,
-    },
+    #[error(transparent)]
+    Rows(#[from] UnreadableRows),
 }
 
 impl MeasuredTimes {
     /// Reads times in seconds from the column named `column`, or from the only column, which needs
-    /// no header. Skips empty rows and rows that begin with `#`.
+    /// no header. Also returns a note if rows were skipped.
     ///
     /// # Errors
-    /// Fails if there are no numbers, or invalid ones.
-    pub fn read(text: &str, column: Option<&str>) -> Result<Self, InvalidTimes> {
-        let mut reader = csv_reader(text);
-        // `flatten` drops no rows: reading from memory cannot fail, and rows may have any number of
-        // fields.
-        let mut rows = (1..).zip(reader.records().flatten()).peekable();
-        let (_, first) = rows.peek().ok_or(InvalidTimes::Empty)?;
+    /// Fails if there are no numbers, or most rows are invalid.
+    pub fn read(text: &str, column: Option<&str>) -> Result<(Self, Option<String>), InvalidTimes> {
+        let mut rows = numbered(csv_records(text)).peekable();
+        let first = rows.peek().ok_or(InvalidTimes::Empty)?.cells.clone();
         let column_index = match column {
             Some(column) => first
                 .iter()
@@ -69,20 +55,16 @@ impl MeasuredTimes {
         if column.is_some() || is_heading(&first[0]) {
             rows.next();
         }
-        let values = rows
-            .map(|(row, cells)| {
-                let found = cells.get(column_index).ok_or(InvalidTimes::ShortRow { row })?;
-                parse_seconds(found)
-                    .ok_or_else(|| InvalidTimes::InvalidRow { row, found: found.to_owned() })
-            })
-            .collect::<Result<Arc<[Span]>, InvalidTimes>>()?;
+        let mut values = Vec::new();
+        let skipped = read_rows(&first, rows, |row| {
+            let expected = "a number of seconds from 0 to a century";
+            values.push(row.required(Some(column_index), expected, parse_seconds)?);
+            Ok(())
+        })?;
         let sum: u128 = values.iter().map(|value| u128::from(value.0)).sum();
         let mean = sum.checked_div(values.len() as u128).ok_or(InvalidTimes::Empty)?;
-        Ok(Self {
-            values,
-            // The cast cannot truncate, because the mean is at most the largest value.
-            mean: Span(mean as u64),
-        })
+        // The cast cannot truncate, because the mean is at most the largest value.
+        Ok((Self { values: values.into(), mean: Span(mean as u64) }, skipped))
     }
 
     /// Returns the times in the order of the rows.
@@ -110,7 +92,7 @@ mod tests {
     #[test]
     fn one_column_needs_no_heading_and_may_have_one() {
         for text in ["1\n2.5\n", "# measured in May\nseconds\n1\n\n2.5", "1\r\n2.5\r\n"] {
-            let trace = MeasuredTimes::read(text, None).unwrap();
+            let (trace, _) = MeasuredTimes::read(text, None).unwrap();
             assert_eq!(trace.values(), [Span::secs(1), Span::millis(2_500)], "{text:?}");
             assert_eq!(trace.mean(), Span::millis(1_750));
         }
@@ -119,7 +101,7 @@ mod tests {
     #[test]
     fn one_of_several_columns_is_chosen_by_its_heading() {
         let text = "job,\"runtime\",state\n\"dock, fast\",60,done\n2, 120, done\n";
-        let trace = MeasuredTimes::read(text, Some("runtime")).unwrap();
+        let (trace, _) = MeasuredTimes::read(text, Some("runtime")).unwrap();
         assert_eq!(trace.values(), [Span::secs(60), Span::secs(120)]);
     }
 
@@ -129,17 +111,22 @@ mod tests {
         assert_eq!(error_for("", None), "has no rows of numbers");
         assert_eq!(error_for("seconds\n", None), "has no rows of numbers");
         assert_eq!(
-            error_for("1\n-2\n", None),
-            "has \"-2\" in row 2 where a number of seconds from 0 to a century should be"
+            error_for("a,b\n3\n", Some("b")),
+            "has 1 instead of 2 cells in row 2, and 1 of its 1 rows cannot be read"
         );
-        assert_eq!(error_for("a,b\n1,2\n3\n", Some("b")), "ends in row 3 before the column");
         assert_eq!(
             error_for("a,b\n1,2\n", None),
             "has several columns, so say which one as { trace = { file = .., column = .. } }"
         );
         assert_eq!(error_for("a,b\n1,2\n", Some("c")), "has no column `c` in its first row");
-        for nonsense in ["nan", "inf", "1e99", "?"] {
-            assert!(MeasuredTimes::read(&format!("1\n{nonsense}\n"), None).is_err(), "{nonsense}");
+    }
+
+    #[test]
+    fn a_row_without_a_time_is_skipped_and_named() {
+        for nonsense in ["nan", "inf", "1e99", "?", "-2"] {
+            let (trace, skipped) = MeasuredTimes::read(&format!("1\n{nonsense}\n"), None).unwrap();
+            assert_eq!(trace.values(), [Span::secs(1)]);
+            assert!(skipped.unwrap().contains(&format!("1 (the file has {nonsense:?} in row 2")));
         }
     }
 }

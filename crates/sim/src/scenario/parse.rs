@@ -70,6 +70,8 @@ pub(super) struct LoadContext<'d> {
     pub entry_locations: Vec<(&'static str, SourceLocation<'d>)>,
     /// References to other tables by name, which are validated after parsing.
     pub references: Vec<Reference<'d>>,
+    /// Notes about the skipped rows in tables of hosts and of measured times.
+    pub skipped_rows: BTreeSet<String>,
 }
 
 impl<'d> LoadContext<'d> {
@@ -126,12 +128,14 @@ pub(super) fn load(
         files: BTreeMap::new(),
         entry_locations: Vec::new(),
         references: Vec::new(),
+        skipped_rows: BTreeSet::new(),
     };
     let mut scenario = scenario(TableReader::root(&mut context, document.get_ref()))?;
     context.overrides.check_all_used()?;
     totals::resolve_totals(&mut scenario)?;
     validate(&scenario, &context.entry_locations, &context.references)?;
     scenario.sites.retain(|site| site.count > 0);
+    scenario.notes.extend(context.skipped_rows);
     Ok(scenario)
 }
 

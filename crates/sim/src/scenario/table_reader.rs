@@ -311,11 +311,12 @@ impl<'r, 'd> TableReader<'r, 'd> {
             Ok(text) => HostTimes::read(&text).map_err(|cause| cause.to_string()),
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
-        let hosts = hosts.map_err(|cause| {
+        let (hosts, skipped) = hosts.map_err(|cause| {
             let problem = format!("needs the hosts from `{file}`, which {cause}");
             self.error(self.location, key, &problem)
-        });
-        hosts.map(Some)
+        })?;
+        self.context.skipped_rows.extend(skipped.map(|note| format!("{file}: {note}")));
+        Ok(Some(hosts))
     }
 
     /// Reads hours of the day.

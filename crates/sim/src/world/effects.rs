@@ -49,6 +49,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),
                 Output::Local(LocalEffect::FreeCaches) => {}
+                Output::Local(LocalEffect::LogRepeat(task, cause)) => {
+                    self.observe(&Observation::TaskRepeated { actor, task, cause })
+                }
                 Output::Local(LocalEffect::ReadOutput(read_request)) => {
                     self.read_output(actor, read_request)
                 }

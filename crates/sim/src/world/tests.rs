@@ -322,6 +322,7 @@ impl Observer for EventRecorder {
             | Observation::DiskLost { .. }
             | Observation::DiskStalled { .. }
             | Observation::DataWritten { .. }
+            | Observation::TaskRepeated { .. }
             | Observation::ContentDeleted { .. }
             | Observation::RunStarted { .. }
             | Observation::RunEnded { .. }

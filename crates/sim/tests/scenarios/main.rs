@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod causes;
 #[expect(dead_code, reason = "the slow tests use the rest")]
 mod common;
 mod files;

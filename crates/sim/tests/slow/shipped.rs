@@ -2,7 +2,7 @@
 //!
 //! The last argument of `assert_near` is the relative tolerance.
 
-use muster_sim::run::{RunOptions, run};
+use muster_sim::run::{RunOptions, RunReport, run};
 use muster_sim::scenario::{Scenario, shipped};
 
 use crate::common::*;
@@ -34,7 +34,18 @@ fn scaled_down_million_matches_description() {
 
 #[test]
 fn replica_exchange_matches_description() {
-    let text = shipped("replica-exchange").unwrap();
+    check_replica_exchange("replica-exchange");
+}
+
+#[test]
+fn replica_exchange_with_foremen_matches_description() {
+    let report = check_replica_exchange("replica-exchange-foremen");
+    let shared_input = report.files.iter().find(|file| file.bytes == 10 << 20).unwrap();
+    assert_eq!(shared_input.to_foremen, 3);
+}
+
+fn check_replica_exchange(name: &str) -> RunReport {
+    let text = shipped(name).unwrap();
     let report = simulate_with_overrides(text, "");
     assert_near(report.makespan_s, stated_result(text, "hours") * HOUR, 0.1);
     assert!(report.goodput > 1.0 - stated_result(text, "%") / 100.0);
@@ -44,23 +55,33 @@ fn replica_exchange_matches_description() {
         let point = report.timeline.iter().find(|point| point.at_s as f64 >= hours * HOUR).unwrap();
         assert_near(point.workers.iter().sum::<u32>().into(), expected, 0.05);
     }
+    report
+}
+
+#[test]
+fn the_published_figures_of_a_month_are_reproduced() {
+    check_month("folding-at-work", 0.02);
+}
+
+#[test]
+fn the_published_figures_of_a_month_are_reproduced_with_foremen() {
+    let name = "folding-at-work-foremen";
+    let report = check_month(name, stated_result(shipped(name).unwrap(), "%") / 100.0);
+    assert!(report.links.iter().any(|link| link.lower == "campus"), "{:?}", report.links);
 }
 
 /// The expected values describe one month of protein folding on a real campus grid. The scenario's
 /// description names their source.
-#[test]
-fn the_published_figures_of_a_month_are_reproduced() {
-    let scenario =
-        Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| Err(String::new()))
-            .unwrap();
+fn check_month(name: &str, tolerance: f64) -> RunReport {
+    let scenario = Scenario::parse(shipped(name).unwrap()).unwrap();
     let report = run(&scenario, &RunOptions { seed: 1, ..RunOptions::default() });
 
-    assert_near(report.assigned as f64, 283_830.0, 0.02);
-    assert_near(report.received as f64, 122_141.0, 0.02);
-    assert_near(report.execution_minutes.mean, 125.0, 0.02);
-    assert_near(report.execution_minutes.sd, 87.0, 0.02);
-    assert_near(report.workers as f64, 5_000.0, 0.02);
-    assert_near(report.machines as f64, 370.0, 0.02);
-    let lost: u64 = report.losses.values().sum();
-    assert_eq!(report.assigned, report.received + lost);
+    assert_near(report.assigned as f64, 283_830.0, tolerance);
+    assert_near(report.received as f64, 122_141.0, tolerance);
+    assert_near(report.execution_minutes.mean, 125.0, tolerance);
+    assert_near(report.execution_minutes.sd, 87.0, tolerance);
+    assert_near(report.workers as f64, 5_000.0, tolerance);
+    assert_near(report.machines as f64, 370.0, tolerance);
+    assert_attempts_add_up(&report);
+    report
 }

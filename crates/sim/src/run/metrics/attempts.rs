@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, Outcome, OutcomeKind, RunResult};
-use muster_proto::wire::{Cancel, Outcomes, Reports};
+use muster_proto::wire::{Outcomes, Reports};
 use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskId, TaskKey, Time};
 use muster_sched::SeqMap;
 
 use crate::actor::ActorId;
+use crate::run::metrics::absences::Absences;
 use crate::run::metrics::groups::{Groups, RunGroups, SubmitTimes};
 use crate::run::metrics::task_rows::TaskRows;
 use crate::run::metrics::{HopLatencies, core_microseconds};
@@ -35,30 +36,31 @@ pub(in crate::run) enum LossCause {
     Application,
     /// The attempt was stopped, and the next attempt continues from its checkpoint.
     Checkpoint,
-    /// The attempt was cancelled as a straggler, or because another attempt finished first.
-    Cancelled,
+    /// Nothing went wrong with the attempt, but another attempt of its task replaced it. For
+    /// example, a site started the task from its reserve while the master leased it elsewhere.
+    Superseded,
     /// A worker or foreman returned the attempt unstarted, because slots were free elsewhere.
     Returned,
     /// A worker or foreman reported this cause.
     Reported(Loss),
-    /// No observed event explains the loss, so it is attributed to a lost link.
-    LinkLost,
+    /// The master logged the cause with this name.
+    Logged(&'static str),
 }
 
 impl LossCause {
     /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
-            LossCause::Evicted | LossCause::Reported(Loss::Evicted) => "evicted",
+            LossCause::Evicted => "evicted",
             LossCause::Walltime => "walltime",
             LossCause::Removed => "removed",
             LossCause::Crash => "crash",
             LossCause::Application => "application",
-            LossCause::Cancelled | LossCause::Reported(Loss::FastAbort) => "fast_abort",
+            LossCause::Superseded => "superseded",
             LossCause::Checkpoint => "checkpoint",
-            LossCause::Returned => "returned",
+            LossCause::Returned | LossCause::Reported(Loss::Returned) => "returned",
             LossCause::Reported(loss) => loss.as_str(),
-            LossCause::LinkLost => "link",
+            LossCause::Logged(name) => name,
         }
     }
 }
@@ -89,9 +91,12 @@ struct OpenAttempt {
     started_at: Option<Time>,
     /// Whether an earlier attempt at the task had begun.
     has_earlier_run: bool,
+    /// What the attempt's worker or foreman saw go wrong.
     cause: Option<LossCause>,
-    /// The task's previous attempt, and the cause under which its loss was counted.
-    previous: Option<(AttemptNo, LossCause)>,
+    /// The cause that the master logged when it gave the attempt up.
+    logged_cause: Option<&'static str>,
+    /// The cause under which the loss of the task's previous attempt was counted.
+    previous_cause: Option<LossCause>,
 }
 
 /// A run that has started and not yet ended.
@@ -116,6 +121,7 @@ pub(super) struct AttemptMetrics {
     /// Unfinished tasks in a site's reserve. The site may start these tasks without a lease while
     /// its master does not answer.
     pub reserved: BTreeSet<TaskKey>,
+    pub absences: Absences,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
     /// The distribution of the time from the first submit until an outcome reached its user.
@@ -154,6 +160,7 @@ impl AttemptMetrics {
         Self {
             open: BTreeMap::new(),
             running: BTreeMap::new(),
+            absences: Absences::default(),
             groups: Groups::new(scenario),
             submit_times: SubmitTimes::default(),
             completion_times: Quantiles::new(),
@@ -208,12 +215,17 @@ impl AttemptMetrics {
         let open = open.and_then(|open| open.get(&key.task));
         let has_earlier_run =
             open.is_some_and(|open| open.has_earlier_run || open.groups.is_some());
-        let previous = match open {
+        let previous_cause = match open {
             Some(open) if open.attempt_no == attempt_no => return,
             Some(open) => {
-                let cause = self.cause_of(open);
+                let cause = self.cause_of(open).unwrap_or(match open.started_at {
+                    // A restarted master does not know the attempts of its earlier epochs.
+                    _ if open.attempt_no.epoch < attempt_no.epoch => LossCause::Crash,
+                    None => LossCause::Returned,
+                    Some(_) => LossCause::Superseded,
+                });
                 *self.losses.entry(cause).or_default() += 1;
-                Some((open.attempt_no, cause))
+                Some(cause)
             }
             None => None,
         };
@@ -229,13 +241,20 @@ impl AttemptMetrics {
             started_at: None,
             has_earlier_run,
             cause: None,
-            previous,
+            logged_cause: None,
+            previous_cause,
         };
         let tasks = self.open.entry(key.master).or_default();
         tasks.insert(key.task, open);
     }
 
-    fn cause_of(&self, open: &OpenAttempt) -> LossCause {
+    /// Returns what went wrong with an attempt, or `None` if nothing did.
+    fn cause_of(&self, open: &OpenAttempt) -> Option<LossCause> {
+        let logged_cause = open.logged_cause.map(LossCause::Logged);
+        // A worker reports an aborted straggler as evicted. Only its scheduler knows better.
+        if open.logged_cause == Some(Loss::FastAbort.as_str()) {
+            return logged_cause;
+        }
         let death_cause = open.worker.and_then(|(worker, deaths)| {
             let (current_deaths, cause) = *self.worker_deaths.get(worker as usize)?;
             (current_deaths > deaths).then_some(cause)
@@ -248,7 +267,7 @@ impl AttemptMetrics {
             }
             observed => observed.or(death_cause),
         }
-        .unwrap_or(LossCause::LinkLost)
+        .or(logged_cause)
     }
 
     pub fn attempt_reached_worker(
@@ -332,28 +351,10 @@ impl AttemptMetrics {
         }
     }
 
-    /// Records that a parent cancelled attempts.
-    ///
-    /// A master may lease attempt 2 and cancel attempt 1 at the same instant. If the lease is seen
-    /// first, attempt 1 has no known cause yet and is counted as `LinkLost`. This method then moves
-    /// that count to `Cancelled`.
-    pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
-        for (task, attempt_no) in &cancel.attempts {
-            let key = TaskKey { master: cancel.master, task: *task };
-            let Some(open) = self.find_task(key) else {
-                continue;
-            };
-            if open.attempt_no == *attempt_no {
-                open.cause = open.cause.or(Some(LossCause::Cancelled));
-            } else if open.previous == Some((*attempt_no, LossCause::LinkLost))
-                && open.leased_at == now
-            {
-                open.previous = Some((*attempt_no, LossCause::Cancelled));
-                for (cause, change) in [(LossCause::LinkLost, -1), (LossCause::Cancelled, 1)] {
-                    let count = self.losses.entry(cause).or_default();
-                    *count = count.saturating_add_signed(change);
-                }
-            }
+    /// Records why a master has given up the current attempt of a task.
+    pub fn task_repeated(&mut self, key: TaskKey, cause: &'static str) {
+        if let Some(open) = self.find_task(key) {
+            open.logged_cause.get_or_insert(cause);
         }
     }
 
@@ -421,16 +422,16 @@ impl AttemptMetrics {
         }
         let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
             self.failed += 1;
-            let cause = self.cause_of(open);
+            let cause = self.cause_of(open).unwrap_or(LossCause::Returned);
             *self.losses.entry(cause).or_default() += 1;
             return;
         };
         if *attempt_no != open.attempt_no {
             // An earlier attempt produced the outcome, so count the latest attempt as lost instead
             // of the earlier one.
-            *self.losses.entry(LossCause::Cancelled).or_default() += 1;
-            let previous_cause = open.previous.map(|(_, cause)| cause);
-            if let Some(count) = previous_cause.and_then(|cause| self.losses.get_mut(&cause)) {
+            let cause = self.cause_of(open).unwrap_or(LossCause::Superseded);
+            *self.losses.entry(cause).or_default() += 1;
+            if let Some(count) = open.previous_cause.and_then(|cause| self.losses.get_mut(&cause)) {
                 *count -= 1;
             }
         }
@@ -471,6 +472,7 @@ impl AttemptMetrics {
     fn add_core_time(&mut self, now: Time, run: ActiveRun) {
         let core_us = core_microseconds(run.cores_milli, now.since(run.since));
         self.run_core_us += core_us;
+        self.absences.add_run(run.since, now, run.cores_milli);
         self.slot_core_us += core_microseconds(run.slot_milli, now.since(run.since));
         self.longest_run = self.longest_run.max(now.since(run.since));
         self.groups.add_core_time(run.groups, core_us);

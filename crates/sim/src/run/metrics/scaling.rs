@@ -2,7 +2,8 @@
 //!
 //! A load is the busy time of a CPU, link, disk or the workers' slots, divided by the makespan (the
 //! time from the first submit to the end). Lower bounds on the makespan count as loads too. For
-//! example, a chain of dependent tasks that takes 54 of 60 minutes has a load of 0.9.
+//! example, a chain of dependent tasks that takes 54 of 60 minutes has a load of 0.9. So does the
+//! time that is lost while a master is absent.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +26,8 @@ pub(in crate::run) struct WatchedResources {
 /// Computes the throughput, loads and bottleneck of a finished simulation.
 pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
     let (metrics, attempts) = (&world.observer, &world.observer.attempts);
-    let makespan_s =
-        world.now().since(attempts.first_submit.unwrap_or_default()).max(Span(1)).as_secs_f64();
+    let first_submit = attempts.first_submit.unwrap_or_default();
+    let makespan_s = world.now().since(first_submit).max(Span(1)).as_secs_f64();
     let available_core_us =
         (metrics.present_core_us(world.now()) - metrics.core_us_before_submit).max(1) as f64;
     let load_of = |busy_s: f64| (busy_s / makespan_s).clamp(0.0, 1.0);
@@ -55,16 +56,18 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         let load = load_by_name.entry(name).or_default();
         *load = load.max(load_of(busy_s));
     }
+    // An absence cannot cost more than the time that the busiest other resource leaves over.
+    let others = load_by_name.iter().filter(|(name, _)| **name != SLOTS);
+    let spare = 1.0 - others.map(|(_, load)| *load).fold(0.0, f64::max);
+    let lost_s = attempts.absences.lost_seconds(first_submit, world.now(), attempts.run_core_us);
+    load_by_name.insert(ABSENCE, load_of(lost_s).min(spare));
     // Omit loads below 1%.
     let notable = load_by_name.into_iter().filter(|(_, load)| *load >= 0.01);
     let mut loads =
         Vec::from_iter(notable.map(|(name, load)| ResourceLoad { name: name.to_owned(), load }));
     loads.sort_by(|a, b| b.load.total_cmp(&a.load));
+    let bottleneck = bottleneck(&loads).to_owned();
     loads.truncate(LOADS_MAX);
-    let most_loaded = loads
-        .first()
-        .filter(|resource| can_be_bottleneck(resource))
-        .map_or(NO_BOTTLENECK, |resource| &resource.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
         throughput_per_s: attempts.succeeded as f64 / makespan_s,
@@ -73,23 +76,34 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         master_load: max_cpu_load(Role::Master),
         foreman_load: max_cpu_load(Role::Foreman),
         worker_load,
-        // If the workers' slots are nearly always busy, they are the bottleneck even if a CPU, link
-        // or disk has a higher load. Only the critical path takes precedence.
-        bottleneck: if worker_load >= SATURATED_SLOT_LOAD && most_loaded != CRITICAL_PATH {
-            SLOTS
-        } else {
-            most_loaded
-        }
-        .to_owned(),
+        bottleneck,
         loads,
         notes: scenario.notes.clone(),
         job_lists: scenario.describe_lists(),
     }
 }
 
-fn can_be_bottleneck(resource: &ResourceLoad) -> bool {
-    resource.load >= BOTTLENECK_SLOT_LOAD_MIN
-        || resource.load >= BOTTLENECK_LOAD_MIN && resource.name != SLOTS
+/// Returns the name of the bottleneck. `loads` is in descending order.
+fn bottleneck(loads: &[ResourceLoad]) -> &str {
+    let load_of = |name: &str| {
+        loads.iter().find(|resource| resource.name == name).map_or(0.0, |resource| resource.load)
+    };
+    // If the workers' slots are nearly always busy, they are the bottleneck even if a CPU, link or
+    // disk has a higher load.
+    let exceeds_slots = |resource: &&ResourceLoad| {
+        resource.name != SLOTS
+            && resource.load >= BOTTLENECK_LOAD_MIN
+            && (resource.name == CRITICAL_PATH || load_of(SLOTS) < SATURATED_SLOT_LOAD)
+    };
+    if let Some(resource) = loads.first().filter(exceeds_slots) {
+        &resource.name
+    } else if load_of(ABSENCE) >= BOTTLENECK_ABSENCE_MIN {
+        ABSENCE
+    } else if load_of(SLOTS) >= BOTTLENECK_SLOT_LOAD_MIN {
+        SLOTS
+    } else {
+        NO_BOTTLENECK
+    }
 }
 
 /// Returns three lower bounds on the makespan that hold for any number of workers, as `(name,
@@ -154,6 +168,7 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
 
 const SLOTS: &str = "slots of the workers";
 const CRITICAL_PATH: &str = "longest task or chain";
+const ABSENCE: &str = "absence of the master";
 const NO_BOTTLENECK: &str = "none: slots wait for round trips, syncs or other tasks";
 /// From this load on, the slots are the bottleneck even if a CPU, link or disk is busier.
 const SATURATED_SLOT_LOAD: f64 = 0.9;
@@ -162,5 +177,7 @@ const BOTTLENECK_LOAD_MIN: f64 = 0.5;
 /// The minimum load at which slots can be the bottleneck. This is higher than `BOTTLENECK_LOAD_MIN`,
 /// because slots are often half busy even though more workers would not help.
 const BOTTLENECK_SLOT_LOAD_MIN: f64 = 0.7;
+/// From this share of the makespan on, an absent master is the bottleneck instead of the slots.
+const BOTTLENECK_ABSENCE_MIN: f64 = 1.0 - SATURATED_SLOT_LOAD;
 /// The maximum number of loads in a report.
 const LOADS_MAX: usize = 8;

@@ -73,6 +73,7 @@ pub(in crate::run) fn make_report(
         done: done_times(&metrics),
         groups: attempts.groups.reports(),
         is_complete,
+        planned_end_s: scenario.span.filter(|_| !is_complete).map(|span| span.0.as_secs_f64()),
         ended_pools: pool_end_times_s.into_iter().filter(|_| !is_complete).collect(),
         links,
         // The masters are the top of the hierarchy.

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::columns::{Header, Row};
+use super::columns::Header;
 use super::table::{Columns, INPUT_MEANING, OUTPUT_MEANING, RUN_TIME_MEANING};
 use super::{InvalidJobs, JobKind, ParsedJobs};
+use crate::scenario::rows::Row;
 
 /// Returns whether `text` is an unmodified job log: tab-separated and unquoted.
 pub(super) fn is_unquoted(text: &str) -> bool {
@@ -32,14 +33,10 @@ pub(super) fn read(
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
     // `latest` holds the last logged run of each task, by sequence number and command.
-    let (mut parsed, mut latest) = (ParsedJobs::default(), BTreeMap::new());
-    for row in rows {
-        if command.is_some_and(|column| row.cells.len() <= column) {
-            parsed.count_row("incomplete lines skipped");
-            continue;
-        }
+    let mut latest = BTreeMap::new();
+    let mut parsed = ParsedJobs::of_rows(&header.names, rows, |parsed, row| {
         let number = row.value(columns.id, "a task number", |text| text.parse::<u64>().ok())?;
-        let mut entry = columns.job(&row, defaults)?;
+        let mut entry = columns.job(row, defaults)?;
         let has_failed = !matches!(row.text(exit_status), "" | "0");
         // The log writes 0 for sizes that it did not measure. Treat 0 as unknown, so that the
         // scenario's sizes apply.
@@ -48,7 +45,8 @@ pub(super) fn read(
         if latest.insert((number, row.text(command).to_owned()), (entry, has_failed)).is_some() {
             parsed.count_row("earlier runs of repeated tasks skipped");
         }
-    }
+        Ok(())
+    })?;
     for (entry, has_failed) in latest.into_values() {
         if has_failed {
             parsed.count_row("failed tasks that are simulated as successes with the same run time");

@@ -10,9 +10,10 @@ use muster_proto::Span;
 use muster_proto::text::quantity::parse_memory;
 
 use super::cells::{parse_instant, parse_span, seconds_to_span};
-use super::columns::{Column, Header, Row};
+use super::columns::Header;
 use super::table::{Columns, RUN_TIME_MEANING, parse_cores, parse_gpus};
 use super::{InvalidJobs, JobKind, ParsedJob, ParsedJobs};
+use crate::scenario::rows::{Column, InvalidRow, Row};
 
 /// Whether a text is the unchanged output of `sacct -P`, which has no quotes.
 pub(super) fn is_unquoted(text: &str) -> bool {
@@ -29,13 +30,14 @@ pub(super) fn is_aligned(text: &str) -> bool {
 }
 
 /// Whether a table has columns that are typical of `sacct`, with any separator.
-pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
+pub(super) fn has_columns(header: &Header, columns: &Columns) -> bool {
     // An ordinary table may also have a column such as `JobID`. Such a name therefore indicates
     // `sacct` only if the run times are in Slurm's `Elapsed` column, or if there are no run times
     // (both sides of the comparison are then `None`).
     let is_run_time_elapsed_or_absent = columns.run_time == header.find(&["Elapsed"]);
     header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
-        || is_run_time_elapsed_or_absent && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
+        || is_run_time_elapsed_or_absent
+            && header.names.iter().any(|name| SACCT_COLUMNS.contains(&name))
 }
 
 pub(super) fn read(
@@ -45,22 +47,34 @@ pub(super) fn read(
     defaults: &JobKind,
 ) -> Result<ParsedJobs, InvalidJobs> {
     let slurm = SlurmColumns::of(header, columns, defaults)?;
-    let mut parsed = ParsedJobs::default();
-    for row in rows {
-        if slurm.is_step(&row)? {
+    let mut has_unknown_steps = false;
+    let parsed = ParsedJobs::of_rows(&header.names, rows, |parsed, row| {
+        let is_step = slurm.is_step(row);
+        // These job names show that the table has steps, but steps with other names would be
+        // mistaken for jobs.
+        let is_named_step = matches!(row.text(slurm.generic.category), "batch" | "extern");
+        has_unknown_steps |= is_step.is_none() && is_named_step;
+        if is_step == Some(true) {
             parsed.count_row("job steps skipped");
-        } else if slurm.has_not_started(&row) {
+        } else if slurm.has_not_started(row) {
             parsed.count_row(ParsedJobs::NEVER_RAN);
-        } else if let Some(job) = slurm.job(&row, defaults)? {
-            if slurm.job_id.or(slurm.empty_for_steps).is_none() {
+        } else if let Some(job) = slurm.job(row, defaults)? {
+            parsed.push_recorded(job, slurm.time_limit(row)?);
+            if is_step.is_none() {
                 parsed.count_row("rows that may be job steps, unless they come from `sacct -X`");
             }
-            parsed.push_recorded(job, slurm.time_limit(&row)?);
+            if slurm.is_running(row) {
+                parsed.count_row("jobs that were still running, simulated with their time so far");
+            }
         } else {
-            parsed.count_row("jobs without an end skipped");
+            parsed.count_row("jobs skipped because they were still running");
         }
+        Ok(())
+    });
+    if has_unknown_steps {
+        return Err(InvalidJobs::UnknownSteps);
     }
-    Ok(parsed)
+    parsed.map_err(InvalidJobs::SacctRows)
 }
 
 /// The position of each column in the table. A `Column` is `None` if it is absent or not needed.
@@ -73,7 +87,7 @@ struct SlurmColumns {
     empty_for_steps: Column,
     state: Column,
     start: Column,
-    /// Set if there is no run time column, so that the run time is `End` minus `Start`.
+    /// If there is no run time column, the run time is `End` minus `Start`.
     end: Column,
     memory: Column,
     nodes: Column,
@@ -104,12 +118,12 @@ impl SlurmColumns {
         generic.submitter = generic
             .submitter
             .or_else(|| take(defaults.submitter.is_none(), &["User", "UID"], "person"));
-        let end = take(generic.run_time.is_none(), &["End"], "end of the run time, a date");
-        let start = take(
-            true,
-            &["Start"],
-            end.map_or("whether the job ran", |_| "start of the run time, a date"),
-        );
+        let [start, end] = match generic.run_time {
+            Some(_) => ["whether the job ran", "whether the job has ended"],
+            None => ["start of the run time, a date", "end of the run time, a date"],
+        };
+        let start = take(true, &["Start"], start);
+        let end = take(true, &["End"], end);
         // The run time needs either its own column, or both `Start` and `End`.
         if generic.run_time.or(start.and(end)).is_none() {
             return Err(InvalidJobs::NoElapsed);
@@ -140,18 +154,18 @@ impl SlurmColumns {
         })
     }
 
-    fn is_step(&self, row: &Row) -> Result<bool, InvalidJobs> {
-        if self.job_id.is_some() {
-            Ok(row.text(self.job_id).contains('.'))
-        } else if self.empty_for_steps.is_some() {
-            Ok(row.text(self.empty_for_steps).is_empty())
-        } else if matches!(row.text(self.generic.category), "batch" | "extern") {
-            // These job names show that the table has steps, but steps with other names would be
-            // mistaken for jobs.
-            Err(InvalidJobs::UnknownSteps)
-        } else {
-            Ok(false)
+    /// Returns whether a row is a job step, or `None` if the table has no column that tells.
+    fn is_step(&self, row: &Row) -> Option<bool> {
+        match self.job_id {
+            Some(_) => Some(row.text(self.job_id).contains('.')),
+            None => self.empty_for_steps.map(|column| row.text(Some(column)).is_empty()),
         }
+    }
+
+    /// Returns whether a row's job had not ended at the time of the export.
+    fn is_running(&self, row: &Row) -> bool {
+        NO_DATE.contains(&row.text(self.end))
+            || matches!(row.text(self.state), "RUNNING" | "SUSPENDED")
     }
 
     /// Returns whether a row's job never started. An elapsed time of zero does not prove this,
@@ -168,19 +182,17 @@ impl SlurmColumns {
     }
 
     /// Returns the job of a row, unless its run time is unknown.
-    fn job(&self, row: &Row, defaults: &JobKind) -> Result<Option<ParsedJob>, InvalidJobs> {
-        if NO_DATE.contains(&row.text(self.end)) {
+    fn job(&self, row: &Row, defaults: &JobKind) -> Result<Option<ParsedJob>, InvalidRow> {
+        if self.generic.run_time.is_none() && self.is_running(row) {
             return Ok(None);
         }
         let granted = row.value(self.resources, "a list such as cpu=4,mem=8G", |text| {
             with_resources(text, defaults)
         })?;
         let mut parsed = self.generic.job(row, granted.as_ref().unwrap_or(defaults))?;
-        if self.end.is_some() {
-            let [start, end] = [self.start, self.end].map(|column| {
-                let text = row.text(column);
-                parse_instant(text).ok_or_else(|| row.invalid("a date", text))
-            });
+        if self.generic.run_time.is_none() {
+            let [start, end] =
+                [self.start, self.end].map(|column| row.required(column, "a date", parse_instant));
             parsed.job.run_time = end? - start?;
         }
         let nodes = row.text(self.nodes).parse().ok();
@@ -205,7 +217,7 @@ impl SlurmColumns {
         Ok(Some(parsed))
     }
 
-    fn time_limit(&self, row: &Row) -> Result<Option<Span>, InvalidJobs> {
+    fn time_limit(&self, row: &Row) -> Result<Option<Span>, InvalidRow> {
         let column = self.time_limit.or(self.time_limit_minutes);
         if matches!(row.text(column), "UNLIMITED" | "Partition_Limit" | "INVALID") {
             return Ok(None);
@@ -248,5 +260,20 @@ const SACCT_COLUMNS: [&str; 10] = [
     "ReqMem",
     "AllocTRES",
     "Timelimit",
+];
+/// The columns of `sacct` whose text users and administrators choose, so that it may contain `|`.
+pub(super) const FREE_TEXT_COLUMNS: [&str; 12] = [
+    "JobName",
+    "WorkDir",
+    "SubmitLine",
+    "Constraints",
+    "Comment",
+    "AdminComment",
+    "SystemComment",
+    "Extra",
+    "Container",
+    "StdIn",
+    "StdOut",
+    "StdErr",
 ];
 const NO_DATE: [&str; 2] = ["None", "Unknown"];

@@ -5,6 +5,7 @@ use muster_proto::Span;
 
 use super::columns::Header;
 use super::{InvalidJobs, JobKind, ListedTask, ParsedJob, ParsedJobs, seconds_to_span};
+use crate::scenario::rows::numbered;
 
 /// Returns whether `text` looks like SWF.
 pub(super) fn is_swf(text: &str) -> bool {
@@ -18,33 +19,30 @@ pub(super) fn is_swf(text: &str) -> bool {
 
 /// Reads the jobs that ran.
 pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, InvalidJobs> {
-    let mut parsed =
-        ParsedJobs { column_notes: describe_fields(defaults), ..ParsedJobs::default() };
-    for (row, line) in (1..).zip(text.lines()) {
-        let line = line.split(';').next().unwrap_or_default().trim();
-        if line.is_empty() {
-            continue;
+    let header = used_fields(defaults);
+    let lines = text.lines().map(|line| line.split(';').next().unwrap_or_default());
+    let rows = numbered(lines.map(|line| line.split_ascii_whitespace().collect()));
+    let mut parsed = ParsedJobs::of_rows(&header.names, rows, |parsed, row| {
+        let mut fields = [0.0; FIELDS];
+        for (column, field) in fields.iter_mut().enumerate() {
+            *field = row.required(Some(column), "a number", |text| text.parse().ok())?;
         }
-        let fields = line.split_ascii_whitespace().map(str::parse);
-        let fields: Result<Vec<f64>, _> = fields.collect();
-        let invalid =
-            || InvalidJobs::InvalidRow { row, wanted: "18 numbers", found: line.to_owned() };
-        let fields = fields.map_err(|_| invalid())?;
-        let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
         match parse_job(&fields, defaults) {
             Some(job) if defaults.time_limit.is_some() => parsed.jobs.push(job),
             // `fields[8]` is the requested time.
             Some(job) => parsed.push_recorded(job, seconds_to_span(fields[8])),
             None => parsed.count_row(ParsedJobs::NEVER_RAN),
         }
-    }
+        Ok(())
+    })?;
+    parsed.notes.splice(..0, header.describe());
     Ok(parsed)
 }
 
-/// Lists the used and the ignored fields. The time limit and the submitter of the scenario take
-/// precedence over the log.
-fn describe_fields(defaults: &JobKind) -> Vec<String> {
-    let mut header = Header::new(&FIELD_NAMES.split(' ').collect());
+/// Returns the fields as a header that knows which are used. The time limit and the submitter of the
+/// scenario take precedence over the log.
+fn used_fields(defaults: &JobKind) -> Header {
+    let mut header = Header::new(FIELD_NAMES.split(' ').collect());
     for (name, meaning) in [
         ("job_number", "identifier"),
         ("submit_time", "seconds"),
@@ -63,7 +61,7 @@ fn describe_fields(defaults: &JobKind) -> Vec<String> {
     if defaults.submitter.is_none() {
         header.take(&["user"], "person");
     }
-    header.describe()
+    header
 }
 
 /// Parses the job on one line, or returns `None` if it did not run.

@@ -4,13 +4,13 @@ use csv::StringRecord;
 use muster_proto::served_people::OWNER;
 
 use super::cells::{parse_bytes, parse_instant, parse_span, time_origin};
-use super::columns::{Column, Header, Row, split_unquoted};
+use super::columns::{Header, split_unquoted};
 use super::{
     InvalidJobs, JobKind, ListedTask, NamedFile, ParsedJob, ParsedJobs, TaskNames, category_name,
     job_log, sacct,
 };
-use crate::scenario::csv_reader;
 use crate::scenario::parse::{CORES_MAX, GPUS_MAX};
+use crate::scenario::rows::{Column, InvalidRow, Row, csv_records, numbered};
 
 /// The accepted names of the run time column. Error messages suggest the first.
 const RUN_TIME: [&str; 9] = [
@@ -84,24 +84,22 @@ pub fn write_table(jobs: &[ParsedJob]) -> String {
 /// Parses one job per row. Delegates to the `sacct` or `--joblog` parser if the header matches that
 /// format.
 pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, InvalidJobs> {
-    let mut records: Box<dyn Iterator<Item = StringRecord>> = if sacct::is_unquoted(text) {
-        Box::new(split_unquoted(text, "|", "JobName"))
+    let records: Box<dyn Iterator<Item = StringRecord>> = if sacct::is_unquoted(text) {
+        Box::new(split_unquoted(text, "|", &sacct::FREE_TEXT_COLUMNS))
     } else if job_log::is_unquoted(text) {
-        Box::new(split_unquoted(text, "\t", "Command"))
+        Box::new(split_unquoted(text, "\t", &["Command"]))
     } else {
-        Box::new(csv_reader(text).into_records().flatten())
+        Box::new(csv_records(text))
     };
-    let names = records.next().ok_or(InvalidJobs::Empty)?;
-    // Skip empty rows, and the repeated headers of concatenated exports.
-    let rows = (2..)
-        .zip(records)
-        .filter(|(_, cells)| *cells != names && cells.iter().any(|cell| !cell.is_empty()))
-        .map(|(number, cells)| Row { number, cells });
-    let mut header = Header::new(&names);
+    let mut rows = numbered(records);
+    let names = rows.next().ok_or(InvalidJobs::Empty)?.cells;
+    let mut header = Header::new(names.clone());
+    // Skip the repeated headers of concatenated exports.
+    let rows = rows.filter(|row| row.cells != names);
     let columns = Columns::of(&mut header);
     let mut parsed = if columns.run_time.is_none() && job_log::has_columns(&header) {
         job_log::read(&mut header, columns, rows, defaults)?
-    } else if sacct::has_columns(&names, &header, &columns) {
+    } else if sacct::has_columns(&header, &columns) {
         sacct::read(&mut header, columns, rows, defaults)?
     } else {
         read_plain(&header, &columns, rows, defaults)?
@@ -109,7 +107,7 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Result<ParsedJobs, Invalid
     // Do not describe the columns of a table that Muster generated from a workflow or a log,
     // because the user did not choose them.
     if !text.starts_with(WRITTEN_HEADER) {
-        parsed.column_notes.splice(..0, header.describe());
+        parsed.notes.splice(..0, header.describe());
     }
     Ok(parsed)
 }
@@ -121,9 +119,16 @@ fn read_plain(
     defaults: &JobKind,
 ) -> Result<ParsedJobs, InvalidJobs> {
     columns.run_time.ok_or(InvalidJobs::NoColumn { wanted: "run times", example: RUN_TIME[0] })?;
-    let (mut parsed, mut undated, mut dates) = (ParsedJobs::default(), Vec::new(), Vec::new());
-    for row in rows {
-        let entry = columns.job(&row, defaults)?;
+    // People and spreadsheets may end a row with separators that the header lacks.
+    let rows = rows.map(|mut row| {
+        if row.cells.iter().skip(header.names.len()).all(str::is_empty) {
+            row.cells.truncate(header.names.len());
+        }
+        row
+    });
+    let (mut undated, mut dates) = (Vec::new(), Vec::new());
+    let mut parsed = ParsedJobs::of_rows(&header.names, rows, |parsed, row| {
+        let entry = columns.job(row, defaults)?;
         if (defaults.cores > 1 && entry.kind.cores != defaults.cores)
             || (defaults.memory_bytes > 0 && entry.kind.memory_bytes != defaults.memory_bytes)
         {
@@ -139,9 +144,10 @@ fn read_plain(
             _ => dates.push(entry.job.at),
         }
         parsed.jobs.push(entry);
-    }
+        Ok(())
+    })?;
     if header.find(&["gpus", "user", "time_limit"]).is_some() {
-        parsed.column_notes.push(PREFIX_ADVICE.to_owned());
+        parsed.notes.push(PREFIX_ADVICE.to_owned());
     }
     // Rows without a submit time are submitted when the simulation starts. If the other rows have
     // absolute dates, the start is the earliest of those dates.
@@ -197,7 +203,7 @@ impl Columns {
     }
 
     /// Parses the job in one row. `defaults` supplies the values for empty cells.
-    pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<ParsedJob, InvalidJobs> {
+    pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<ParsedJob, InvalidRow> {
         let is_untimed = row.text(self.run_time) == UNTIMED;
         let run_time =
             row.value(self.run_time, "a run time, in seconds or with a unit,", |text| {
@@ -225,7 +231,7 @@ impl Columns {
     }
 
     /// Parses the settings that many jobs can share, such as the category and the resources.
-    fn kind(&self, row: &Row, defaults: &JobKind) -> Result<JobKind, InvalidJobs> {
+    fn kind(&self, row: &Row, defaults: &JobKind) -> Result<JobKind, InvalidRow> {
         let cores = row.value(self.cores, "a number of cores", parse_cores)?;
         let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
         let memory = row.value(self.memory, EXPECTED_SIZE, parse_bytes)?;
@@ -257,7 +263,7 @@ impl Columns {
 
     /// Parses the task IDs and file names that define a job's dependencies. Returns `None` if the
     /// table has no columns for them.
-    fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
+    fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidRow> {
         if !self.has_dependency_columns() {
             return Ok(None);
         }

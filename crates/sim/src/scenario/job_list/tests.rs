@@ -40,7 +40,7 @@ fn columns_are_matched_by_header_name() {
 id, Submit Time, Run time, Cores, Memory, Category, Input, Output
 # measured in May
 a, 100, 1h, 8, 2GB, dock it, 5MB, 10
-b, 160, 90, , , dock it, ,
+b, 160, 90, , , dock it, ,,,
 
 c, 40, 30, 8, 2000000000, dock it, ,
 ";
@@ -64,13 +64,65 @@ fn errors_name_the_column_or_the_row() {
         "has no column with run times: its first row must have a heading such as run_time"
     );
     assert_eq!(
-        error_for("run,cores\n60,1\nlong,1\n"),
-        "has \"long\" in row 3 where a run time, in seconds or with a unit, should be"
-    );
-    assert_eq!(
         error_for("run,cores\n60,0\n"),
-        "has \"0\" in row 2 where a number of cores should be"
+        "has \"0\" in row 2 where a number of cores should be, and 1 of its 1 rows cannot be read"
     );
+}
+
+/// Damages each row of each format in several ways. The other rows must give the same jobs as a
+/// file without that row, and the user must learn of the skipped row.
+#[test]
+fn a_damaged_row_is_skipped_and_counted() {
+    let swf = |n| format!("{n} 0 5 60 4 -1 -1 4 7200 -1 1 3 1 7 1 1 -1 -1");
+    let formats: [(&str, &str, &dyn Fn(u32) -> String); 5] = [
+        (",", "id,run,cores", &|n| format!("{n},60,4")),
+        (",", "JobID,Elapsed,AllocTRES", &|n| format!("{n},1:00,cpu=4")),
+        ("|", "JobID|Elapsed|JobName|User|WorkDir", &|n| format!("{n}|1:00|fit|first|/work")),
+        (",", "Seq,JobRuntime,Command", &|n| format!("{n},60,fit")),
+        (" ", &swf(9), &swf),
+    ];
+    for (separator, header, row) in formats {
+        let file =
+            |second: &str| format!("{header}\n{}\n{second}\n{}\n{}\n", row(1), row(3), row(4));
+        let whole = row(2);
+        let (without_last, last) = whole.rsplit_once(separator).unwrap();
+        let surplus = format!("{whole}{separator}{last}");
+        let invalid = whole.replace("60", "long").replace("1:00", "long");
+        for damaged in [without_last, &surplus, &invalid] {
+            assert_eq!(describe_jobs(&file(damaged)), describe_jobs(&file("")), "{damaged}");
+            let notes = read("t", &file(damaged), &default_kind()).unwrap().description.concat();
+            assert!(notes.contains("cannot be read: 1 (the file has "), "{notes}");
+            assert!(notes.contains(" in row 3"), "{notes}");
+        }
+        let notes = read("t", &file(&whole), &default_kind()).unwrap().description.concat();
+        assert!(!notes.contains("cannot be read"), "{notes}");
+    }
+}
+
+#[test]
+fn accounting_records_with_unquoted_commas_are_refused() {
+    let text = "JobID,Elapsed,AllocTRES\n1,1:00,cpu=4,mem=8G\n2,1:00,cpu=4,mem=8G\n3,0:00,\n";
+    let error = read("t", text, &default_kind()).unwrap_err().to_string();
+    assert!(error.starts_with("has 4 instead of 3 cells in row 2, and 2 of its 3 rows"), "{error}");
+    assert!(error.contains("sacct -P"), "{error}");
+}
+
+#[test]
+fn the_only_column_of_free_text_may_contain_the_separator() {
+    let text = "JobID|SubmitLine|Elapsed\n1|sbatch --wrap a|b|1:00\n";
+    assert_eq!(describe_jobs(text), ["1 jobs 1 0: 0+60"]);
+}
+
+#[test]
+fn jobs_that_were_still_running_are_mentioned() {
+    for text in [
+        "JobID|Elapsed|State\n1|1:00|COMPLETED\n2|0:30|RUNNING\n",
+        "JobID|Elapsed|End\n1|1:00|2026-01-01T00:01:00\n2|0:30|Unknown\n",
+        "JobID|Start|End\n1|2026-01-01T00:00:00|2026-01-01T00:01:00\n2|2026-01-01T00:00:00|Unknown\n",
+    ] {
+        let note = read("t", text, &default_kind()).unwrap().description.pop().unwrap();
+        assert!(note.contains("were still running") && note.ends_with(": 1"), "{note}");
+    }
 }
 
 #[test]

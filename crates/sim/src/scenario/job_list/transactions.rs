@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use muster_proto::Span;
 use serde_json::Value;
 
-use super::{JobKind, ListedTask, ParsedJob, category_name};
+use super::{JobKind, ListedTask, ParsedJob, ParsedJobs, category_name};
 
 /// Returns whether `text` looks like a transaction log.
 pub(super) fn is_log(text: &str) -> bool {
@@ -37,7 +37,7 @@ struct LoggedTask {
 }
 
 /// Returns the finished tasks, each with the run time of its last attempt.
-pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<ParsedJob> {
+pub(super) fn read(text: &str, defaults: &JobKind) -> ParsedJobs {
     let mut tasks: BTreeMap<u64, LoggedTask> = BTreeMap::new();
     for line in text.lines() {
         let mut fields = line.splitn(7, ' ');
@@ -51,8 +51,17 @@ pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<ParsedJob> {
         let details = line.split_once(state).map_or("", |(_, details)| details.trim());
         tasks.entry(task).or_default().apply_state_change(time, state, details);
     }
-    let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
-    jobs.filter_map(|(number, task)| task.job(number, defaults)).collect()
+    let mut parsed = ParsedJobs::default();
+    for (number, task) in tasks {
+        if !task.is_done {
+            parsed.count_row("tasks skipped because they were still waiting or running");
+        } else if let Some(job) = task.job(number, defaults) {
+            parsed.jobs.push(job);
+        } else {
+            parsed.count_row("tasks skipped because the log lacks their submission or start");
+        }
+    }
+    parsed
 }
 
 impl LoggedTask {

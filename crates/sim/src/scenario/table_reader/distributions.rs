@@ -126,8 +126,10 @@ impl<'d> TableReader<'_, 'd> {
             }
             Err(cause) => Err(format!("cannot be read: {cause}")),
         };
-        trace.map(Dist::Measured).map_err(|cause| {
+        let (trace, skipped) = trace.map_err(|cause| {
             self.error(location, key, &format!("needs the trace `{file}`, which {cause}"))
-        })
+        })?;
+        self.context.skipped_rows.extend(skipped.map(|note| format!("{file}: {note}")));
+        Ok(Dist::Measured(trace))
     }
 }

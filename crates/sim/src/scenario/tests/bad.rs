@@ -32,7 +32,7 @@ fn each_error_has_its_message() {
 
 fn read_fixture_file(name: &str) -> Result<String, String> {
     match name {
-        "words.csv" => Ok("seconds\n60\nsoon\n".to_owned()),
+        "words.csv" => Ok("seconds\n60\nsoon\nlater\n".to_owned()),
         "wide.csv" => Ok("job,runtime\n1,60\n2,90\n".to_owned()),
         _ => Err("No such file or directory".to_owned()),
     }
