@@ -16,6 +16,7 @@ mod checkpoints;
 mod coming_from;
 mod contracts;
 mod crashes;
+mod demo;
 mod direct_files;
 mod discovery;
 mod disk_full;

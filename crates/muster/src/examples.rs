@@ -40,8 +40,8 @@ exec
     muster exec --on first --cores 4 ./simulate a.conf
 demo
     muster demo
-    muster demo --rounds 10 --output-dir muster-demo
-    muster demo --sites 2 --workers 4
+    muster demo federation
+    muster demo --sites 2 --workers 4 --rounds 10 --output-dir muster-demo
 submit
     muster submit ./simulate {} ::: *.conf
     muster submit --cores 4 --retries 2 --output {.}.out -- ./simulate {} ::: *.conf

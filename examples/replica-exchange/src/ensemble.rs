@@ -55,12 +55,13 @@ pub const MD_STEPS: u64 = 5_000;
 pub const SEED: u64 = 4;
 
 /// Creates the demo's ensemble in its initial state.
-///
-/// # Panics
-///
-/// Never panics, because the temperature constants form a valid ladder.
 pub fn exchange(seed: u64) -> Exchange {
-    let ladder = Ladder::geometric(TEMPERATURE_COLDEST, TEMPERATURE_HOTTEST, RUNGS);
+    exchange_with_rungs(seed, RUNGS)
+}
+
+/// Creates an ensemble with `rungs` temperatures, at least two, in the same range.
+pub(crate) fn exchange_with_rungs(seed: u64, rungs: usize) -> Exchange {
+    let ladder = Ladder::geometric(TEMPERATURE_COLDEST, TEMPERATURE_HOTTEST, rungs);
     let ladder = ladder.expect("the demo's temperatures rise from one above zero");
     Exchange::new(ExchangePlan { ladder, seed, equilibration_rounds: ROUNDS_EQUILIBRATION })
 }

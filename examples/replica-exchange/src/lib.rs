@@ -8,14 +8,19 @@
 //!
 //! - [`ensemble`] defines the parameters, and [`tasks`] builds tasks from them. The external
 //!   program, `examples/gomodel`, and the protein are compiled in.
-//! - [`rounds`] runs the ensemble, and [`record`] collects the outcomes and the master's status.
+//! - [`rounds`] submits and collects the rounds. [`run`] runs them for `muster demo`, while
+//!   [`record`] collects the outcomes and the master's status.
 //! - [`summary`] and [`page`] report the results and check that they are physically plausible.
+//! - [`federation`] is `muster demo federation`: the same rounds beside a second project, on shared
+//!   sites, with faults.
 
 pub mod ensemble;
+pub mod federation;
 pub mod page;
 mod progress;
 pub mod record;
 pub mod rounds;
+pub mod run;
 pub mod summary;
 pub mod tasks;
 pub mod timeline;

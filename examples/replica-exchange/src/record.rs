@@ -248,7 +248,7 @@ fn seconds(now: Time) -> f64 {
 
 const ALL_CONNECTED_PREFIX: &str = "all";
 
-/// Maximum number of timeline events, because each event is labelled with a letter.
+/// Maximum number of timeline events, so that their labels fit above the chart.
 const EVENTS_MAX: usize = 26;
 
 #[cfg(test)]

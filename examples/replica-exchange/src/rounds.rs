@@ -1,49 +1,36 @@
-//! The demo's main loop. Each round submits one simulation task per temperature, waits for the
-//! outcomes, and lets neighbouring temperatures swap their replicas (copies of the protein).
+//! The rounds of the exchange. Each round submits one simulation task per temperature, waits for
+//! the outcomes, and lets neighbouring temperatures swap their replicas.
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use muster_frontend::FileError;
 use muster_frontend::{Client, ClientError, DownloadTarget, OutcomeWatch, TaskRange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::task::Template;
 use muster_proto::{RelPath, TaskId};
-use muster_transport::clock::Clock;
 use muster_workflow::replica_exchange::{Exchange, RoundTask};
 use serde::Deserialize;
-use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::progress::Progress;
-use super::record::Record;
-use super::tasks::DemoTasks;
-
-/// How a run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// All rounds were run.
-    Finished,
-    /// A task failed, and the later rounds were not started.
-    Failed,
-    /// The user interrupted the run.
-    Interrupted,
-}
+use super::tasks;
 
 /// Runs the rounds on a master.
 pub struct Rounds<'a> {
-    clock: Clock,
     client: &'a Client,
-    tasks: &'a DemoTasks,
     exchange: Exchange,
-    record: Record,
-    progress: Progress,
-    polls: Interval,
     /// Each replica's state file from the previous round.
     states: Vec<Option<ReturnedFile>>,
     /// Tasks whose outcomes have been received but not marked as delivered. The master keeps their
     /// files until then.
     undelivered: Vec<TaskId>,
+}
+
+/// A round whose tasks have been submitted.
+pub struct Round<'a> {
+    tasks: Vec<RoundTask>,
+    watch: OutcomeWatch<'a>,
+    outcomes: Vec<Outcome>,
 }
 
 /// The JSON line that the simulation program prints.
@@ -62,152 +49,87 @@ impl Answer {
     }
 }
 
-impl<'a> Rounds<'a> {
-    /// Prepares a run.
-    ///
-    /// # Panics
-    /// Panics outside a tokio runtime.
-    pub fn new(
-        clock: Clock,
-        client: &'a Client,
-        tasks: &'a DemoTasks,
-        exchange: Exchange,
-        record: Record,
-    ) -> Rounds<'a> {
-        let mut polls = interval(POLL_INTERVAL);
-        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Rounds {
-            clock,
-            client,
-            tasks,
-            states: vec![None; exchange.replicas().len()],
-            exchange,
-            record,
-            progress: Progress::new(clock.now()),
-            polls,
-            undelivered: Vec::new(),
-        }
-    }
-
-    /// Runs `rounds` rounds, and downloads the final states to `dir`.
+impl Round<'_> {
+    /// Waits for more outcomes, and returns them. Returns `None` after the last. Cancel safe.
     ///
     /// # Errors
-    /// Fails if the master stays unreachable or the states cannot be written.
-    pub async fn run(&mut self, rounds: u32, dir: &Path) -> Result<Ending, CommandError> {
-        self.client.put_files(self.tasks.files()).await?;
-        while self.exchange.round() < rounds {
-            self.record_milestone(rounds);
-            let tasks = self.exchange.round_tasks();
-            let outcomes = self.run_round(&tasks, rounds).await?;
-            let Some(energies) = self.collect_energies(&tasks, &outcomes) else {
-                self.poll(rounds).await?;
-                return Ok(Ending::Failed);
-            };
-            if let Err(error) = self.exchange.finish_round(&energies) {
-                self.record.add_failure(error.to_string());
-                return Ok(Ending::Failed);
-            }
-            self.progress.show(self.clock.now(), &self.exchange, &self.record, rounds);
+    /// Fails if the master stays unreachable, or another command takes a result.
+    pub async fn next(&mut self) -> Result<Option<&[Outcome]>, ClientError> {
+        if self.watch.is_complete() {
+            return Ok(None);
         }
-        self.download(dir).await?;
-        self.poll(rounds).await?;
-        self.progress.clear();
-        Ok(Ending::Finished)
+        let mut batch = self.watch.next().await?;
+        if let Some((task, _)) = batch.taken.pop_first() {
+            return Err(ClientError::ResultTaken { task });
+        }
+        let known_count = self.outcomes.len();
+        self.outcomes.extend(batch.outcomes);
+        Ok(Some(&self.outcomes[known_count..]))
+    }
+}
+
+impl<'a> Rounds<'a> {
+    pub fn new(client: &'a Client, exchange: Exchange) -> Rounds<'a> {
+        let states = vec![None; exchange.replicas().len()];
+        Rounds { client, exchange, states, undelivered: Vec::new() }
     }
 
-    pub fn into_parts(self) -> (Exchange, Record) {
-        self.progress.clear();
-        (self.exchange, self.record)
+    pub fn exchange(&self) -> &Exchange {
+        &self.exchange
     }
 
-    fn record_milestone(&mut self, rounds: u32) {
-        let round = self.exchange.round();
-        let description = match round {
-            _ if round > 0 && round + 1 == rounds => "the last round begins",
-            _ if round == self.exchange.plan().equilibration_rounds => {
-                "equilibrated: energies and exchanges count"
-            }
-            _ => return,
-        };
-        self.record.add_event(self.clock.now(), description);
-    }
-
-    /// Submits a round and waits for it. Returns the outcomes in the order of `tasks`.
-    async fn run_round(
+    /// Submits the next round. `command` returns the program and the arguments of a task.
+    ///
+    /// # Errors
+    /// Fails if the master stays unreachable.
+    pub async fn submit(
         &mut self,
-        tasks: &[RoundTask],
-        rounds: u32,
-    ) -> Result<Vec<Outcome>, CommandError> {
-        let bodies = tasks
-            .iter()
-            .map(|task| self.tasks.body(task, self.states[task.replica].as_ref()))
-            .collect();
-        let ranges = self.client.submit(self.tasks.template(), bodies).await?;
-        self.record.submitted(self.clock.now());
+        template: &Template,
+        command: impl Fn(&RoundTask) -> Vec<String>,
+    ) -> Result<Round<'a>, ClientError> {
+        let tasks = self.exchange.round_tasks();
+        let body = |task| tasks::body(&command(task), task, self.states[task.replica].as_ref());
+        let ranges = self.client.submit(template, tasks.iter().map(body).collect()).await?;
         // The new tasks now reference the previous round's states, so the master keeps those files
         // even after that round is marked as delivered.
         self.client.mark_delivered(&self.undelivered).await?;
         self.undelivered = ids(&ranges);
-        let mut watch = OutcomeWatch::of(self.client, ranges);
-        let mut outcomes: Vec<Outcome> = Vec::new();
-        while outcomes.len() < tasks.len() {
-            tokio::select! {
-                batch = watch.next() => {
-                    let mut batch = batch?;
-                    if let Some((task, _)) = batch.taken.pop_first() {
-                        return Err(ClientError::ResultTaken { task }.into());
-                    }
-                    batch.outcomes.iter().for_each(|outcome| self.record_outcome(outcome));
-                    outcomes.extend(batch.outcomes);
-                }
-                _ = self.polls.tick() => self.poll(rounds).await?,
-            }
-        }
-        outcomes.sort_by_key(|outcome| outcome.task);
-        Ok(outcomes)
+        Ok(Round { tasks, watch: OutcomeWatch::of(self.client, ranges), outcomes: Vec::new() })
     }
 
-    fn record_outcome(&mut self, outcome: &Outcome) {
-        match &outcome.kind {
-            OutcomeKind::Ran { ran: run_result, .. } => {
-                self.record.add_result(self.clock.now(), &outcome.site, run_result)
-            }
-            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {}
-        }
-    }
-
-    async fn poll(&mut self, rounds: u32) -> Result<(), CommandError> {
-        let status = self.client.status().await?;
-        let now = self.clock.now();
-        self.record.add_status(now, status);
-        self.progress.show(now, &self.exchange, &self.record, rounds);
-        Ok(())
-    }
-
-    /// Returns a round's energies and saves each replica's state file. If any task failed, records
-    /// the failure and returns `None`.
-    fn collect_energies(&mut self, tasks: &[RoundTask], outcomes: &[Outcome]) -> Option<Vec<f64>> {
-        let is_equilibrated = self.exchange.round() >= self.exchange.plan().equilibration_rounds;
-        let mut energies = Vec::new();
-        for (task, outcome) in tasks.iter().zip(outcomes) {
+    /// Exchanges replicas after a round whose outcomes have all arrived. Returns the answers, from
+    /// the coldest temperature to the hottest.
+    ///
+    /// # Errors
+    /// Returns a sentence for each task that failed.
+    pub fn finish(&mut self, mut round: Round<'_>) -> Result<Vec<Answer>, Vec<String>> {
+        round.outcomes.sort_by_key(|outcome| outcome.task);
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        for (task, outcome) in round.tasks.iter().zip(&round.outcomes) {
             match parse_outcome(outcome) {
                 Ok((answer, state)) => {
-                    energies.push(answer.energy);
+                    answers.push(answer);
                     self.states[task.replica] = Some(state.clone());
-                    if is_equilibrated {
-                        self.record.add_contacts(task.rung, answer.contacts);
-                    }
                 }
-                Err(reason) => self.record.add_failure(format!(
+                Err(reason) => failures.push(format!(
                     "the task of round {} at temperature {:.4} failed: {reason}",
                     task.round, task.temperature
                 )),
             }
         }
-        (energies.len() == tasks.len()).then_some(energies)
+        if !failures.is_empty() {
+            return Err(failures);
+        }
+        let energies: Vec<f64> = answers.iter().map(|answer| answer.energy).collect();
+        self.exchange.finish_round(&energies).map_err(|error| vec![error.to_string()])?;
+        Ok(answers)
     }
 
-    async fn download(&mut self, dir: &Path) -> Result<(), CommandError> {
+    /// Downloads each replica's latest state to `dir`.
+    ///
+    /// # Errors
+    /// Fails if the master stays unreachable or the states cannot be written.
+    pub async fn download(&mut self, dir: &Path) -> Result<(), CommandError> {
         fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
         let states = self.states.iter().enumerate();
         let targets =
@@ -233,8 +155,8 @@ fn ids(ranges: &[TaskRange]) -> Vec<TaskId> {
     ranges.iter().flat_map(|(first, last)| (first.0..=last.0).map(TaskId)).collect()
 }
 
-/// Returns a task's parsed output and state file, or a description of its failure.
-fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
+/// Returns the result of a task that succeeded, or a description of its failure.
+pub(crate) fn successful_result(outcome: &Outcome) -> Result<&RunResult, String> {
     let run_result = match &outcome.kind {
         OutcomeKind::Ran { ran: run_result, .. } => run_result,
         OutcomeKind::GivenUp(reason) => return Err(format!("given up ({reason:?})")),
@@ -243,6 +165,12 @@ fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
     if let Err(reason) = &run_result.result {
         return Err(format!("{reason:?} on {}: {}", run_result.worker, last_line(run_result)));
     }
+    Ok(run_result)
+}
+
+/// Returns a task's parsed output and state file, or a description of its failure.
+fn parse_outcome(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
+    let run_result = successful_result(outcome)?;
     let answer = Answer::parse(&run_result.stdout.tail).ok_or("its answer cannot be read")?;
     let state = run_result.outputs.first().ok_or("it left no state")?;
     Ok((answer, state))
@@ -254,9 +182,6 @@ fn last_line(run_result: &RunResult) -> String {
     let line = text.trim().lines().next_back().unwrap_or("it said nothing");
     line.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }
-
-/// Time between requests for the master's status.
-const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 #[cfg(test)]
 mod tests;

@@ -69,36 +69,41 @@ impl DemoTasks {
     pub fn files(&self) -> &[(Digest, PathBuf)] {
         &self.files
     }
+}
 
-    /// Builds the body of `task`. `state` is the replica's state file from the previous round.
-    pub fn body(&self, task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
-        let mut command = vec![PROGRAM_PATH.to_owned()];
-        command.extend(ensemble::arguments(task, STRUCTURE_FILE, ensemble::MD_STEPS));
-        let inputs = state.map(|state| InputFile {
-            name: state.name.clone(),
-            file: state.file,
-            kind: InputKind::Data,
-        });
-        let output = OutputFile {
-            name: sandbox_path(&task.state_out),
-            need: OutputNeed::Required,
-            when: ReturnWhen::Always,
-            location: OutputLocation::Master,
-        };
-        TaskBody {
-            argv: to_argv(&command),
-            inputs: inputs.into_iter().collect(),
-            outputs: [output].into(),
-            ..TaskBody::default()
-        }
+/// Returns the program and the arguments that simulate `md_steps` steps of `task`.
+pub fn command(task: &RoundTask, md_steps: u64) -> Vec<String> {
+    let mut command = vec![PROGRAM_PATH.to_owned()];
+    command.extend(ensemble::arguments(task, STRUCTURE_FILE, md_steps));
+    command
+}
+
+/// Builds the body of `task`. `state` is the replica's state file from the previous round.
+pub fn body(command: &[String], task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
+    let inputs = state.map(|state| InputFile {
+        name: state.name.clone(),
+        file: state.file,
+        kind: InputKind::Data,
+    });
+    let output = OutputFile {
+        name: sandbox_path(&task.state_out),
+        need: OutputNeed::Required,
+        when: ReturnWhen::Always,
+        location: OutputLocation::Master,
+    };
+    TaskBody {
+        argv: to_argv(command),
+        inputs: inputs.into_iter().collect(),
+        outputs: [output].into(),
+        ..TaskBody::default()
     }
 }
 
-fn sandbox_path(name: &str) -> RelPath {
+pub(crate) fn sandbox_path(name: &str) -> RelPath {
     RelPath::new(name).expect("names of the demo are plain")
 }
 
-fn to_argv(arguments: &[String]) -> Argv {
+pub(crate) fn to_argv(arguments: &[String]) -> Argv {
     Argv::new(arguments).expect("a few short words without NUL")
 }
 
@@ -119,14 +124,12 @@ mod tests {
     #[test]
     fn the_embedded_program_runs_and_answers() {
         let dir = tempfile::tempdir().expect("a directory");
-        let tasks = DemoTasks::new(dir.path()).expect("the demo's files can be written");
+        DemoTasks::new(dir.path()).expect("the demo's files can be written");
         let task = &ensemble::exchange(1).round_tasks()[0];
-        let body = tasks.body(task, None);
+        let body = body(&command(task, 50), task, None);
         let arguments: Vec<&str> = body.argv.iter().collect();
-        // Run 50 simulation steps instead of `MD_STEPS`, to keep the test fast.
-        let shorter = arguments.iter().map(|word| if *word == "5000" { "50" } else { word });
         let output = process::Command::new(arguments[0])
-            .args(shorter.skip(1))
+            .args(&arguments[1..])
             .current_dir(dir.path())
             .output()
             .expect("the simulation program starts");
@@ -150,7 +153,7 @@ mod tests {
             FileRef { digest: Digest([7; 32]), bytes: 9 },
             OutputLocation::Master,
         );
-        let body = tasks.body(task, Some(&state));
+        let body = body(&command(task, 50), task, Some(&state));
         assert_eq!(body.inputs[0].file, state.file);
         assert!(
             body.argv.iter().any(|word| word == state.name.as_str()),

@@ -1,7 +1,7 @@
 //! Charts the demo's workers and tasks over time.
 
+use muster_report::charts::EventMark;
 use muster_report::charts::panels::{Panel, PanelStyle, Panels, Series};
-use muster_report::charts::{EventMark, letter};
 
 /// The workers, task executions and events of one demo run.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,7 +24,7 @@ pub struct Site {
     pub runs: Vec<(f64, f64)>,
 }
 
-/// An event on the timeline. The chart labels events with letters in chronological order.
+/// An event on the timeline. The chart numbers the events in chronological order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// Seconds since the start.
@@ -49,22 +49,26 @@ impl Timeline {
         };
         Panels {
             title: "Workers, running and finished tasks.".to_owned(),
-            description: "By site. Letters are events.".to_owned(),
+            description: "By site. Numbers mark events.".to_owned(),
             x_title: "seconds since the start".to_owned(),
             panels: vec![
-                panel("running tasks", PanelStyle::StackedAreas, running_tasks),
+                panel("running tasks", PanelStyle::StackedAreas, |site, end| {
+                    running_tasks(&site.runs, end)
+                }),
                 panel("workers", PanelStyle::Lines, connected_workers),
-                panel("finished tasks", PanelStyle::Lines, finished_tasks),
+                panel("finished tasks", PanelStyle::Lines, |site, end| {
+                    finished_tasks(&site.runs, end)
+                }),
             ],
             events: self.event_marks(),
         }
     }
 
-    /// Returns the events with their letters.
+    /// Returns the events with their numbers.
     pub fn event_marks(&self) -> Vec<EventMark> {
         let marks = self.events.iter().enumerate().map(|(n, event)| EventMark {
             at: event.at_s,
-            label: letter(n),
+            label: (n + 1).to_string(),
             description: format!("{:.1} s: {}", event.at_s, event.description),
         });
         marks.collect()
@@ -72,11 +76,11 @@ impl Timeline {
 }
 
 /// Returns the mean number of running tasks in each of [`BINS`] equal time intervals.
-fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
+pub(crate) fn running_tasks(runs: &[(f64, f64)], end: f64) -> Vec<(f64, f64)> {
     let width = end / f64::from(BINS);
     let points = (0..=BINS).map(|bin| {
         let (from, to) = (f64::from(bin) * width, f64::from(bin + 1) * width);
-        let busy = site.runs.iter().map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
+        let busy = runs.iter().map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
         let mean = busy.sum::<f64>() / width;
         // The last point only closes the last bin.
         (from, if bin < BINS && mean.is_finite() { mean } else { 0.0 })
@@ -97,14 +101,14 @@ fn connected_workers(site: &Site, end: f64) -> Vec<(f64, f64)> {
 }
 
 /// Returns the cumulative number of finished tasks at each task's end time.
-fn finished_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
-    let mut ends: Vec<f64> = site.runs.iter().map(|run| run.1).collect();
+pub(crate) fn finished_tasks(runs: &[(f64, f64)], end: f64) -> Vec<(f64, f64)> {
+    let mut ends: Vec<f64> = runs.iter().map(|run| run.1).collect();
     ends.sort_by(f64::total_cmp);
     ends.push(end);
-    let counts = (0..=site.runs.len()).map(|count| count as f64);
+    let counts = (0..=runs.len()).map(|count| count as f64);
     // The line starts at the origin, and repeats the final count at `end`.
     std::iter::once((0.0, 0.0))
-        .chain(ends.into_iter().zip(counts.skip(1).chain([site.runs.len() as f64])))
+        .chain(ends.into_iter().zip(counts.skip(1).chain([runs.len() as f64])))
         .collect()
 }
 
@@ -126,13 +130,13 @@ mod tests {
     #[test]
     fn series_match_the_site_history() {
         // Each bin is one second wide. The short task fills half of the bin that starts at 1 s.
-        let running = running_tasks(&site(), 42.0);
+        let running = running_tasks(&site().runs, 42.0);
         assert_eq!(running[..3], [(0.0, 1.0), (1.0, 1.5), (2.0, 1.0)]);
         assert_eq!(running.last(), Some(&(42.0, 0.0)));
         let workers = [(0.0, 0.0), (0.5, 0.0), (0.5, 1.0), (0.6, 1.0), (0.6, 2.0), (42.0, 2.0)];
         assert_eq!(connected_workers(&site(), 42.0), workers);
         let finished = [(0.0, 0.0), (2.0, 1.0), (42.0, 2.0), (42.0, 2.0)];
-        assert_eq!(finished_tasks(&site(), 42.0), finished);
+        assert_eq!(finished_tasks(&site().runs, 42.0), finished);
     }
 
     #[test]
@@ -143,8 +147,7 @@ mod tests {
             events: vec![Event { at_s: 0.5, description: "tasks & more".to_owned() }],
         };
         for (timeline, letters) in [(full, 1), (Timeline::default(), 0)] {
-            let figure = timeline.chart().draw("timeline").html();
-            let figure = figure.as_str();
+            let figure = timeline.chart().draw("timeline").svg_file();
             assert!(!figure.contains("NaN") && !figure.contains("inf"), "{figure}");
             assert_eq!(figure.matches("class=\"event\"").count(), letters);
         }

@@ -58,6 +58,19 @@ fn an_interrupted_demo_ends_with_130_and_leaves_no_process() {
 }
 
 #[test]
+fn an_interrupted_federation_demo_leaves_no_process_and_no_file() {
+    let fixture = Fixture::new();
+    let mut demo = Running::start(fixture.muster("demo federation"));
+    until_true("the demo's tasks run", SOON, || {
+        proc::with_mark(&fixture.mark()).iter().any(|alive| alive.command_line.starts_with("sleep"))
+    });
+    signal(&mut demo, Signal::INT);
+    demo.finish(SOON).ended_with(130);
+    assert_no_process_is_left(&fixture);
+    assert_eq!(fixture.work().join("muster-demo").read_dir().unwrap().count(), 0);
+}
+
+#[test]
 fn no_process_of_a_task_survives_a_killed_worker() {
     if muster_testkit::require_unprivileged("a worker without namespaces") {
         kill_workers(if is_soak() { 200 } else { 4 });

@@ -28,7 +28,7 @@ mod catalog;
 mod child_process;
 
 pub use catalog::EmbeddedCatalog;
-use child_process::{ChildProcess, ProcessSpec};
+pub use child_process::{ChildProcess, ProcessSpec};
 
 /// Describes an embedded federation.
 #[derive(Clone, Debug)]
@@ -165,7 +165,7 @@ impl EmbeddedFederation {
         let args: Vec<String> = args.into_iter().chain(log).map(str::to_owned).collect();
         let mut master =
             ChildProcess::start(ProcessSpec::new(&plan.dir, "master", args).with_listener())?;
-        let address = loopback_address(master.port().await?);
+        let address = master.address().await?;
         children.supervise(master);
         children.start_sites(&plan, &keys, address, true).await?;
         let client = Client::connect(ClientOptions {
@@ -274,9 +274,9 @@ impl ChildProcesses {
         }
         let mut parents = Vec::new();
         for (site, mut foreman) in foremen {
-            let port = foreman.port().await?;
-            self.foreman_ports.push(port);
-            parents.push((loopback_address(port), site));
+            let address = foreman.address().await?;
+            self.foreman_ports.push(address.port());
+            parents.push((address, site));
             self.supervise(foreman);
         }
         if parents.is_empty() {
@@ -379,10 +379,6 @@ fn create_private_dir(dir: &Path) -> Result<(), EmbeddedError> {
         .mode(0o700)
         .create(dir)
         .map_err(|source| EmbeddedError::Directory { path: dir.to_owned(), source })
-}
-
-fn loopback_address(port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
 /// Delay before a child that has exited is restarted.

@@ -1,20 +1,21 @@
-//! `muster demo`: starts a temporary master, foremen and workers on this host, and runs the example
-//! in `examples/replica-exchange` on them.
+//! `muster demo`: starts a temporary federation on this host, and runs one of the examples
+//! in `examples/replica-exchange` on it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use muster_demo::record::Record;
-use muster_demo::rounds::{Ending, Rounds};
+use muster_demo::run::Run;
 use muster_demo::tasks::DemoTasks;
-use muster_demo::{Exchange, ensemble, page, summary};
+use muster_demo::{Exchange, ensemble, federation, page, summary};
 use muster_frontend::FileError;
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
 use tempfile::TempDir;
 
+use crate::error::InvalidOptions;
 use crate::runtime::{Interrupt, runtime};
 
 /// Run an example project on this computer, and write a report
@@ -23,13 +24,13 @@ pub struct DemoArgs {
     /// Name of the example, or `list`
     #[arg(default_value = "replica-exchange")]
     name: DemoName,
-    /// Number of sites, each with a foreman
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
+    /// Number of sites of replica-exchange, each with a foreman
+    #[arg(long, default_value_t = SITES, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
     sites: u32,
-    /// Total number of workers, each with one CPU core
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
+    /// Total number of workers of replica-exchange, each with one CPU core
+    #[arg(long, default_value_t = WORKERS, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
     workers: u32,
-    /// Number of rounds; each round runs one task per temperature
+    /// Number of rounds of replica-exchange; each round runs one task per temperature
     #[arg(long, default_value_t = ensemble::ROUNDS, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Seed for the random number generator
@@ -46,6 +47,8 @@ enum DemoName {
     List,
     /// Ubiquitin at eight temperatures that exchange replicas
     ReplicaExchange,
+    /// Two projects on three shared sites, while workers come and go and processes are killed
+    Federation,
 }
 
 /// Runs an example, or lists the examples. Failed tasks are reported through the exit code.
@@ -53,10 +56,34 @@ pub fn demo(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     match args.name {
         DemoName::List => {
             println!("replica-exchange  ubiquitin at eight temperatures that trade replicas");
+            println!(
+                "federation        two projects on three shared sites, with a catalog and faults"
+            );
             Ok(ExitCode::Success)
         }
         DemoName::ReplicaExchange => runtime()?.block_on(replica_exchange(args)),
+        DemoName::Federation => runtime()?.block_on(whole_federation(args)),
     }
+}
+
+async fn whole_federation(args: &DemoArgs) -> Result<ExitCode, CommandError> {
+    if (args.sites, args.workers, args.rounds) != (SITES, WORKERS, ensemble::ROUNDS) {
+        let reason = "--sites, --workers and --rounds apply only to the demo replica-exchange; \
+                      federation follows a fixed script";
+        return Err(InvalidOptions(reason.to_owned()).into());
+    }
+    let mut interrupt = Interrupt::listen()?;
+    let federation_dir = create_federation_dir(&create_dir(&args.output_dir)?)?;
+    let options = federation::Options {
+        seed: args.seed,
+        work_dir: federation_dir.path(),
+        output_dir: &args.output_dir,
+    };
+    let exit = federation::run(options, interrupt.received()).await;
+    if matches!(exit, Ok(ExitCode::Failed) | Err(_)) {
+        eprintln!("logs of the federation: {}", federation_dir.keep().display());
+    }
+    exit
 }
 
 async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
@@ -79,15 +106,20 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     })
     .await?;
     record.add_event(clock.now(), "master and sites are up");
-    let mut rounds = Rounds::new(clock, federation.client(), &tasks, exchange, record);
+    let mut run = Run::new(clock, federation.client(), exchange, args.rounds, record);
     let final_states_dir = dir.join("final");
-    let ending = tokio::select! {
-        ending = rounds.run(args.rounds, &final_states_dir) => ending?,
-        () = interrupt.received() => Ending::Interrupted,
+    let is_interrupted = tokio::select! {
+        ending = run.run(&tasks, &final_states_dir) => ending.map(|()| false)?,
+        () = interrupt.received() => true,
     };
-    let (exchange, mut record) = rounds.into_parts();
+    let (exchange, mut record) = run.into_parts();
     record.finish(clock.now());
-    let exit = report(args, &exchange, &record, ending, &dir)?;
+    let exit = if is_interrupted {
+        eprintln!("interrupted: {}", summary::progress(&exchange, &record, args.rounds));
+        ExitCode::Interrupted
+    } else {
+        report(args, &exchange, &record, &dir)?
+    };
     federation.stop().await;
     if exit == ExitCode::Failed {
         eprintln!("logs of the federation: {}", federation_dir.keep().display());
@@ -111,13 +143,8 @@ fn report(
     args: &DemoArgs,
     exchange: &Exchange,
     record: &Record,
-    ending: Ending,
     dir: &Path,
 ) -> Result<ExitCode, CommandError> {
-    if ending == Ending::Interrupted {
-        eprintln!("interrupted: {}", summary::progress(exchange, record, args.rounds));
-        return Ok(ExitCode::Interrupted);
-    }
     let checks = summary::checks(exchange, record);
     let report = dir.join("report.html");
     fs::write(&report, page::page(exchange, record, &checks))
@@ -144,6 +171,9 @@ fn create_federation_dir(dir: &Path) -> Result<TempDir, FileError> {
     let federation_dir = tempfile::Builder::new().prefix("federation-").tempdir_in(dir);
     federation_dir.map_err(|error| FileError::new(dir, error))
 }
+
+const SITES: u32 = 2;
+const WORKERS: u32 = 4;
 
 /// Limit on `--sites` and `--workers`, so that one host can run all the processes.
 const PROCESSES_MAX: i64 = 256;

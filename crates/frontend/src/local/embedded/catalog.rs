@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use futures_util::future::join_all;
 use muster_transport::identity::Authority;
-use muster_transport::tasks::Tasks;
-use tokio::sync::watch;
 
 use super::child_process::{ChildProcess, ProcessSpec};
-use super::{EmbeddedError, create_private_dir, loopback_address};
+use super::{EmbeddedError, create_private_dir};
 
 /// Catalog replicas that listen on loopback. Dropping this value kills them.
 ///
@@ -19,8 +18,7 @@ pub struct EmbeddedCatalog {
     pub addresses: Vec<String>,
     /// The authority whose certificates the replicas accept.
     pub authority: Authority,
-    stop_sender: watch::Sender<bool>,
-    supervisors: Tasks,
+    replicas: Vec<(String, ChildProcess)>,
 }
 
 impl EmbeddedCatalog {
@@ -35,33 +33,34 @@ impl EmbeddedCatalog {
     pub async fn start(dir: &Path, count: u32) -> Result<EmbeddedCatalog, EmbeddedError> {
         create_private_dir(dir)?;
         let authority = Authority::open_or_create(&dir.join("keys"))?;
-        let (stop_sender, stop_receiver) = watch::channel(false);
-        let mut replicas = EmbeddedCatalog {
-            addresses: Vec::new(),
-            authority,
-            stop_sender,
-            supervisors: Tasks::new(),
-        };
+        let mut catalog =
+            EmbeddedCatalog { addresses: Vec::new(), authority, replicas: Vec::new() };
         for n in 1..=count {
             let name = format!("catalog-{n}");
-            let args = ["catalog", "start", "--name", &name];
-            let mut args: Vec<String> = args.map(str::to_owned).into();
-            if let Some(first) = replicas.addresses.first() {
-                args.extend(["--join".to_owned(), first.clone()]);
+            let mut args = vec!["catalog", "start", "--name", &name];
+            match catalog.addresses.first() {
+                Some(first) => args.extend(["--join", first]),
+                // Without this option, the replica would join the user's own catalog.
+                None => args.push("--new"),
             }
+            let args = args.into_iter().map(str::to_owned).collect();
             let mut child =
                 ChildProcess::start(ProcessSpec::new(dir, &name, args).with_listener())?;
-            let address = loopback_address(child.port().await?);
-            replicas.addresses.push(address.to_string());
-            let supervisor = child.supervise(stop_receiver.clone());
-            replicas.supervisors.spawn("embedded replica", supervisor);
+            catalog.addresses.push(child.address().await?.to_string());
+            catalog.replicas.push((name, child));
         }
-        Ok(replicas)
+        Ok(catalog)
+    }
+
+    /// Kills the replica called `name`, as a crash would.
+    pub fn kill(&mut self, name: &str) {
+        for (_, child) in self.replicas.iter_mut().filter(|(own_name, _)| own_name == name) {
+            child.kill();
+        }
     }
 
     /// Asks the replicas to exit, and waits until they have.
     pub async fn stop(mut self) {
-        self.stop_sender.send_replace(true);
-        self.supervisors.join().await;
+        join_all(self.replicas.iter_mut().map(|(_, child)| child.stop())).await;
     }
 }

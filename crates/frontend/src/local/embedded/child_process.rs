@@ -21,7 +21,7 @@ use super::EmbeddedError;
 
 /// Everything needed to start or restart a child process.
 #[derive(Debug)]
-pub(super) struct ProcessSpec {
+pub struct ProcessSpec {
     name: String,
     args: Vec<String>,
     dir: PathBuf,
@@ -35,7 +35,7 @@ pub(super) struct ProcessSpec {
 
 impl ProcessSpec {
     /// Describes a child called `name` that is started with `args` and keeps its files in `dir`.
-    pub(super) fn new(dir: &Path, name: &str, args: Vec<String>) -> ProcessSpec {
+    pub fn new(dir: &Path, name: &str, args: Vec<String>) -> ProcessSpec {
         ProcessSpec {
             name: name.to_owned(),
             args,
@@ -53,7 +53,7 @@ impl ProcessSpec {
     }
 
     /// Makes the child listen on a free port, which it keeps across restarts.
-    pub(super) fn with_listener(mut self) -> ProcessSpec {
+    pub fn with_listener(mut self) -> ProcessSpec {
         self.port = Some(0);
         self
     }
@@ -115,9 +115,9 @@ impl ProcessSpec {
     }
 }
 
-/// A running child process.
+/// A daemon that runs as a child of this process. Dropping this value kills it.
 #[derive(Debug)]
-pub(super) struct ChildProcess {
+pub struct ChildProcess {
     spec: ProcessSpec,
     process: Process,
     /// Kills the child when notified.
@@ -125,7 +125,11 @@ pub(super) struct ChildProcess {
 }
 
 impl ChildProcess {
-    pub(super) fn start(spec: ProcessSpec) -> Result<ChildProcess, EmbeddedError> {
+    /// Starts the child.
+    ///
+    /// # Errors
+    /// Fails if the process cannot be created.
+    pub fn start(spec: ProcessSpec) -> Result<ChildProcess, EmbeddedError> {
         let process = spec.start_process()?;
         Ok(ChildProcess { spec, process, kill_signal: Arc::default() })
     }
@@ -136,8 +140,31 @@ impl ChildProcess {
         Arc::clone(&self.kill_signal)
     }
 
-    /// Waits until the child listens; returns its port.
-    pub(super) async fn port(&mut self) -> Result<u16, EmbeddedError> {
+    /// Kills the child, as a crash would.
+    pub fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// Starts the child again, with its state and its port.
+    ///
+    /// # Errors
+    /// Fails if the process cannot be created.
+    pub fn restart(&mut self) -> Result<(), EmbeddedError> {
+        self.process.kill();
+        self.process = self.spec.start_process()?;
+        Ok(())
+    }
+
+    /// Asks the child to exit, and kills it if it is still running after ten seconds.
+    pub async fn stop(&mut self) {
+        self.process.terminate().await;
+    }
+
+    /// Waits until the child listens, and returns its address on the loopback interface.
+    ///
+    /// # Errors
+    /// Fails if the child exits or does not become ready in time.
+    pub async fn address(&mut self) -> Result<SocketAddr, EmbeddedError> {
         let clock = Clock::start();
         let deadline = clock.now() + START_TIMEOUT;
         let file = self.spec.port_file();
@@ -145,7 +172,7 @@ impl ChildProcess {
             let text = fs::read_to_string(&file).unwrap_or_default();
             if let Ok(port) = text.trim_end().parse() {
                 self.spec.port = Some(port);
-                return Ok(port);
+                return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
             }
             let has_exited = timeout(PORT_FILE_POLL, self.process.wait_for_exit()).await.is_ok();
             if has_exited || clock.now() > deadline {
@@ -229,8 +256,12 @@ impl Process {
         let _status = self.child.wait();
     }
 
-    /// Sends SIGTERM. If the process outlives `STOP_TIMEOUT`, dropping `self` kills it.
-    async fn terminate(mut self) {
+    /// Sends SIGTERM, and kills the process if it outlives `STOP_TIMEOUT`.
+    async fn terminate(&mut self) {
+        // The id of a process that has been reaped may belong to another process by now.
+        if !matches!(self.child.try_wait(), Ok(None)) {
+            return;
+        }
         // Ignore errors: this fails only if the process has already exited.
         let _result = kill_process(Pid::from_child(&self.child), Signal::TERM);
         if timeout(STOP_TIMEOUT, self.wait_for_exit()).await.is_err() {
@@ -238,6 +269,7 @@ impl Process {
                 pid = self.child.id(),
                 "a process of the federation did not exit; killing it"
             );
+            self.kill();
         }
     }
 }

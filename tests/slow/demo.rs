@@ -1,0 +1,64 @@
+//! Runs `muster demo federation` as it is, and with faults that its checks must notice. The demo's
+//! own tests show that each check can fail.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use crate::fixture::{Fixture, Running};
+use crate::proc;
+use crate::wait::{LONG, SOON, until};
+
+#[test]
+fn the_federation_passes_its_checks_and_leaves_only_its_report() {
+    let fixture = Fixture::new();
+    let mut demo = fixture.muster("demo federation");
+    // The demo must not use the catalog or the project of its user.
+    demo.env("MUSTER_CATALOG", "127.0.0.1:9").env("MUSTER_PROJECT", "mine");
+
+    let result = Running::start(demo).finish(LONG).ended_with(0);
+
+    let labels = result.stdout.lines().filter_map(|line| line.split_once(" s  ")?.1.chars().next());
+    assert_eq!(String::from_iter(labels).replace(' ', ""), "A1BC234DE", "{result:?}");
+    assert_eq!(result.stdout.matches("\nok: ").count(), 6, "{result:?}");
+    assert!(result.stdout.contains("live page: http://127.0.0.1:"), "{result:?}");
+    let report = fixture.read("muster-demo/federation.html");
+    assert!(report.contains("<dd>20</dd>") && report.contains("workers at ec2"), "{report}");
+    assert_eq!(fs::read_dir(fixture.work().join("muster-demo")).unwrap().count(), 2);
+    assert!(!fixture.keys().exists() && !fixture.path("state").exists());
+    assert!(proc::with_mark(&fixture.mark()).is_empty());
+}
+
+#[test]
+fn wrong_answers_fail_their_checks_and_give_exit_status_1() {
+    let fixture = Fixture::new();
+    // The first task of the scan reads the wrong record.
+    let dd = "#!/bin/sh\nexec /bin/dd \"$@\" $([ \"$3\" != skip=0 ] || echo skip=1)\n";
+    fixture.write("bin/dd", dd);
+    fs::set_permissions(fixture.work().join("bin/dd"), Permissions::from_mode(0o755)).unwrap();
+    let mut demo = fixture.muster("demo federation");
+    demo.env("PATH", format!("{}/bin:/usr/bin:/bin", fixture.work().display()));
+    let demo = Running::start(demo);
+    // The tasks have their inputs by the time one hangs. Change the undisturbed run's protein.
+    let work_dir = until("the first round is nearly over", SOON, || {
+        let dir = fs::read_dir(fixture.work().join("muster-demo")).ok()?.next()?.ok()?.path();
+        dir.join("hang-start").exists().then_some(dir)
+    });
+    let protein = fs::read_to_string(work_dir.join("ubiquitin-ca.pdb")).unwrap();
+    let changed = protein.replacen("26.266", "26.366", 1);
+    assert_ne!(changed, protein);
+    fs::write(work_dir.join("changed.pdb"), changed).unwrap();
+    fs::rename(work_dir.join("changed.pdb"), work_dir.join("ubiquitin-ca.pdb")).unwrap();
+
+    let result = demo.finish(LONG).ended_with(1);
+
+    let failed =
+        result.stdout.lines().filter_map(|line| line.strip_prefix("not ok: ")?.split(':').next());
+    let expected = ["one outcome for each task", "the energies of an undisturbed run"];
+    assert_eq!(Vec::from_iter(failed), expected, "{result:?}");
+    assert!(result.stderr.contains("logs of the federation"), "{result:?}");
+}
+
+#[test]
+fn the_options_of_the_other_demo_are_refused() {
+    Fixture::new().run("demo federation --workers 9", SOON).ended_with(2).reported("MU0502");
+}
