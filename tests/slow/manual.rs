@@ -131,6 +131,28 @@ fn the_first_run_prints_what_its_page_shows() {
     );
 }
 
+/// Other tests run the tour's demo, its Folding@Work scenario and its Python script.
+#[test]
+fn the_tour_shows_what_it_says() {
+    let page = include_str!("../../docs/start/tour.md");
+    let results = "\n```sh\ncat closest.txt scores overlaps.ovl\n```\n";
+    let Some(stdout) = run_page_or_skip(&[page, results].concat(), ".") else {
+        return;
+    };
+    // A row of the comparison has a value and a unit for `fcfs`, and adds a ratio for each of
+    // `files`, `time`, `hosts` and `random`.
+    let ratios = |name: &str| -> Vec<f64> {
+        let row = stdout.lines().find_map(|line| line.trim().strip_prefix(name)).expect("the row");
+        row.split_whitespace().skip(4).step_by(3).map(|ratio| ratio.parse().unwrap()).collect()
+    };
+    let makespans = ratios("Makespan");
+    assert!(makespans[1] < 1.0 / 3.0 && makespans[2] < 1.0 / 3.0, "{stdout}");
+    assert_eq!(ratios("Bytes at the top")[..3], [1.0, 2.0, 2.0], "{stdout}");
+    for result in ["\n20 1.2\n", "0b.distance:23.707", "20 20 -1", "{OVL"] {
+        assert!(stdout.contains(result), "no {result} in {stdout}");
+    }
+}
+
 #[test]
 fn the_page_about_several_computers_runs_as_typed() {
     run_page_or_skip(include_str!("../../docs/start/several-computers.md"), "examples/first-steps");

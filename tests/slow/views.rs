@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use crate::fixture::{Running, sh};
 use crate::hosts::{Host, Hosts, Process};
 use crate::pages::Pages;
-use crate::wait::{LONG, SOON, until, until_true};
+use crate::wait::{LONG, SOON, sleep_for, until, until_true};
 
 /// Project `p` with the site `campus`, the site `lab` nested under `campus`, and an observer.
 struct Federation<'a> {
@@ -316,6 +317,27 @@ fn a_paused_pool_is_part_of_the_state_of_its_site() {
     assert!(!pages.get("/federation").contains("alert"));
     owner.output("pool resume spare --site lab");
     until_true("the state changes back", LONG, || !is_shown());
+}
+
+#[test]
+fn the_silent_master_of_another_project_is_no_problem() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let owner = &federation.owner;
+    let other_master = owner.start_registered("q");
+    until_true("the site serves both projects", LONG, || {
+        owner.output("status --project q").contains("campus")
+    });
+
+    other_master.signal(Signal::STOP);
+
+    // A link counts as silent after 3 s without an answer, and is lost after 12 s.
+    for _ in 0..16 {
+        sleep_for(Duration::from_millis(500));
+        let problems = owner.status("p").unwrap()["problems"].to_string();
+        assert!(!problems.contains("home/q"), "{problems}");
+    }
+    other_master.signal(Signal::CONT);
 }
 
 #[test]

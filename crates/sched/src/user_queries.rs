@@ -139,8 +139,11 @@ impl UserQueries {
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
             let foreman_site = reply.site(peer.clone());
+            // A shared foreman also reports a silent link to another project's master, which is no
+            // problem of this project.
+            let notes = reply.notes.into_iter().filter(|note| !note.is_silent_master());
             let (problems, others): (Vec<_>, Vec<_>) =
-                reply.notes.into_iter().partition(|note| note.problem().is_some());
+                notes.partition(|note| note.problem().is_some());
             let notes = problems.into_iter().chain(others).take(NOTES_PER_SITE_MAX);
             let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
             let nested_sites = reply.sites.into_iter().map(StatusRow::Site);

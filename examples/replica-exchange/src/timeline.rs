@@ -101,7 +101,7 @@ fn connected_workers(site: &Site, end: f64) -> Vec<(f64, f64)> {
 }
 
 /// Returns the cumulative number of finished tasks at each task's end time.
-pub(crate) fn finished_tasks(runs: &[(f64, f64)], end: f64) -> Vec<(f64, f64)> {
+fn finished_tasks(runs: &[(f64, f64)], end: f64) -> Vec<(f64, f64)> {
     let mut ends: Vec<f64> = runs.iter().map(|run| run.1).collect();
     ends.sort_by(f64::total_cmp);
     ends.push(end);

@@ -105,7 +105,7 @@ impl ServedProjects {
                     .request_details(async |client| describe_task(client, task).await)
                     .await;
                 let page = details.map(|details| {
-                    pages::task(details.record.as_ref(), &details.output, &details.history)
+                    pages::task(task, details.record.as_ref(), &details.output, &details.history)
                 });
                 (
                     page.unwrap_or_else(|| pages::banner(Severity::Caution, NO_ANSWER)),

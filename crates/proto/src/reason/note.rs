@@ -234,6 +234,12 @@ impl Sentence<Note> {
         }
     }
 
+    /// Whether this note is about a silent link to a master.
+    pub fn is_silent_master(&self) -> bool {
+        let peer = self.typed().and_then(|note| note.kind.peer());
+        self.is_silent_link() && peer.is_some_and(|peer| peer.role == Role::Master)
+    }
+
     /// Whether this note says that a link is connected but unresponsive.
     pub fn is_silent_link(&self) -> bool {
         match self {

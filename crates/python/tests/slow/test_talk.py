@@ -74,6 +74,14 @@ def test_replica_exchange(home: Path, gomodel: Path) -> None:
     assert told[5].startswith("exchanges: ") and told[5].endswith("of 6 accepted")
 
 
+def test_run_here_builds_the_model_and_stops_its_worker(home: Path) -> None:
+    script = [TALK / "run-here", sys.executable, "replica_exchange.py", "--rounds", "2", "--steps", "300"]
+    # The worker holds the pipe of standard output, so the call returns only when it has ended too.
+    done = subprocess.run([sys.executable, HERE / "alone.py", *script], capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.splitlines()[-1].endswith("of 7 accepted")
+
+
 def test_a_campaign_like_folding_at_work(home: Path, gomodel: Path) -> None:
     words = ["--clones", "5", "--generations", "3", "--steps", "300"]
     told = run(TALK / "folding_at_work.py", str(gomodel), str(UBIQUITIN), *words)

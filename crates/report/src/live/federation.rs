@@ -102,7 +102,7 @@ impl<'a> Federation<'a> {
             notices.extend(project.last_error.as_ref().map(|error| Notice {
                 severity: Severity::Fault,
                 subject: Subject::Project(project.name.clone()),
-                text: format!("The master of {} does not answer: {error}", project.name),
+                text: format!("The master of {} is unavailable: {error}", project.name),
             }));
         }
         notices.extend(self.project_notes().into_iter().map(|(note, projects)| Notice {

@@ -30,11 +30,12 @@ pub fn navigation(current: &str) -> Markup {
     tag("nav").attr("aria-label", "Pages").holding(links)
 }
 
-/// Renders the federation page's navigation bar. It links to the project pages only if the server
-/// has a project.
+/// Renders the federation page's navigation bar. It is empty unless the server has a project.
 pub fn federation_navigation(has_project: bool) -> Markup {
-    let pages = PAGES.into_iter().filter(|_| has_project);
-    let links = pages.map(|(page, name)| link(&format!("/{page}"), name));
+    if !has_project {
+        return Markup::default();
+    }
+    let links = PAGES.into_iter().map(|(page, name)| link(&format!("/{page}"), name));
     let links = links.chain([nav_link("/federation", "Federation", true)]);
     tag("nav").attr("aria-label", "Pages").holding(links)
 }

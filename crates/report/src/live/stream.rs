@@ -114,7 +114,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         style: PanelStyle::StackedAreas,
         series: by_site.collect(),
     };
-    let totals = Panel {
+    let mut totals = Panel {
         y_title: "tasks".to_owned(),
         style: PanelStyle::Phases,
         series: vec![
@@ -123,6 +123,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
             counts("failed", |phases| phases.failed),
         ],
     };
+    totals.series.retain(|series| series.points.iter().any(|(_, tasks)| *tasks > 0.0));
     let age_s = project.overview.at_ms.saturating_sub(steps.begin_ms) as f64 / 1e3;
     let has_gap = samples.windows(2).any(|pair| {
         let begin_ms = pair[1].begin_ms();

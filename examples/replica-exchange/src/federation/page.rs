@@ -6,12 +6,11 @@ use muster_report::charts::{Figure, list_events};
 use muster_report::page::{self, CheckResult, Headline, headlines, section};
 use muster_report::table::Table;
 
-use super::evidence::{Evidence, Project};
+use super::evidence::Evidence;
 use super::exchange::{FAST_ABORT_FACTOR, TEMPERATURES};
-use super::processes::REPLICAS;
 use super::timed_task::SLEEP_S;
 use super::{EXCHANGE, SCAN, SITES, scan};
-use crate::timeline::{finished_tasks, running_tasks};
+use crate::timeline::running_tasks;
 
 pub fn page(evidence: &Evidence, checks: &[(CheckResult, String)]) -> String {
     let headline = |number: String, label: &str| Headline { number, label: label.to_owned() };
@@ -30,7 +29,7 @@ pub fn page(evidence: &Evidence, checks: &[(CheckResult, String)]) -> String {
         section("Sites", [sites_table(evidence).html()]),
     ];
     let introduction = format!(
-        "{REPLICAS} catalog replicas, two masters and three foremen, as processes on one computer. \
+        "Three catalog replicas, two masters and three foremen run as processes on one computer. \
          The project {EXCHANGE} runs a replica exchange of ubiquitin at {TEMPERATURES} temperatures, \
          with fast abort at {FAST_ABORT_FACTOR} times the mean run time. The tasks of {SCAN} all read \
          one file of {}. Every task also sleeps for {SLEEP_S} s.",
@@ -39,31 +38,28 @@ pub fn page(evidence: &Evidence, checks: &[(CheckResult, String)]) -> String {
     page::page("Two projects on three shared sites", &introduction, sections)
 }
 
-/// Draws the workers by site, and the running and finished tasks by project.
+/// Draws the workers by site, and the running tasks by project.
 pub fn chart(evidence: &Evidence) -> Figure {
     let workers = SITES.iter().enumerate().map(|(n, site)| {
         let changes = evidence.workers.iter().map(|(at, counts)| (*at, counts[n] as f64));
         let points = [(0.0, 0.0)].into_iter().chain(changes).chain([(evidence.end, 0.0)]);
         Series { name: format!("workers at {site}"), points: points.collect() }
     });
-    let by_project = |state: &str, points: fn(&[(f64, f64)], f64) -> Vec<(f64, f64)>| {
-        let series = |(name, project): (&str, &Project)| {
-            let runs = project.tasks.iter().map(|task| (task.running.start, task.running.end));
-            let points = points(&runs.collect::<Vec<_>>(), evidence.end);
-            Series { name: format!("{name}: {state}"), points }
-        };
-        [(EXCHANGE, &evidence.exchange), (SCAN, &evidence.scan)].map(series).into()
+    let tasks = [(EXCHANGE, &evidence.exchange), (SCAN, &evidence.scan)].map(|(name, project)| {
+        let runs = project.tasks.iter().map(|task| (task.running.start, task.running.end));
+        let points = running_tasks(&runs.collect::<Vec<_>>(), evidence.end);
+        Series { name: format!("tasks of {name}"), points }
+    });
+    let panel = |title: &str, series| Panel {
+        y_title: title.to_owned(),
+        style: PanelStyle::StackedAreas,
+        series,
     };
-    let panel = |title: &str, style, series| Panel { y_title: title.to_owned(), style, series };
     let chart = Panels {
         title: "Workers and tasks over time.".to_owned(),
         description: "Letters mark changes of workers, and numbers mark faults.".to_owned(),
         x_title: "seconds since the start".to_owned(),
-        panels: vec![
-            panel("workers", PanelStyle::StackedAreas, workers.collect()),
-            panel("running tasks", PanelStyle::StackedAreas, by_project("running", running_tasks)),
-            panel("finished tasks", PanelStyle::Lines, by_project("finished", finished_tasks)),
-        ],
+        panels: vec![panel("workers", workers.collect()), panel("running tasks", tasks.into())],
         events: evidence.events.clone(),
     };
     chart.draw("timeline")

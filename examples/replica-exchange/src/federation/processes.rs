@@ -50,7 +50,9 @@ impl Processes {
         let foremen = SITES.map(|site| ["foreman", "--site", site]);
         let mut daemons = BTreeMap::new();
         for [role, option, name] in masters.into_iter().chain(foremen) {
-            let args = [role, option, name, "--catalog", &replicas];
+            let mut args = vec![role, option, name, "--catalog", &replicas];
+            // With an event log, a master's pages keep their history when it restarts.
+            args.extend((role == "master").then_some("--event-log"));
             let spec = process_spec(dir, &format!("{role}-{name}"), &args);
             let mut process = ChildProcess::start(spec.with_listener())?;
             let address = process.address().await?;
@@ -105,7 +107,7 @@ impl Processes {
         let foreman = self.daemon(site).address.to_string();
         for _ in 0..count {
             self.started_workers += 1;
-            let name = format!("w{}", self.started_workers);
+            let name = format!("w{:02}", self.started_workers);
             let identity = ["worker", &foreman, "--site", site, "--name", &name];
             let resources = ["--cores", "1", "--gpus", "0", "--inherit-environment"];
             let args = [&identity[..], &resources[..]].concat();

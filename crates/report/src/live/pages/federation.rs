@@ -5,7 +5,7 @@ use muster_proto::phase::Phase;
 
 use super::banner;
 use super::diagram::diagram;
-use super::sites::share_list;
+use super::sites::share_table;
 use crate::amounts::{count, percent, share};
 use crate::live::federation::{Federation, ProjectLoad};
 use crate::live::site_state::Severity;
@@ -96,7 +96,7 @@ fn sites(federation: &Federation<'_>) -> Table {
     table
 }
 
-/// Renders how much of each site each project uses. A list below the table compares that use with
+/// Renders how much of each site each project uses. A second table compares that use with
 /// the share to which the project is entitled.
 fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     let columns = ["site", "project", "running", "cores used", "share of the site"];
@@ -118,7 +118,7 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     let projects = federation.projects.iter();
     let table =
         if table.rows.is_empty() { tag("p").text("No task is running.") } else { table.html() };
-    [table, share_list(projects.flat_map(|project| project.share_notes()))]
+    [table, share_table(projects.flat_map(|project| project.share_notes()))]
 }
 
 /// Maximum number of notices to list.

@@ -46,7 +46,8 @@ fn phases(project: &LiveProject) -> Markup {
         let list_url = address("tasks", &[("state", phase.as_str())]);
         let label = format!("{tasks} {}", phase.label());
         let number = tag("a").attr("href", list_url).attr("aria-label", label).text(count(tasks));
-        headline(phase.as_str(), phase.label(), number)
+        // A count of 0 has no colour, so that a healthy project shows no red.
+        headline(if tasks > 0 { phase.as_str() } else { "none" }, phase.label(), number)
     });
     // Finished tasks whose outcome the master has forgotten.
     let forgotten = (phases.forgotten > 0).then(|| {

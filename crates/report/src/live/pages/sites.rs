@@ -1,9 +1,9 @@
 //! The dashboard's sites page and files page for a project.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::reason::{Note, Sentence};
+use muster_proto::reason::{Note, NoteKind, Sentence};
 use muster_proto::wire::{LinkStatus, ReserveStatus};
 
 use super::{ROWS_MAX, address, information, notices};
@@ -31,7 +31,7 @@ pub fn sites(project: &LiveProject) -> Markup {
         notices(project),
         section(
             "Sites",
-            [site_table(project), links(project, ROWS_MAX), share_list(project.share_notes())],
+            [site_table(project), links(project, ROWS_MAX), share_table(project.share_notes())],
         ),
         reserves.unwrap_or_default(),
         side_by_side(details),
@@ -57,7 +57,9 @@ pub fn files(project: &LiveProject) -> Markup {
         "The files whose caching saves the most",
         ["file", "digest", "site", "size", "wanted", "fetched"],
     );
-    for site in &project.status.sites {
+    let mut sites = Vec::from_iter(&project.status.sites);
+    sites.sort_by_key(|site| &site.peer);
+    for site in sites {
         let cache = &site.cache;
         table.push([
             site.peer.site.clone(),
@@ -69,13 +71,13 @@ pub fn files(project: &LiveProject) -> Markup {
             count(cache.evicted),
             count(cache.spoiled),
         ]);
-        for file in &cache.busiest {
+        for file in cache.busiest.iter().filter(|file| file.wanted > 1) {
             let digest: String = file.digest.to_string().chars().take(12).collect();
             busiest.push([
                 project
                     .status
                     .name_of(file.digest)
-                    .map_or_else(|| "\u{2013}".to_owned(), truncate_cell),
+                    .map_or_else(|| "(unknown to this project)".to_owned(), truncate_cell),
                 digest,
                 site.peer.site.clone(),
                 bytes(file.bytes as f64),
@@ -136,19 +138,22 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     }
 }
 
-/// Lists the notes that compare a project's use of a site with the share it is entitled to.
-pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
-    // Deduplicate the notes, because each master reports its own copy of a site's note, possibly
-    // from a different time.
-    let mut distinct: Vec<&Sentence<Note>> = Vec::new();
+/// Renders how much of its site's work each project has, and how much is due to it.
+pub(super) fn share_table<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
+    // Each master reports its own copy of a site's notes, so a later copy replaces an earlier one.
+    let mut shares = BTreeMap::new();
     for note in notes {
-        distinct.retain(|existing| !existing.is_like(note));
-        distinct.push(note);
+        if let Some(NoteKind::Share { project, used_percent, due_percent }) =
+            note.typed().map(|note| &note.kind)
+        {
+            let project = project.as_deref().unwrap_or("another site's");
+            shares.insert((note.site().unwrap_or_default(), project), (used_percent, due_percent));
+        }
     }
-    let texts = BTreeSet::from_iter(distinct.iter().map(ToString::to_string));
-    if texts.is_empty() {
-        Markup::default()
-    } else {
-        tag("ul").holding(texts.iter().map(|note| tag("li").text(note)))
+    let columns = ["site", "project", "share of the work", "fair share"];
+    let mut table = Table::new("Projects that share a site", columns);
+    for ((site, project), (used, due)) in shares {
+        table.push([site.to_owned(), project.to_owned(), format!("{used} %"), format!("{due} %")]);
     }
+    if table.rows.is_empty() { Markup::default() } else { table.html() }
 }

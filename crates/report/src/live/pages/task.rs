@@ -1,5 +1,6 @@
 //! The dashboard's detail page for one task.
 
+use muster_proto::TaskId;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
 
@@ -19,7 +20,12 @@ pub struct LiveOutput {
 }
 
 /// Renders a task's page: its details, location, latest output and attempts.
-pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]) -> Markup {
+pub fn task(
+    id: TaskId,
+    record: Option<&TaskRecord>,
+    output: &LiveOutput,
+    history: &[String],
+) -> Markup {
     let details = record.map(|record| {
         let streams = [
             ("Standard output, so far", &output.stdout),
@@ -36,7 +42,12 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
         ])
     });
     let lines = history.iter().map(|line| tag("li").text(line));
-    all([details.unwrap_or_default(), section("Attempts and history", [tag("ul").holding(lines)])])
+    let heading = if details.is_some() {
+        "Attempts and history".to_owned()
+    } else {
+        format!("Task {}", id.0)
+    };
+    all([details.unwrap_or_default(), section(&heading, [tag("ul").holding(lines)])])
 }
 
 /// Renders preformatted text. Carriage returns become line breaks, so each update of a progress
