@@ -18,7 +18,7 @@ fn the_federation_passes_its_checks_and_leaves_only_its_report() {
     let result = Running::start(demo).finish(LONG).ended_with(0);
 
     let labels = result.stdout.lines().filter_map(|line| line.split_once(" s  ")?.1.chars().next());
-    assert_eq!(String::from_iter(labels).replace(' ', ""), "A1BC234DE", "{result:?}");
+    assert_eq!(String::from_iter(labels).replace(' ', ""), "AB1C234DE", "{result:?}");
     assert_eq!(result.stdout.matches("\nok: ").count(), 6, "{result:?}");
     assert!(result.stdout.contains("live page: http://127.0.0.1:"), "{result:?}");
     let report = fixture.read("muster-demo/federation.html");

@@ -95,14 +95,15 @@ async fn run_undisturbed(exchange: &mut Exchange, dir: &Path) -> Result<Vec<f64>
     Ok(energies)
 }
 
-/// The number of temperatures. A round has more tasks than there are workers, so that tasks wait.
-pub const TEMPERATURES: usize = 48;
+/// The number of temperatures. A round has five times as many tasks as there are workers, so that
+/// the project has waiting tasks most of the time.
+pub const TEMPERATURES: usize = 96;
 
 /// An attempt is aborted after this multiple of the mean run time.
 pub const FAST_ABORT_FACTOR: u32 = 3;
 
-/// Simulation steps per task. They take 4 ms.
-const MD_STEPS: u64 = 200;
+/// Simulation steps per task. They take 1 ms.
+const MD_STEPS: u64 = 50;
 
 /// The file in which the straggler notes when it began to hang.
 const HANG_MARKER: &str = "hang-start";

@@ -84,8 +84,8 @@ fn record_number(task: usize) -> usize {
 }
 
 /// The number of tasks. They last until shortly before the script ends.
-pub const TASKS: usize = 400;
+pub const TASKS: usize = 300;
 
-pub const INPUT_BYTES: usize = 16_000_000;
+pub const INPUT_BYTES: usize = 10_000_000;
 const INPUT_NAME: &str = "database.bin";
 const RECORD_BYTES: usize = 16;

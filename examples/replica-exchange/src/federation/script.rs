@@ -23,12 +23,12 @@ pub async fn run(demo: &Demo<'_>, processes: &mut Processes) -> Result<(), Comma
     demo.narrate("", &format!("exchange starts: a protein at {TEMPERATURES} temperatures"));
     demo.narrate("A", "5 workers join at sge");
     processes.add_workers(sge, 5)?;
-    watch_straggler(demo).await;
-    pause(2).await;
+    pause(4).await;
 
     demo.narrate("B", "8 workers join at condor");
     processes.add_workers(condor, 8)?;
-    pause(3).await;
+    watch_straggler(demo).await;
+    pause(1).await;
     let size = bytes(scan::INPUT_BYTES as f64);
     demo.narrate("", &format!("scan starts: {} tasks that read one file of {size}", scan::TASKS));
     demo.is_scan_due.set(true);

@@ -72,7 +72,7 @@ fn first_number(text: &[u8]) -> Option<f64> {
 const UPTIME_FILE: &str = "/proc/uptime";
 
 /// The seconds that every task sleeps.
-pub const SLEEP_S: f64 = 0.6;
+pub const SLEEP_S: f64 = 0.8;
 
 /// The seconds that the straggler hangs unless it is aborted.
 pub const HANG_S: f64 = 20.0;
