@@ -4,6 +4,7 @@
 //! tests count the time that tasks sleep, and on a busy host a task's start takes much of that time.
 
 mod catalog;
+mod demo;
 mod fairness;
 mod hostile;
 mod orphans;

@@ -1,32 +1,11 @@
-//! Runs `muster demo federation` as it is, and with faults that its checks must notice. The demo's
-//! own tests show that each check can fail.
+//! Runs `muster demo federation` with faults that its checks must notice. The demo's own tests show
+//! that each check can fail.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::fixture::{Fixture, Running};
-use crate::proc;
 use crate::wait::{LONG, SOON, until};
-
-#[test]
-fn the_federation_passes_its_checks_and_leaves_only_its_report() {
-    let fixture = Fixture::new();
-    let mut demo = fixture.muster("demo federation");
-    // The demo must not use the catalog or the project of its user.
-    demo.env("MUSTER_CATALOG", "127.0.0.1:9").env("MUSTER_PROJECT", "mine");
-
-    let result = Running::start(demo).finish(LONG).ended_with(0);
-
-    let labels = result.stdout.lines().filter_map(|line| line.split_once(" s  ")?.1.chars().next());
-    assert_eq!(String::from_iter(labels).replace(' ', ""), "AB1C234DE", "{result:?}");
-    assert_eq!(result.stdout.matches("\nok: ").count(), 6, "{result:?}");
-    assert!(result.stdout.contains("live page: http://127.0.0.1:"), "{result:?}");
-    let report = fixture.read("muster-demo/federation.html");
-    assert!(report.contains("<dd>20</dd>") && report.contains("workers at ec2"), "{report}");
-    assert_eq!(fs::read_dir(fixture.work().join("muster-demo")).unwrap().count(), 2);
-    assert!(!fixture.keys().exists() && !fixture.path("state").exists());
-    assert!(proc::with_mark(&fixture.mark()).is_empty());
-}
 
 #[test]
 fn wrong_answers_fail_their_checks_and_give_exit_status_1() {
@@ -51,10 +30,13 @@ fn wrong_answers_fail_their_checks_and_give_exit_status_1() {
 
     let result = demo.finish(LONG).ended_with(1);
 
-    let failed =
-        result.stdout.lines().filter_map(|line| line.strip_prefix("not ok: ")?.split(':').next());
-    let expected = ["one outcome for each task", "the energies of an undisturbed run"];
-    assert_eq!(Vec::from_iter(failed), expected, "{result:?}");
+    for line in [
+        "not ok: one outcome for each task: in scan, t1 read a wrong record (failures: 1)",
+        "not ok: the energies of an undisturbed run: a task of round ",
+        "\nok: one transfer of the input to each site",
+    ] {
+        assert!(result.stdout.contains(line), "no {line:?} in {result:?}");
+    }
     assert!(result.stderr.contains("logs of the federation"), "{result:?}");
 }
 

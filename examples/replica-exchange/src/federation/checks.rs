@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use muster_report::amounts::{bytes, percent};
 use muster_report::page::CheckResult;
 
-use super::evidence::{Evidence, FinishedTask, Project};
+use super::evidence::Evidence;
 use super::exchange::TEMPERATURES;
 use super::timed_task::HANG_S;
 use super::{EXCHANGE, SCAN, SITES, scan};
@@ -69,22 +69,23 @@ fn transfers(evidence: &Evidence) -> Result<String, String> {
     Ok(format!("{} transfers of {size} served {} tasks", SITES.len(), evidence.scan.tasks.len()))
 }
 
-/// Compares the projects' use of the workers at the times when both had a task that had not started.
+/// Compares the projects' use of each site at the times when both had tasks waiting for that site.
 fn shares(evidence: &Evidence) -> Result<String, String> {
-    let count = |project: &Project, holds: &dyn Fn(&FinishedTask) -> bool| {
-        project.tasks.iter().filter(|task| holds(task)).count()
-    };
-    let projects = [&evidence.exchange, &evidence.scan];
     let (mut contended_s, mut exchange_use, mut total_use) = (0.0, 0, 0);
     let times = (0..).map(|n| f64::from(n) * SAMPLE_S).take_while(|time| *time < evidence.end);
     for time in times.filter(|time| !evidence.outage.contains(time)) {
-        let is_waiting = |task: &FinishedTask| (task.submitted..task.running.start).contains(&time);
-        if projects.iter().all(|project| count(project, &is_waiting) > 0) {
-            let [exchange, scan] =
-                projects.map(|project| count(project, &|task| task.running.contains(&time)));
+        let mut is_contended = false;
+        for site in SITES {
+            let [exchange, scan] = [&evidence.exchange, &evidence.scan]
+                .map(|project| project.running_while_waiting(site, time));
+            if let Some((exchange, scan)) = exchange.zip(scan) {
+                is_contended = true;
+                exchange_use += exchange;
+                total_use += exchange + scan;
+            }
+        }
+        if is_contended {
             contended_s += SAMPLE_S;
-            exchange_use += exchange;
-            total_use += exchange + scan;
         }
     }
     if contended_s < CONTENDED_S_MIN {

@@ -77,6 +77,14 @@ impl Evidence {
 }
 
 impl Project {
+    /// Returns how many tasks ran at `site` at `time`, or `None` if no further task was waiting to
+    /// run there.
+    pub fn running_while_waiting(&self, site: &str, time: f64) -> Option<usize> {
+        let tasks = || self.tasks.iter().filter(|task| task.site == site);
+        let is_waiting = tasks().any(|task| (task.submitted..task.running.start).contains(&time));
+        is_waiting.then(|| tasks().filter(|task| task.running.contains(&time)).count())
+    }
+
     /// Returns the number of tasks that succeeded at a site.
     pub fn count_at(&self, site: &str) -> usize {
         self.tasks.iter().filter(|task| task.site == site).count()

@@ -36,10 +36,8 @@ pub async fn run(demo: &Demo<'_>) -> Result<(), CommandError> {
                 Ok((task, result)) if result.stdout.tail[..] == input[start..][..RECORD_BYTES] => {
                     scan.tasks.push(task);
                 }
-                Ok(_) => scan.failures.push(format!("task {} read a wrong record", outcome.task)),
-                Err(reason) => {
-                    scan.failures.push(format!("task {} failed: {reason}", outcome.task))
-                }
+                Ok(_) => scan.failures.push(format!("{} read a wrong record", outcome.task)),
+                Err(reason) => scan.failures.push(format!("{} failed: {reason}", outcome.task)),
             }
         }
         let tasks: Vec<_> = outcomes.iter().map(|outcome| outcome.task).collect();

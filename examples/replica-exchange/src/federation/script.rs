@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use muster_frontend::ClientError;
-use muster_frontend::connect::find_master::find_in_catalog;
+use muster_node::catalog::find_project::find_project;
 use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::bytes;
@@ -39,7 +39,7 @@ pub async fn run(demo: &Demo<'_>, processes: &mut Processes) -> Result<(), Comma
     processes.add_workers(ec2, 2)?;
     pause(3).await;
     kill_catalog_leader(demo, processes).await?;
-    pause(3).await;
+    pause(4).await;
     restart_scan_master(demo, processes).await?;
     pause(5).await;
 
@@ -74,9 +74,8 @@ async fn kill_catalog_leader(
     demo: &Demo<'_>,
     processes: &mut Processes,
 ) -> Result<(), CatalogError> {
-    let (replicas, credentials) =
-        (processes.catalog.addresses.clone(), processes.credentials.clone());
-    let catalog = CatalogClient::new(replicas.clone(), credentials.clone());
+    let catalog =
+        CatalogClient::new(processes.catalog.addresses.clone(), processes.credentials.clone());
     let killed_leader = loop {
         match leader(&catalog).await? {
             Some(leader) => break leader,
@@ -88,11 +87,9 @@ async fn kill_catalog_leader(
     let (killed_at, mut delay, mut correct_count) = (demo.clock.now(), None, 0);
     for project in [EXCHANGE, SCAN].into_iter().cycle().take(LOOKUPS as usize) {
         // A lookup that fails has already waited for an election, so the next would fail too.
-        let Ok(found) = find_in_catalog(replicas.clone(), project, &credentials).await else {
-            break;
-        };
+        let Ok(found) = find_project(&catalog, project, PATIENCE).await else { break };
         delay.get_or_insert(demo.clock.now() - killed_at);
-        correct_count += u32::from(found == Some(processes.daemon(project).address));
+        correct_count += u32::from(found == [processes.daemon(project).address]);
     }
     let new_leader = leader(&catalog).await.ok().flatten();
     catalog.close().await;

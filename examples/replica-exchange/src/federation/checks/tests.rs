@@ -3,7 +3,7 @@
 use muster_proto::Digest;
 use muster_proto::wire::{FileStatistics, TaskCounts};
 
-use super::super::evidence::{Lookups, Straggler};
+use super::super::evidence::{FinishedTask, Lookups, Project, Straggler};
 use super::*;
 
 #[test]
