@@ -19,7 +19,7 @@ fn wrong_answers_fail_their_checks_and_give_exit_status_1() {
     let demo = Running::start(demo);
     // The tasks have their inputs by the time one hangs. Change the undisturbed run's protein.
     let work_dir = until("the first round is nearly over", SOON, || {
-        let dir = fs::read_dir(fixture.work().join("muster-demo")).ok()?.next()?.ok()?.path();
+        let dir = fs::read_dir(fixture.path("state/runs")).ok()?.next()?.ok()?.path();
         dir.join("hang-start").exists().then_some(dir)
     });
     let protein = fs::read_to_string(work_dir.join("ubiquitin-ca.pdb")).unwrap();
@@ -37,7 +37,7 @@ fn wrong_answers_fail_their_checks_and_give_exit_status_1() {
     ] {
         assert!(result.stdout.contains(line), "no {line:?} in {result:?}");
     }
-    assert!(result.stderr.contains("logs of the federation"), "{result:?}");
+    assert!(fixture.read("muster-demo/logs/master-scan.log").contains("ready"));
 }
 
 #[test]

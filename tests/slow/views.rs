@@ -315,6 +315,7 @@ fn a_paused_pool_is_part_of_the_state_of_its_site() {
     until_true("the page shows the state", LONG, is_shown);
     assert!(owner.output("status --project p").contains(state));
     assert!(!pages.get("/federation").contains("alert"));
+    assert!(!owner.run("net check --all").stdout.contains("starts no workers"));
     owner.output("pool resume spare --site lab");
     until_true("the state changes back", LONG, || !is_shown());
 }
@@ -338,6 +339,27 @@ fn the_silent_master_of_another_project_is_no_problem() {
         assert!(!problems.contains("home/q"), "{problems}");
     }
     other_master.signal(Signal::CONT);
+}
+
+#[test]
+fn a_killed_master_is_named_by_wait_and_status() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    let mut master = owner.start_registered("p");
+    owner.output("submit --project p true");
+    let log = owner.home.join("wait.log");
+    let mut wait = owner.muster("wait --project p all");
+    wait.stderr(fs::File::create(&log).unwrap());
+    let _wait = Running::start_without_capture(wait);
+    let has_printed = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
+    until_true("the command is connected", SOON, || has_printed("no worker"));
+
+    master.kill();
+
+    until_true("the command reports it", SOON, || has_printed("the master does not answer"));
+    until_true("the catalog forgets it", SOON, || !owner.output("projects").contains("\np "));
+    let status = owner.run("status --project p");
+    assert!(!status.stderr.contains("MU0710"), "{status:?}");
 }
 
 #[test]

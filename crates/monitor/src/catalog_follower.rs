@@ -60,7 +60,7 @@ impl CatalogFollower {
     /// because a dead replica is slow to time out. If the view is recent and already shows such a
     /// fault, a slow reply appears in the next refresh instead.
     pub(crate) async fn refresh(&self) {
-        let is_recent = self.replicas_poll.age().is_some_and(|age| age < 2 * REPLICAS_AGE_MAX);
+        let is_recent = self.replicas_poll.age().is_some_and(|age| age < 5 * REPLICAS_AGE_MAX);
         let shows_fault = {
             let view = self.view();
             view.last_error.is_some() || view.replicas.iter().any(|(_, role)| role.is_none())
@@ -133,8 +133,7 @@ impl CatalogFollower {
 }
 
 const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
-/// Replicas are polled less often, because each request opens a new connection.
-const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
+const REPLICAS_AGE_MAX: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const KNOWN_FAULT_WAIT: Duration = Duration::from_millis(200);
 /// The maximum number of sites to remember after they are gone from the catalog.

@@ -22,6 +22,7 @@ fn the_federation_passes_its_checks_and_leaves_only_its_report() {
     let report = fixture.read("muster-demo/federation.html");
     assert!(report.contains("<dd>20</dd>") && report.contains("workers at ec2"), "{report}");
     assert_eq!(fs::read_dir(fixture.work().join("muster-demo")).unwrap().count(), 2);
-    assert!(!fixture.keys().exists() && !fixture.path("state").exists());
+    assert!(!fixture.keys().exists());
+    assert_eq!(fs::read_dir(fixture.path("state/runs")).unwrap().count(), 0);
     assert!(proc::with_mark(&fixture.mark()).is_empty());
 }

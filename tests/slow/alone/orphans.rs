@@ -67,7 +67,7 @@ fn an_interrupted_federation_demo_leaves_no_process_and_no_file() {
     signal(&mut demo, Signal::INT);
     demo.finish(SOON).ended_with(130);
     assert_no_process_is_left(&fixture);
-    assert_eq!(fixture.work().join("muster-demo").read_dir().unwrap().count(), 0);
+    assert_eq!(fixture.path("state/runs").read_dir().unwrap().count(), 0);
 }
 
 #[test]

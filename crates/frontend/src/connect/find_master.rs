@@ -142,11 +142,10 @@ impl MasterLocation {
         let name = self.name()?;
         if let Some(catalog) = &self.catalog {
             let found = find_in_catalog(catalog.clone(), &name, credentials).await?;
-            let runs_here = find_on_this_host(&name).is_ok_and(|address| address.is_some());
-            return Ok(found.ok_or(if runs_here {
-                NoMaster::WithoutCatalog { name }
-            } else {
-                NoMaster::NotRegistered { name }
+            return Ok(found.ok_or_else(|| match find_on_this_host(&name) {
+                Ok(Some(address)) if is_unused(address) => NoMaster::NotRunning { name },
+                Ok(Some(_)) => NoMaster::WithoutCatalog { name },
+                Ok(None) | Err(_) => NoMaster::NotRegistered { name },
             })?);
         }
         if let Some(found) = find_on_this_host(&name)? {
@@ -229,11 +228,9 @@ impl MasterLocation {
             };
             let project = options.project.clone();
             Client::connect_within(options, CONNECT_TIMEOUT).await.map_err(|error| {
-                // Report "not running" if the registration file exists but its port is free,
-                // which means that the master was killed.
                 let is_killed = |name: &String| {
                     find_on_this_host(name).is_ok_and(|registered| registered == Some(address))
-                        && std::net::UdpSocket::bind(address).is_ok()
+                        && is_unused(address)
                 };
                 project
                     .filter(is_killed)
@@ -241,6 +238,12 @@ impl MasterLocation {
             })
         })
     }
+}
+
+/// Returns whether no process on this host listens at `address`. For the address in a registration
+/// file, this means that the master was killed.
+fn is_unused(address: SocketAddr) -> bool {
+    std::net::UdpSocket::bind(address).is_ok()
 }
 
 /// Looks for a project's master in the catalog, then on this host, then through this host's

@@ -72,7 +72,8 @@ pub async fn find_failure_limits(client: &Client, tasks: &TaskSet) -> Vec<String
 }
 
 /// Polls the master's status and prints each problem once. An obstacle, which keeps tasks from
-/// starting, is printed immediately. Other problems are printed only if they persist.
+/// starting, is printed immediately. Other problems, and a lost master, are printed only if they
+/// persist.
 ///
 /// Large federations are polled less often, because the cost of a status grows with the number of
 /// workers.
@@ -84,9 +85,15 @@ pub async fn watch_problems(
     let (mut problems, mut interval) = (ProblemWatch::default(), STATUS_INTERVAL);
     loop {
         sleep(interval).await;
-        if is_waiting()
-            && let Ok(status) = client.status().await
-        {
+        if !is_waiting() {
+            continue;
+        }
+        // The request waits until the master is back.
+        let status = tokio::select! {
+            status = client.status() => status,
+            never = report_absent_master(client, print) => match never {},
+        };
+        if let Ok(status) = status {
             // `below` counts the workers and nested foremen directly below a site's foreman.
             let workers: u64 = status.sites.iter().map(|site| site.below).sum();
             interval = if workers + status.links.len() as u64 > FAST_POLL_WORKERS_MAX {
@@ -97,6 +104,15 @@ pub async fn watch_problems(
             problems.report(&status, print);
         }
     }
+}
+
+async fn report_absent_master(client: &Client, print: fn(&str)) -> Infallible {
+    sleep(ABSENCE_DELAY).await;
+    while client.is_connected() {
+        sleep(STATUS_INTERVAL).await;
+    }
+    print("the master does not answer; waiting for it, with the tasks in its queue");
+    std::future::pending().await
 }
 
 #[derive(Default)]
@@ -139,6 +155,8 @@ const STATUSES_BEFORE_REPORT: u32 = 5;
 /// Interval between checks for blocked tasks. Long enough for a worker that was started together
 /// with the submit to connect.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request for the status may take before a lost master is reported.
+const ABSENCE_DELAY: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const FAST_POLL_WORKERS_MAX: u64 = 100;
 /// The maximum number of messages that `watch_blocked` prints.

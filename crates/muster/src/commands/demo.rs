@@ -11,9 +11,9 @@ use muster_demo::tasks::DemoTasks;
 use muster_demo::{Exchange, ensemble, federation, page, summary};
 use muster_frontend::FileError;
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
-use tempfile::TempDir;
 
 use crate::error::InvalidOptions;
 use crate::runtime::{Interrupt, runtime};
@@ -73,7 +73,8 @@ async fn whole_federation(args: &DemoArgs) -> Result<ExitCode, CommandError> {
         return Err(InvalidOptions(reason.to_owned()).into());
     }
     let mut interrupt = Interrupt::listen()?;
-    let federation_dir = create_federation_dir(&create_dir(&args.output_dir)?)?;
+    create_dir(&args.output_dir)?;
+    let federation_dir = command_scratch(Cleanup::Remove)?;
     let options = federation::Options {
         seed: args.seed,
         work_dir: federation_dir.path(),
@@ -81,7 +82,7 @@ async fn whole_federation(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     };
     let exit = federation::run(options, interrupt.received()).await;
     if matches!(exit, Ok(ExitCode::Failed) | Err(_)) {
-        eprintln!("logs of the federation: {}", federation_dir.keep().display());
+        keep_logs(federation_dir.path(), &args.output_dir)?;
     }
     exit
 }
@@ -92,7 +93,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     print_introduction(args, &exchange);
     let mut interrupt = Interrupt::listen()?;
     let clock = Clock::start();
-    let federation_dir = create_federation_dir(&dir)?;
+    let federation_dir = command_scratch(Cleanup::Remove)?;
     let tasks = DemoTasks::new(federation_dir.path())?;
     let mut record = Record::new(&exchange, args.workers);
     let federation = EmbeddedFederation::start(FederationPlan {
@@ -122,7 +123,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     };
     federation.stop().await;
     if exit == ExitCode::Failed {
-        eprintln!("logs of the federation: {}", federation_dir.keep().display());
+        keep_logs(federation_dir.path(), &args.output_dir)?;
     }
     Ok(exit)
 }
@@ -166,10 +167,19 @@ fn create_dir(dir: &Path) -> Result<PathBuf, FileError> {
     absolute.map_err(|error| FileError::new(dir, error))
 }
 
-/// Creates a new directory for the federation. It is removed unless the run fails.
-fn create_federation_dir(dir: &Path) -> Result<TempDir, FileError> {
-    let federation_dir = tempfile::Builder::new().prefix("federation-").tempdir_in(dir);
-    federation_dir.map_err(|error| FileError::new(dir, error))
+/// Copies the logs of a federation that has failed to `output_dir/logs`.
+fn keep_logs(federation_dir: &Path, output_dir: &Path) -> Result<(), FileError> {
+    let logs = output_dir.join("logs");
+    create_dir(&logs)?;
+    // The directory is missing if no process has started.
+    for entry in fs::read_dir(federation_dir.join("state")).into_iter().flatten().flatten() {
+        if entry.path().extension().is_some_and(|extension| extension == "log") {
+            let copy = logs.join(entry.file_name());
+            fs::copy(entry.path(), &copy).map_err(|error| FileError::new(&copy, error))?;
+        }
+    }
+    eprintln!("logs of the federation: {}", logs.display());
+    Ok(())
 }
 
 const SITES: u32 = 2;

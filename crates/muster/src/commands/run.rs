@@ -237,7 +237,6 @@ async fn execute(
         output: args.output(&plan, client, &scratch, clock, log),
         halt: args.halt_condition(),
         explains_waiting: !args.quiet,
-        connected_at: None,
     };
     let start = plan.start.clone();
     let completion = tokio::select! {

@@ -52,7 +52,10 @@ pub fn unreachable_alert(project: &LiveProject) -> Markup {
 
 /// Renders a highlighted paragraph.
 pub fn banner(severity: Severity, message: &str) -> Markup {
-    tag("p").attr("class", severity.class()).text(message)
+    // Messages quote commands in backticks.
+    let parts = message.split('`').enumerate();
+    let parts = parts.map(|(n, part)| if n % 2 == 1 { tag("code").text(part) } else { text(part) });
+    tag("p").attr("class", severity.class()).holding(parts)
 }
 
 /// Renders a highlighted paragraph about something that is no problem.

@@ -3,7 +3,7 @@
 //! For example, with `--fast-abort 3` and a mean run time of 10 s, the limit is 30 s. An attempt
 //! that exceeds the limit is aborted and retried on another child (worker or foreman). With
 //! speculation, it keeps running and a copy starts on the other child. If no other child is free,
-//! the attempt's limit doubles instead.
+//! the attempt's limit doubles instead, but only twice while other tasks wait for its slot.
 //!
 //! Each class (a queue of tasks with equal requirements) lists its running attempts in `watched`,
 //! grouped by how often their limit has doubled. So only the oldest attempt of each group needs to
@@ -21,6 +21,10 @@ use super::class::{Class, WatchedAttempt};
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildKind, Placement, Scheduler};
+
+/// How often an attempt's limit may double while other tasks are queued. Without this bound, attempts
+/// that hang would gradually take all slots.
+const DOUBLINGS_WITH_QUEUE_MAX: u32 = 2;
 
 /// The stragglers that were found, grouped by what the caller must do.
 #[derive(Debug, Default)]
@@ -41,7 +45,8 @@ impl Scheduler {
     /// applies once ten tasks of the category have finished.
     ///
     /// - The limit doubles each time the task is aborted.
-    /// - The limit also doubles if it is reached while no other child has a free slot.
+    /// - The limit also doubles if it is reached while no other child has a free slot. As long as
+    ///   tasks are queued, no slot becomes free, so an attempt is then aborted after two doublings.
     /// - A task that was aborted on two children is simply long, and is not aborted again.
     /// - An attempt at a foreman gets a longer limit, so that the foreman can act first.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
@@ -57,9 +62,13 @@ impl Scheduler {
                 && straggler.due <= now
             {
                 let aborted_count = out.len() - old_len;
-                // Each aborted task needs a free child of its own. For example, a third abort
-                // requires three free children.
-                if self.count_other_free_children(straggler.task, aborted_count + 1) > aborted_count
+                let blocks_queue = straggler.doublings >= DOUBLINGS_WITH_QUEUE_MAX
+                    && self.classes.get(class).queue.length > 0;
+                // Otherwise each aborted task needs a free child of its own. For example, a third
+                // abort requires three free children.
+                if blocks_queue
+                    || self.count_other_free_children(straggler.task, aborted_count + 1)
+                        > aborted_count
                 {
                     out.extend(self.abort(now, straggler.task));
                 } else if aborted_count == 0 {

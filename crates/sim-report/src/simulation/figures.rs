@@ -148,9 +148,10 @@ const THRESHOLD_RATIO_MAX: f64 = 2.0;
 /// Charts core time as busy, lost and idle.
 pub fn core_time(report: &RunReport) -> StackedBarChart {
     let days = report.core_days;
-    let parts = [("busy", days.busy), ("lost", days.lost), ("idle", days.idle)];
+    let mut parts = vec![("busy", days.busy), ("lost", days.lost), ("idle", days.idle)];
+    parts.extend((days.open > 0.0).then_some(("open at the end", days.open)));
     let total: f64 = parts.iter().map(|(_, amount)| *amount).sum();
-    let segments = parts.map(|(name, amount)| {
+    let segments = parts.iter().map(|&(name, amount)| {
         format!(
             "{name} {} ({})",
             amounts::number(amount),
@@ -164,10 +165,10 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
             amounts::percent(report.goodput)
         ),
         x_title: "core days".to_owned(),
-        segments: segments.to_vec(),
+        segments: segments.collect(),
         rows: vec![StackedBar {
             name: String::new(),
-            lengths: parts.map(|(_, amount)| amount).to_vec(),
+            lengths: parts.iter().map(|(_, amount)| *amount).collect(),
             note: String::new(),
         }],
     }

@@ -10,7 +10,7 @@ use muster_sim::run::{
 /// Returns a made-up report of a 30-day run. Its 283,830 attempts (`assigned`) are the sum of the
 /// 122,141 successes (`received`) and all `losses`.
 pub fn report() -> RunReport {
-    let core_days = CoreDays { busy: 10_603.0, lost: 2_100.5, idle: 3_000.25 };
+    let core_days = CoreDays { busy: 10_603.0, lost: 2_100.5, open: 0.0, idle: 3_000.25 };
     RunReport {
         schema: RunReport::SCHEMA,
         scenario: "sample".to_owned(),
@@ -84,6 +84,7 @@ fn scaling() -> Scaling {
 /// `upper` is the end of a link that is nearer to the master, and "down" leads away from it.
 fn links() -> Vec<LinkReport> {
     let link = |upper: &str, lower: &str, files_down| LinkReport {
+        roles: ["foreman", "workers"],
         upper: upper.to_owned(),
         lower: lower.to_owned(),
         messages_down: 300_000,

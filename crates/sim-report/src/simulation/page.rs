@@ -18,7 +18,7 @@ pub fn page(report: &RunReport) -> String {
         headline_numbers(report),
         page::checks(checks),
         workers(report),
-        section("What was simulated", paragraphs(&report.about)),
+        what_was_simulated(report),
         section(
             "Results",
             [side_by_side([
@@ -84,6 +84,17 @@ fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
 }
 
 /// Splits a text into paragraphs at blank lines.
+/// Renders the scenario's description, unless the page's lead is all of it, and what was read from
+/// its job lists.
+fn what_was_simulated(report: &RunReport) -> Markup {
+    let mut parts = Vec::new();
+    if text::first_sentence(&report.about) != report.about.trim() {
+        parts.extend(paragraphs(&report.about));
+    }
+    parts.extend(report.scaling.job_lists.iter().map(|line| tag("p").text(line)));
+    if parts.is_empty() { Markup::default() } else { section("What was simulated", parts) }
+}
+
 fn paragraphs(description: &str) -> Vec<Markup> {
     let mut paragraphs = vec![String::new()];
     for line in description.lines() {

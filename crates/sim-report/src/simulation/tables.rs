@@ -135,13 +135,11 @@ impl Ledger {
 /// Core time: busy, lost and idle.
 pub fn core_days(report: &RunReport) -> Table {
     let days = report.core_days;
-    let total = days.busy + days.lost + days.idle;
+    let total = days.busy + days.lost + days.open + days.idle;
     let mut table = Table::new("Core time of workers", ["what", "core days", "share"]);
-    for (label, amount) in [
-        ("busy: accepted attempts", days.busy),
-        ("lost: other attempts", days.lost),
-        ("idle: no task", days.idle),
-    ] {
+    let open = (days.open > 0.0).then_some(("open at the end", days.open));
+    let rows = [("busy: accepted attempts", days.busy), ("lost: other attempts", days.lost)];
+    for (label, amount) in rows.into_iter().chain(open).chain([("idle: no task", days.idle)]) {
         let share = amounts::percent(amounts::share(amount, total));
         table.push([label.to_owned(), amounts::number(amount), share]);
     }
@@ -208,7 +206,8 @@ pub fn links(report: &RunReport) -> Table {
 
 /// Names a link by its two ends.
 pub fn link_name(link: &LinkReport) -> String {
-    format!("{} - {}", link.upper, link.lower)
+    let [upper_role, lower_role] = link.roles;
+    format!("{upper_role} {} - {lower_role} {}", link.upper, link.lower)
 }
 
 /// Hits and misses of the caches.

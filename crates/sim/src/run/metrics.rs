@@ -471,11 +471,11 @@ impl Observer for RunMetrics {
                 self.run_started(now, *actor, run_spec)
             }
             Observation::RunEnded { actor, attempt, result } => {
-                let cause = result
-                    .interruption
-                    .as_ref()
-                    .map_or(LossCause::Application, |_| LossCause::Checkpoint);
-                let end = attempts::RunEndKind::Ended(result.result.is_err().then_some(cause));
+                let cause = result.result.as_ref().err().map(|failure| match result.interruption {
+                    Some(_) => LossCause::Checkpoint,
+                    None => LossCause::of_failure(failure),
+                });
+                let end = attempts::RunEndKind::Ended(cause);
                 self.run_ended(now, *actor, *attempt, end);
             }
             Observation::RunKilled { actor, attempt, .. } => {

@@ -251,8 +251,10 @@ pub struct MeanAndDeviation {
 pub struct CoreDays {
     /// Time in runs with a successful result.
     pub busy: f64,
-    /// Time in all other runs: lost, failed, superseded, or still running at the end.
+    /// Time in runs that were lost, failed or superseded.
     pub lost: f64,
+    /// Time in runs that are still running at the end, or whose results have not arrived.
+    pub open: f64,
     /// Time in which a worker was up but the core had no task.
     pub idle: f64,
 }
@@ -264,6 +266,9 @@ pub struct LinkReport {
     pub upper: String,
     /// The name of the scenario table that defines the lower end, the children.
     pub lower: String,
+    /// The roles at the upper and the lower end, which tell apart a site and a pool of one name.
+    #[serde(skip)]
+    pub roles: [&'static str; 2],
     /// Messages from parent to child.
     pub messages_down: u64,
     /// Messages from child to parent.

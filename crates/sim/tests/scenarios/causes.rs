@@ -69,3 +69,27 @@ fn a_run_that_stops_at_its_span_has_a_planned_end() {
     let planned_end_s = |span| simulate_with_overrides(TWO_WORKERS, span).planned_end_s;
     assert_eq!(["span=2min", "span=1h", ""].map(planned_end_s), [Some(120.0), None, None]);
 }
+
+#[test]
+fn hung_attempts_do_not_take_all_slots_while_tasks_wait() {
+    // Four slots need 50 hours for the tasks. About 20 attempts hang, for about four hours each.
+    let report = simulate_with_overrides(TWO_SITES, "tasks=400 hangs=0.05 fast_abort=2 span=100h");
+    assert!(report.received >= 396, "{} results, {:?}", report.received, report.losses);
+}
+
+#[test]
+fn a_time_limit_is_no_failure_of_the_program() {
+    let report = simulate_with_overrides(TWO_SITES, "time_limit=30min");
+    assert_eq!(report.losses["time_limit"], report.failed);
+    assert!(report.failed > 0 && !report.losses.contains_key("application"));
+}
+
+#[test]
+fn work_that_is_open_at_the_planned_end_is_not_lost() {
+    // The sites run their reserves from hour 6 on, and keep the results.
+    let scenario = with_event(r#"do = "suspend", name = "laptop", lasts = "10h""#);
+    let report = simulate_with_overrides(&scenario, "span=12h");
+    let days = report.core_days;
+    assert!(days.lost < 0.02 * days.busy && days.open > 0.8 * days.busy, "{days:?}");
+    assert!(report.groups.iter().all(|group| group.goodput > 0.98), "{:?}", report.groups);
+}

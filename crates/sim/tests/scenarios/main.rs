@@ -3,7 +3,6 @@
 #![cfg(test)]
 
 mod causes;
-#[expect(dead_code, reason = "the slow tests use the rest")]
 mod common;
 mod files;
 mod small;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use muster_frontend::ClientError;
+use muster_frontend::local::embedded::ChildProcess;
 use muster_node::catalog::find_project::find_project;
 use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::diagnostic::CommandError;
@@ -19,7 +20,11 @@ use super::{Demo, EXCHANGE, SCAN, SITES, scan};
 
 pub async fn run(demo: &Demo<'_>, processes: &mut Processes) -> Result<(), CommandError> {
     let [sge, condor, ec2] = SITES;
-    demo.narrate("", &format!("{REPLICAS} catalog replicas, 2 masters and 3 foremen are running"));
+    demo.narrate(
+        "",
+        &format!("{REPLICAS} replicas form a Raft catalog, in which 3 foremen find 2 masters"),
+    );
+    demo.narrate("", "the masters lease tasks to the foremen in batches, over QUIC");
     demo.narrate("", &format!("exchange starts: a protein at {TEMPERATURES} temperatures"));
     demo.narrate("A", "5 workers join at sge");
     processes.add_workers(sge, 5)?;
@@ -38,10 +43,13 @@ pub async fn run(demo: &Demo<'_>, processes: &mut Processes) -> Result<(), Comma
     processes.add_workers(condor, 5)?;
     processes.add_workers(ec2, 2)?;
     pause(3).await;
-    kill_catalog_leader(demo, processes).await?;
+    let replica = kill_catalog_leader(demo, processes).await?;
     pause(4).await;
     restart_scan_master(demo, processes).await?;
-    pause(5).await;
+    pause(2).await;
+    demo.narrate("", &format!("{replica} restarts, and rejoins the catalog"));
+    processes.catalog.replica(&replica).map(ChildProcess::restart).transpose()?;
+    pause(2).await;
 
     demo.narrate("D", "all 5 workers leave sge");
     processes.remove_workers(sge, 5).await;
@@ -70,10 +78,11 @@ async fn watch_straggler(demo: &Demo<'_>) {
     }
 }
 
+/// Kills the leader, and looks up the projects. Returns the name of the dead replica.
 async fn kill_catalog_leader(
     demo: &Demo<'_>,
     processes: &mut Processes,
-) -> Result<(), CatalogError> {
+) -> Result<String, CatalogError> {
     let catalog =
         CatalogClient::new(processes.catalog.addresses.clone(), processes.credentials.clone());
     let killed_leader = loop {
@@ -83,7 +92,7 @@ async fn kill_catalog_leader(
         }
     };
     demo.narrate("2", &format!("the catalog's leader, {killed_leader}, is killed"));
-    processes.catalog.kill(&killed_leader);
+    processes.catalog.replica(&killed_leader).into_iter().for_each(ChildProcess::kill);
     let (killed_at, mut delay, mut correct_count) = (demo.clock.now(), None, 0);
     for project in [EXCHANGE, SCAN].into_iter().cycle().take(LOOKUPS as usize) {
         // A lookup that fails has already waited for an election, so the next would fail too.
@@ -100,9 +109,15 @@ async fn kill_catalog_leader(
         );
     }
     let delay = delay.unwrap_or(0.0);
-    let lookups = Lookups { killed_leader, new_leader, delay, count: LOOKUPS, correct_count };
+    let lookups = Lookups {
+        killed_leader: killed_leader.clone(),
+        new_leader,
+        delay,
+        count: LOOKUPS,
+        correct_count,
+    };
     demo.evidence.borrow_mut().lookups = Some(lookups);
-    Ok(())
+    Ok(killed_leader)
 }
 
 /// Returns the name of the catalog's leader, or `None` during an election.
@@ -126,7 +141,7 @@ async fn restart_scan_master(
     let master = &mut processes.daemon(SCAN).process;
     master.kill();
     let killed_at = demo.clock.now();
-    pause(3).await;
+    pause(5).await;
     demo.narrate("4", "the master of scan restarts from its journal");
     master.restart()?;
     while demo.scan_client.status().await?.sites.len() < SITES.len() {
@@ -139,7 +154,14 @@ async fn restart_scan_master(
 
 /// Records the numbers of connected workers, until the master of the exchange is unreachable.
 pub async fn count_workers(demo: &Demo<'_>) -> ClientError {
+    let mut polled_at = demo.clock.now();
     loop {
+        let gap = demo.clock.now() - std::mem::replace(&mut polled_at, demo.clock.now());
+        if gap > GAP_MAX_S {
+            let text =
+                format!("the demo stood still for {gap:.0} s; if a check fails, run it again");
+            demo.narrate("", &text);
+        }
         let status = match demo.exchange_client.status().await {
             Ok(status) => status,
             Err(error) => return error,
@@ -170,6 +192,9 @@ async fn pause(seconds: u64) {
 const LOOKUPS: u32 = 10;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A longer gap between two polls means that the demo was suspended, or the host is overloaded.
+const GAP_MAX_S: f64 = 5.0;
 
 /// How long the script waits for something that normally takes a second.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -52,11 +52,9 @@ impl EmbeddedCatalog {
         Ok(catalog)
     }
 
-    /// Kills the replica called `name`, as a crash would.
-    pub fn kill(&mut self, name: &str) {
-        for (_, child) in self.replicas.iter_mut().filter(|(own_name, _)| own_name == name) {
-            child.kill();
-        }
+    /// Returns the process of the replica called `name`.
+    pub fn replica(&mut self, name: &str) -> Option<&mut ChildProcess> {
+        self.replicas.iter_mut().find(|(own_name, _)| own_name == name).map(|(_, child)| child)
     }
 
     /// Asks the replicas to exit, and waits until they have.

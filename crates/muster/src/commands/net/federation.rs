@@ -298,6 +298,15 @@ fn check_sites(
 /// worker or foreman below them.
 fn check_pools(status: &StatusReply, steps: &mut Steps) {
     for (site, idle) in &status.idle_pools {
+        let mut sites = status.activity.iter().flat_map(|activity| &activity.sites);
+        if sites.any(|known| known.site == *site && known.paused_pools.contains(&idle.name)) {
+            let name = &idle.name;
+            steps.warn(
+                "pool",
+                format!("the pool {name} of {site} is paused until `muster pool resume {name}`"),
+            );
+            continue;
+        }
         let text = format!(
             "the pool {} of {site} starts no workers: {}; see `muster pool show` there",
             idle.name,

@@ -30,8 +30,6 @@ pub struct Supervisor<'a> {
     pub halt: Option<HaltCondition>,
     /// Whether to print, once, why no task has finished yet.
     pub explains_waiting: bool,
-    /// When the master was last seen connected. `None` once the current outage has been reported.
-    pub connected_at: Option<Span>,
 }
 
 /// Where task results go: the terminal, and the `--joblog` and `--results` files.
@@ -201,7 +199,6 @@ impl<'a> Supervisor<'a> {
 
     /// Updates the progress display.
     async fn show_progress(&mut self) {
-        self.report_absent_master();
         if self.output.printer.progress.needs_status() {
             self.update_status().await;
         }
@@ -213,17 +210,6 @@ impl<'a> Supervisor<'a> {
             .printer
             .progress
             .show(&self.output.printer.tally, self.client.sent_file_bytes());
-    }
-
-    /// Reports an unreachable master, once per outage.
-    fn report_absent_master(&mut self) {
-        let now = self.output.printer.progress.elapsed();
-        if self.client.is_connected() {
-            self.connected_at = Some(now);
-        } else if (self.connected_at.take_if(|at| now > *at + HINT_DELAY)).is_some() {
-            self.output.printer.progress.clear();
-            eprintln!(" the master does not answer; waiting for it, with the tasks in its queue");
-        }
     }
 
     /// Prints what the first task waits for, if no task has ended yet.

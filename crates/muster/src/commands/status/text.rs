@@ -50,6 +50,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     }
     add("standby", Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())));
     add("reserve", live.reserve_lines(|reserve| reserve.is_configured() || details.is_verbose));
+    add("share", Vec::from_iter(live.share_notes().map(ToString::to_string)));
     add("note", describe_notes(live));
     if details.is_verbose {
         add("epoch", Vec::from_iter((status.epoch > 0).then(|| status.epoch.to_string())));
@@ -242,7 +243,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
 
 fn describe_notes(live: &LiveProject) -> Vec<String> {
     let notices = live.notices();
-    let notes = notices.iter().chain(live.share_notes()).map(Sentence::with_remedy);
+    let notes = notices.iter().map(Sentence::with_remedy);
     notes.chain(warn_of_idle(&live.status)).collect()
 }
 

@@ -5,7 +5,7 @@ use muster_proto::phase::Phase;
 
 use super::banner;
 use super::diagram::diagram;
-use super::sites::share_table;
+use super::sites::{due_shares, with_states};
 use crate::amounts::{count, percent, share};
 use crate::live::federation::{Federation, ProjectLoad};
 use crate::live::site_state::Severity;
@@ -32,8 +32,8 @@ pub fn federation(federation: &Federation<'_>) -> Markup {
         section("Warnings", none.into_iter().chain(banners).chain(omitted)),
         section("Structure", no_catalog.into_iter().chain([figure.html()])),
         section("Projects", [projects(federation).html()]),
-        section("Sites", [sites(federation).html()]),
-        section("Shares", shares(federation)),
+        section("Sites", [with_states(&sites(federation))]),
+        section("Shares", [shares(federation)]),
     ])
 }
 
@@ -47,8 +47,8 @@ fn projects(federation: &Federation<'_>) -> Table {
         Phase::Done,
         Phase::Failed,
     ];
-    let columns = ["project", "owner"].into_iter().chain(phases.map(Phase::label));
-    let mut table = Table::new("Tasks of each project", columns.chain(["standby"]));
+    let columns = ["project"].into_iter().chain(phases.map(Phase::label));
+    let mut table = Table::new("Tasks of each project", columns.chain(["owner", "standby"]));
     for (row, project) in federation.projects.iter().enumerate() {
         let (status, is_reachable) = (&project.overview.status, project.last_error.is_none());
         let counts = phases.map(|phase| {
@@ -57,12 +57,11 @@ fn projects(federation: &Federation<'_>) -> Table {
         let standby = status.standby.as_ref().map(|standby| {
             format!("{}: {}", standby.host, standby.state.as_str().replace('_', " "))
         });
-        let names = [project.name.clone(), status.owner.as_deref().unwrap_or_default().to_owned()];
-        table.push(
-            names.into_iter().chain(counts).chain([standby.unwrap_or_else(|| "none".to_owned())]),
-        );
+        let owner = status.owner.as_deref().unwrap_or_default().to_owned();
+        let last_cells = [owner, standby.unwrap_or_else(|| "none".to_owned())];
+        table.push([project.name.clone()].into_iter().chain(counts).chain(last_cells));
         let base_url = format!("/p/{}/", project.name);
-        for (column, phase) in (2..).zip(phases).filter(|_| is_reachable) {
+        for (column, phase) in (1..).zip(phases).filter(|_| is_reachable) {
             table.link(row, column, format!("{base_url}tasks?state={}", phase.as_str()));
         }
         table.link(row, 0, base_url);
@@ -96,29 +95,29 @@ fn sites(federation: &Federation<'_>) -> Table {
     table
 }
 
-/// Renders how much of each site each project uses. A second table compares that use with
-/// the share to which the project is entitled.
-fn shares(federation: &Federation<'_>) -> [Markup; 2] {
-    let columns = ["site", "project", "running", "cores used", "share of the site"];
+/// Renders how much of each site each project uses, and how much is due to it.
+fn shares(federation: &Federation<'_>) -> Markup {
+    let columns = ["site", "project", "running", "cores used", "share of the cores", "fair share"];
     let mut table = Table::new("What each project uses of each site", columns);
+    let due_shares =
+        due_shares(federation.projects.iter().flat_map(|project| project.share_notes()));
     for (name, site) in &federation.sites {
         let active_loads = site.project_loads.iter().filter(|share| share.load.running > 0);
         for ProjectLoad { project, load, .. } in active_loads {
             let (row, project) = (table.rows.len(), &federation.projects[*project].name);
+            let due = due_shares.get(&(*name, project.as_str()));
             table.push([
                 (*name).to_owned(),
                 project.clone(),
                 count(load.running),
                 cores(load.cores_milli),
                 percent(share(load.cores_milli as f64, site.summary.cores_milli as f64)),
+                due.map_or_else(|| "\u{2013}".to_owned(), |(_, due)| format!("{due} %")),
             ]);
             table.link(row, 2, format!("/p/{project}/tasks?state=running&site={name}"));
         }
     }
-    let projects = federation.projects.iter();
-    let table =
-        if table.rows.is_empty() { tag("p").text("No task is running.") } else { table.html() };
-    [table, share_table(projects.flat_map(|project| project.share_notes()))]
+    if table.rows.is_empty() { tag("p").text("No task is running.") } else { table.html() }
 }
 
 /// Maximum number of notices to list.

@@ -29,10 +29,7 @@ pub fn sites(project: &LiveProject) -> Markup {
     });
     all([
         notices(project),
-        section(
-            "Sites",
-            [site_table(project), links(project, ROWS_MAX), share_table(project.share_notes())],
-        ),
+        section("Sites", [site_table(project), links(project, ROWS_MAX), share_table(project)]),
         reserves.unwrap_or_default(),
         side_by_side(details),
     ])
@@ -101,7 +98,12 @@ pub(super) fn site_table(project: &LiveProject) -> Markup {
         table.link(row, 1, address("workers", &[name]));
         table.link(row, 3, address("tasks", &[("state", "running"), name]));
     }
-    if table.rows.is_empty() { Markup::default() } else { table.html() }
+    if table.rows.is_empty() { Markup::default() } else { with_states(&table) }
+}
+
+/// Renders a table whose last column, the state of a site, stays in view on a narrow screen.
+pub(super) fn with_states(table: &Table) -> Markup {
+    tag("div").attr("class", "states").holding([table.html()])
 }
 
 /// Renders the workers and foremen that are connected to the master, ordered by descending slot
@@ -139,21 +141,26 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
 }
 
 /// Renders how much of its site's work each project has, and how much is due to it.
-pub(super) fn share_table<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
-    // Each master reports its own copy of a site's notes, so a later copy replaces an earlier one.
-    let mut shares = BTreeMap::new();
-    for note in notes {
-        if let Some(NoteKind::Share { project, used_percent, due_percent }) =
-            note.typed().map(|note| &note.kind)
-        {
-            let project = project.as_deref().unwrap_or("another site's");
-            shares.insert((note.site().unwrap_or_default(), project), (used_percent, due_percent));
-        }
-    }
+fn share_table(project: &LiveProject) -> Markup {
     let columns = ["site", "project", "share of the work", "fair share"];
     let mut table = Table::new("Projects that share a site", columns);
-    for ((site, project), (used, due)) in shares {
+    for ((site, project), (used, due)) in due_shares(project.share_notes()) {
         table.push([site.to_owned(), project.to_owned(), format!("{used} %"), format!("{due} %")]);
     }
     if table.rows.is_empty() { Markup::default() } else { table.html() }
+}
+
+/// Returns the percentages that are used and due, by site and project. Each master reports its own
+/// copy of a site's notes, and a later copy replaces an earlier one.
+pub(super) fn due_shares<'a>(
+    notes: impl Iterator<Item = &'a Sentence<Note>>,
+) -> BTreeMap<(&'a str, &'a str), (u64, u64)> {
+    let share = |note: &'a Sentence<Note>| {
+        let NoteKind::Share { project, used_percent, due_percent } = &note.typed()?.kind else {
+            return None;
+        };
+        let project = project.as_deref().unwrap_or("another site's");
+        Some(((note.site()?, project), (*used_percent, *due_percent)))
+    };
+    notes.filter_map(share).collect()
 }

@@ -34,6 +34,8 @@ pub(in crate::run) enum LossCause {
     Crash,
     /// The task's program failed.
     Application,
+    /// The attempt exceeded the task's own time limit.
+    TimeLimit,
     /// The attempt was stopped, and the next attempt continues from its checkpoint.
     Checkpoint,
     /// Nothing went wrong with the attempt, but another attempt of its task replaced it. For
@@ -48,6 +50,10 @@ pub(in crate::run) enum LossCause {
 }
 
 impl LossCause {
+    pub fn of_failure(failure: &Failure) -> LossCause {
+        if *failure == Failure::TimeLimit { LossCause::TimeLimit } else { LossCause::Application }
+    }
+
     /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -56,6 +62,7 @@ impl LossCause {
             LossCause::Removed => "removed",
             LossCause::Crash => "crash",
             LossCause::Application => "application",
+            LossCause::TimeLimit => "time_limit",
             LossCause::Superseded => "superseded",
             LossCause::Checkpoint => "checkpoint",
             LossCause::Returned | LossCause::Reported(Loss::Returned) => "returned",
@@ -138,6 +145,8 @@ pub(super) struct AttemptMetrics {
     pub losses: BTreeMap<LossCause, u64>,
     /// The core time of the runs that produced successful outcomes.
     pub success_core_us: u128,
+    /// The core time of attempts that are neither accepted nor lost at the end.
+    pub open_core_us: u128,
     /// The core time of all runs, including lost runs.
     pub run_core_us: u128,
     /// Like `run_core_us`, but counts the whole slot of each run.
@@ -171,6 +180,7 @@ impl AttemptMetrics {
             failed: 0,
             losses: BTreeMap::new(),
             success_core_us: 0,
+            open_core_us: 0,
             run_core_us: 0,
             slot_core_us: 0,
             longest_run: Span::ZERO,
@@ -437,9 +447,9 @@ impl AttemptMetrics {
         }
         match &ran.result {
             Ok(()) => self.count_success(now, open, ran),
-            Err(_) => {
+            Err(failure) => {
                 self.failed += 1;
-                *self.losses.entry(LossCause::Application).or_default() += 1;
+                *self.losses.entry(LossCause::of_failure(failure)).or_default() += 1;
             }
         }
     }
@@ -462,10 +472,21 @@ impl AttemptMetrics {
         self.hop_latencies.lease_to_user.add(now.since(open.leased_at));
     }
 
-    /// Counts the core time of runs that are still running at the end.
+    /// Counts the core time of runs that are still running at the end, and sets aside the time of
+    /// attempts that may yet be accepted.
     pub fn count_running(&mut self, now: Time) {
         for run in std::mem::take(&mut self.running).into_values() {
             self.add_core_time(now, run);
+        }
+        for open in self.open.values().flat_map(SeqMap::values) {
+            if let (Some(start), Some(groups), None) =
+                (open.started_at, open.groups, self.cause_of(open))
+            {
+                let run_time = open.ended_at.unwrap_or(now).since(start);
+                let core_us = core_microseconds(open.cores_milli, run_time);
+                self.open_core_us += core_us;
+                self.groups.add_open(groups, core_us);
+            }
         }
     }
 

@@ -51,7 +51,7 @@ struct Group {
     failed: u64,
     /// The core time of the runs that produced successful results.
     success_core_us: u128,
-    /// The core time of all runs, including lost runs.
+    /// The core time of all runs, including lost runs, but not those that are open at the end.
     run_core_us: u128,
     success_wall_us: u128,
     /// The times from a task's submit to its first start.
@@ -130,6 +130,14 @@ impl Groups {
     /// Counts the core time of a run, regardless of its result.
     pub fn add_core_time(&mut self, groups: RunGroups, core_us: u128) {
         self.update_groups(groups, |group| group.run_core_us += core_us);
+    }
+
+    /// Takes back the core time of a run that is neither accepted nor lost at the end.
+    pub fn add_open(&mut self, groups: RunGroups, core_us: u128) {
+        self.update_groups(groups, |group| {
+            group.runs = group.runs.saturating_sub(1);
+            group.run_core_us = group.run_core_us.saturating_sub(core_us);
+        });
     }
 
     /// Counts a successful result.

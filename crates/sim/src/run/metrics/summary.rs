@@ -126,7 +126,10 @@ fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let available_core_us = metrics.present_core_us(now) - metrics.core_us_before_submit;
     CoreDays {
         busy: core_us_to_days(attempts.success_core_us),
-        lost: core_us_to_days(attempts.run_core_us.saturating_sub(attempts.success_core_us)),
+        lost: core_us_to_days(
+            attempts.run_core_us.saturating_sub(attempts.success_core_us + attempts.open_core_us),
+        ),
+        open: core_us_to_days(attempts.open_core_us),
         idle: core_us_to_days(available_core_us.saturating_sub(attempts.run_core_us)),
     }
 }

@@ -16,6 +16,17 @@ pub(in crate::run) enum ActorLevel {
     User,
 }
 
+impl ActorLevel {
+    fn role(self) -> &'static str {
+        match self {
+            ActorLevel::Master => "master",
+            ActorLevel::Foreman => "foreman",
+            ActorLevel::Worker { .. } => "workers",
+            ActorLevel::User => "user",
+        }
+    }
+}
+
 /// The registered kinds, and the traffic between each pair of them.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
@@ -110,6 +121,7 @@ impl Traffic {
                 links.push(LinkReport {
                     upper: upper_name.clone(),
                     lower: lower_name.clone(),
+                    roles: [level.role(), lower_level.role()],
                     ..pair.clone()
                 });
             }
