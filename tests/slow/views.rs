@@ -371,7 +371,7 @@ fn a_dead_replica_is_on_the_first_page_that_is_loaded() {
     };
     let (_second, mut third) = (join("second"), join("third"));
     until_true("all replicas vote", LONG, || {
-        owner.run("catalog status").stdout.matches("follower").count() == 2
+        owner.run("catalog status").stdout.matches("voter").count() == 2
     });
     let healthy = Pages::serve(owner.muster("web")).get("/federation");
     assert!(healthy.contains("third") && !healthy.contains("alert"), "{healthy}");
@@ -415,7 +415,7 @@ fn cached_files_are_shown_with_their_names() {
         "submit --project p --wait --array 1-4 --input genome.fa -- test -s genome.fa -a {}",
     );
 
-    assert!(owner.output("status --project p --verbose").contains("genome.fa"));
+    assert!(owner.output("status --project p --json").contains("genome.fa"));
     let files = Pages::serve(owner.muster("web --project p")).get("/files");
     assert!(files.contains("genome.fa"), "{files}");
 }

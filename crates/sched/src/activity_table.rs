@@ -29,6 +29,8 @@ pub struct ActivityTable {
     /// `(site name, names of the paused pools)`, by the link that reported them. A pool starts
     /// workers as batch jobs or over ssh.
     paused_pools: BTreeMap<LinkId, (String, Vec<String>)>,
+    /// For each site whose foreman has disconnected, the other sites that it reported last.
+    sites_behind: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -66,7 +68,13 @@ impl ActivityTable {
 
     /// Forgets the peer of a lost link.
     pub fn disconnect(&mut self, link: LinkId) {
-        self.children.remove(&link);
+        if let Some(child) = self.children.remove(&link)
+            && let Some((Activity::Sites(reported), _)) = child.report
+        {
+            let others = reported.into_iter().filter(|other| other.site != *child.peer.site);
+            self.sites_behind
+                .insert(child.peer.site.to_string(), others.map(|other| other.site).collect());
+        }
         self.paused_pools.remove(&link);
     }
 
@@ -183,6 +191,13 @@ impl ActivityTable {
             for key in sched.leases_of(child) {
                 let load = site.load_mut(key.master);
                 load.unreachable = load.unreachable.saturating_add(1);
+            }
+            let behind = self.sites_behind.get(&*peer.site).filter(|_| peer.role == Role::Foreman);
+            for name in behind.into_iter().flatten() {
+                if !sites.contains_key(name.as_str()) {
+                    let site = self.site_summary(&mut sites, name);
+                    (site.is_silent, site.parent_site) = (true, peer.site.to_string());
+                }
             }
         }
         for (site, pools) in self.paused_pools.values() {

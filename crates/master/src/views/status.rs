@@ -69,7 +69,11 @@ impl StatusView<'_> {
         let activity = self.phases.activity_summary();
         let sites = activity.iter().flat_map(|summary| &summary.sites);
         // No site is reported as lost during recovery, because the sites have yet to reconnect.
-        let lost_sites = sites.filter(|site| site.is_lost() && self.recovery.is_none());
+        // Nothing is known about a site behind a silent one.
+        let is_silent = |name: &str| sites.clone().any(|site| site.site == name && site.is_silent);
+        let lost_sites = sites.clone().filter(|site| {
+            site.is_lost() && self.recovery.is_none() && !is_silent(&site.parent_site)
+        });
         let notes = self
             .recovery
             .iter()

@@ -110,7 +110,6 @@ pub fn wait_causes() -> Vec<WaitCause> {
         WaitCause::Excluded { names: vec![text("node7")] },
         WaitCause::HostsFail { wait: TIME },
         WaitCause::NoLargerJob { job: job_end(JobEndCause::Memory) },
-        WaitCause::PoolStarting,
     ]
 }
 

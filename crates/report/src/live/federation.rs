@@ -145,12 +145,15 @@ impl<'a> Federation<'a> {
 impl CatalogView {
     fn notices(&self) -> Vec<Notice> {
         let silent_replicas = self.replicas.iter().filter(|(_, role)| role.is_none());
+        // Only a majority can change the members.
+        let has_majority = silent_replicas.clone().count() * 2 < self.replicas.len();
         let texts = match &self.last_error {
             Some(error) => vec![format!("The catalog does not answer: {error}")],
             None => Vec::from_iter(silent_replicas.map(|(name, _)| {
-                format!(
-                    "Replica {name} of the catalog does not answer; start it, or run `muster catalog remove {name}` if it is gone for good."
-                )
+                let removal =
+                    format!(", or run `muster catalog remove {name}` if it is gone for good");
+                let otherwise = if has_majority { removal.as_str() } else { "" };
+                format!("Replica {name} of the catalog does not answer; start it{otherwise}.")
             })),
         };
         let notice = |text| Notice { severity: Severity::Fault, subject: Subject::Catalog, text };

@@ -83,8 +83,8 @@ fn scaling() -> Scaling {
 
 /// `upper` is the end of a link that is nearer to the master, and "down" leads away from it.
 fn links() -> Vec<LinkReport> {
-    let link = |upper: &str, lower: &str, files_down| LinkReport {
-        roles: ["foreman", "workers"],
+    let link = |roles, upper: &str, lower: &str, files_down| LinkReport {
+        roles,
         upper: upper.to_owned(),
         lower: lower.to_owned(),
         messages_down: 300_000,
@@ -95,8 +95,8 @@ fn links() -> Vec<LinkReport> {
         files_up: 12_000_000_000,
     };
     vec![
-        link("master", "campus", 3_000_000_000),
-        link("campus", "<b>condor</b>, \"two\"", 28_000_000_000),
+        link(["master", "foreman"], "master", "campus", 3_000_000_000),
+        link(["foreman", "workers"], "campus", "<b>condor</b>, \"two\"", 28_000_000_000),
     ]
 }
 
