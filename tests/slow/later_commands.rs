@@ -140,7 +140,7 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
 
     let skipped = fixture.run("retry", SOON).ended_with(0);
     assert!(
-        skipped.stdout.is_empty() && skipped.stderr.contains("a later run has succeeded"),
+        skipped.stdout.is_empty() && skipped.stderr.contains("a later run writes the same outputs"),
         "{skipped:?}"
     );
     // Naming task 1 forces the retry, as task 3. Its output is saved as `fit.t3`, beside task 2's.

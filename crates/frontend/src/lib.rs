@@ -19,6 +19,7 @@
 //! - Sending tasks: `submit/submit_ensemble.rs`, `connect/client/submits.rs` and
 //!   `connect/client/session.rs`.
 //! - The record of a run: `records/run_record.rs`, indexed by `records/submitted_tasks.rs`.
+//! - The state of a study, which all commands share: `records/study.rs`.
 //! - Which tasks a resumed run repeats: `run/resume.rs`, `run/changes.rs` and
 //!   `crates/proto/src/earlier_work.rs`.
 //! - Waiting for outcomes: `connect/client/outcome_watch.rs`.

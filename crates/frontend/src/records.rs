@@ -11,7 +11,9 @@
 //!
 //! The main modules for querying records are:
 //!
-//! - `earlier_runs`: whether a task is already done.
+//! - `recorded_run`: the replay of one record, on which the others build.
+//! - `study`: the state of the work in a directory.
+//! - `earlier_runs`: the files of earlier tasks, which a resume compares.
 //! - `deliveries`: which task produced a file.
 //! - `recorded_tasks`: what is recorded about a master's task.
 //! - `last_submit`: which tasks `last` and `here` mean on a command line.
@@ -23,9 +25,11 @@ pub mod failed_outputs;
 pub mod fingerprint;
 pub(crate) mod killed_submits;
 pub mod last_submit;
+pub mod last_wait;
 pub mod left_results;
 pub mod legacy;
 mod lines;
+pub mod recorded_run;
 pub mod recorded_tasks;
 pub mod remembered_submits;
 pub mod result_sources;
@@ -36,5 +40,6 @@ pub mod signer;
 pub mod site_keys;
 pub mod snapshots;
 pub mod stream_store;
+pub mod study;
 pub mod submitted_tasks;
-pub mod superseded;
+pub mod updates;

@@ -19,6 +19,7 @@ mod final_scan;
 mod kept_tasks;
 mod map_plan;
 mod map_run;
+mod on_done;
 mod origins;
 mod plan;
 mod plan_recorder;
@@ -58,6 +59,7 @@ pub use kept_tasks::ResumeNotes;
 pub use map_plan::{EarlierRow, MapCall, MapPlan};
 pub(crate) use map_run::MapResult;
 pub use map_run::MapRun;
+pub use on_done::OnDoneTask;
 pub use plan::{Repeat, RunPlan, table_digest};
 pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
@@ -244,6 +246,17 @@ impl<'a> Run<'a> {
     pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         self.watch.add(tasks.ranges());
         self.delivery.register_origins(tasks).await
+    }
+
+    /// Makes results from other directories go to those directories, and not to the current one.
+    pub fn keep_directories_apart(&mut self) {
+        self.delivery.origins.add_current_directory();
+    }
+
+    /// Unlocks the records to which results have been added, so that they do not look like the
+    /// records of running commands.
+    pub async fn unlock_records(&self) {
+        self.delivery.unlock_records().await;
     }
 
     /// Returns whether all tasks have been submitted and have ended.

@@ -93,7 +93,7 @@ pub use durable::recomputed::Recomputed;
 pub use durable::snapshot::{Counters, StatePart};
 pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use durable::undelivered::UndeliveredOutcomes;
-pub use durable::updates::MovedTasks;
+pub use durable::updates::{LaterTasks, MovedTasks, TaskSeries};
 pub use router::Master;
 pub use users::submit_table::{SavedSubmit, SubmitPart};
 pub use views::inspect::LogQuestion;

@@ -43,7 +43,7 @@ pub use recorded_run::{RecordedRunArgs, RunName};
 pub use site_grace::SiteGraceArgs;
 pub use submit::SubmitArgs;
 pub use task_selector::{
-    BadSelector, TaskSelector, check_last_submit, check_not_reissued, describe_tasks,
-    existing_tasks,
+    BadSelector, TaskSelector, check_last_submit, check_not_reissued, current_directory,
+    describe_tasks, existing_tasks, read_study,
 };
 pub use tasks::{NoMarker, TaskArgs};

@@ -1,11 +1,11 @@
 //! Waits for tasks and computes the exit code, for `wait`, `submit --wait` and `retry`.
 //!
-//! `selection` finds the tasks, and a `Run` downloads their results. `other_tasks` looks up the
-//! outcomes of tasks whose results this command does not receive. The exit status is 0 only if
-//! every selected task is known to have succeeded.
+//! `selection` finds the tasks, and a `Run` downloads their results. `scopes` says which work each
+//! kind of selection judges, and `verdict` turns its states into the exit status.
 
-mod other_tasks;
+mod scopes;
 mod selection;
+mod verdict;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -15,22 +15,20 @@ use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
 use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::receive::result_places::ResultPlaces;
-use muster_frontend::records::last_submit::LastWait;
-use muster_frontend::records::submitted_tasks::SubmitHistory;
-use muster_frontend::run::RunPlan;
-use muster_frontend::run::{Arrival, Run, RunEvent, RunObserver, RunPolicy};
-use muster_proto::MasterId;
+use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
+use muster_proto::task_set::TaskSet;
+use scopes::WaitForAll;
+use selection::Scope;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::args::SubmitArgs;
-use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
-use crate::output::Streams;
-use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
+use crate::args::{ReceiveArgs, SubmitArgs};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, Streams, print_note};
 use crate::runtime::Interrupt;
 
 pub use selection::{People, WaitSelection, note_results_of_others, warn_of_tasks_outside_retry};
+pub use verdict::worse;
 
 /// Receives results from a running master, and prints them.
 pub struct Waiter<'a> {
@@ -42,29 +40,8 @@ pub struct Waiter<'a> {
     is_quiet: bool,
     /// Number of failures that `--max-fails` tolerates.
     failures_max: u64,
-}
-
-/// Saves the exit code of `muster wait all` as soon as a task fails, so that the next `wait`
-/// reports the failure too.
-///
-/// The code is saved before the task's result is acknowledged. Otherwise, the failure would be
-/// forgotten if this process were killed or timed out after the acknowledgement.
-struct FailureRecorder<'a> {
-    printer: &'a mut RunPrinter,
-    /// The master, if the selector is `all`. Nothing is saved for other selectors.
-    master_if_all: Option<MasterId>,
-}
-
-impl RunObserver for FailureRecorder<'_> {
-    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
-        let previous_exit = self.printer.exit_code();
-        self.printer.observe(event)?;
-        let exit = self.printer.exit_code();
-        if let Some(master) = self.master_if_all.filter(|_| exit != previous_exit) {
-            LastWait { exit, is_complete: false }.write(master);
-        }
-        Ok(())
-    }
+    /// What to tell the user after the summary.
+    closing_notes: Vec<String>,
 }
 
 impl<'a> Waiter<'a> {
@@ -96,6 +73,7 @@ impl<'a> Waiter<'a> {
             scratch,
             is_quiet: false,
             failures_max: u64::MAX,
+            closing_notes: Vec::new(),
         })
     }
 
@@ -139,14 +117,14 @@ impl<'a> Waiter<'a> {
         let limit = self.args.timeout.map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let wait_and_report = async {
             let selection = selection.await?;
-            let task_label = |task| selection.to_download.contains(task).then(|| task.to_string());
-            let exit = tokio::select! {
-                exit = wait_for_tasks(&selection, &mut self) => exit,
-                never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},
-            }?;
-            let is_selected =
-                |task| selection.must_succeed.contains(task) || self.run.has_received(task);
-            if selection.master_name_if_all.is_some() {
+            let (exit, judged) = self.wait_for(&selection).await?;
+            let is_selected = |task| match selection.scope {
+                Scope::Submitted | Scope::Named | Scope::All => {
+                    selection.must_succeed.contains(task) || self.run.has_received(task)
+                }
+                Scope::Study => judged.contains(task),
+            };
+            if selection.scope == Scope::All {
                 // `report_overlaps` warns about results that may be corrupt. For `all`, also report
                 // the results that an earlier command fetched, but do not let them affect the exit
                 // status.
@@ -169,6 +147,7 @@ impl<'a> Waiter<'a> {
         {
             eprintln!("{}", tally.summary(self.printer.progress.elapsed()));
         }
+        self.closing_notes.iter().for_each(|note| eprintln!(" {note}"));
         if !self.args.json && matches!(exit, Ok(ExitCode::Interrupted)) {
             eprintln!(
                 " interrupted; the tasks keep running, and `muster wait` downloads their results later"
@@ -182,21 +161,34 @@ impl<'a> Waiter<'a> {
         exit
     }
 
-    /// Downloads results until no selected task is pending. For `all`, this includes tasks
-    /// submitted in the meantime.
-    async fn download_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
-        self.printer.to_download = selection.to_download.clone();
-        let mut observer = FailureRecorder {
-            printer: &mut self.printer,
-            master_if_all: selection.master_name_if_all.is_some().then_some(selection.master),
-        };
-        let (run, mut last_known) = (&mut self.run, selection.last_known);
+    /// Downloads the results of `tasks`, and says why any of them cannot start. With `all`, also
+    /// downloads the tasks that are submitted in the meantime.
+    async fn download(
+        &mut self,
+        tasks: &TaskSet,
+        all: Option<&mut WaitForAll<'_>>,
+    ) -> Result<(), CommandError> {
+        let (client, task_label) =
+            (self.client, |task| tasks.contains(task).then(|| task.to_string()));
+        tokio::select! {
+            downloaded = self.download_quietly(tasks, all) => downloaded,
+            never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},
+        }
+    }
+
+    async fn download_quietly(
+        &mut self,
+        tasks: &TaskSet,
+        mut all: Option<&mut WaitForAll<'_>>,
+    ) -> Result<(), CommandError> {
+        self.printer.to_download = tasks.clone();
+        let run = &mut self.run;
         let mut new_tasks_tick =
             interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
         new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // `submit --wait --max-fails` knows its own limit, and reports it in the summary.
         let mut must_explain_cancellation = self.failures_max == u64::MAX;
-        run.wait_for(&selection.to_download).await?;
+        run.wait_for(tasks).await?;
         loop {
             while !run.is_complete() {
                 let arrival = tokio::select! {
@@ -205,80 +197,28 @@ impl<'a> Waiter<'a> {
                 };
                 if must_explain_cancellation && has_cancelled_task(&arrival) {
                     must_explain_cancellation = false;
-                    for message in find_failure_limits(self.client, &selection.to_download).await {
+                    for message in find_failure_limits(self.client, tasks).await {
                         print_note(&message);
                     }
                 }
-                run.handle(arrival, &mut observer).await?;
+                run.handle(arrival, &mut self.printer).await?;
             }
-            run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?).await?;
+            if let Some(all) = &mut all {
+                run.wait_for(&all.add_new_tasks().await?).await?;
+            }
             if run.is_complete() {
-                selection::note_left_results(self.client, &run.other_users_tasks);
+                selection::note_left_results(
+                    self.client,
+                    &std::mem::take(&mut run.other_users_tasks),
+                );
                 return Ok(());
             }
         }
     }
 }
 
-/// Waits until all tasks of a selection have ended, and returns the exit code for them.
-async fn wait_for_tasks(
-    selection: &WaitSelection,
-    waiter: &mut Waiter<'_>,
-) -> Result<ExitCode, CommandError> {
-    let last_wait = selection
-        .master_name_if_all
-        .as_deref()
-        .map(|name| (name, LastWait::read(selection.master, name)));
-    waiter.download_results(selection).await?;
-    let (client, received, mut exit) =
-        (waiter.client, waiter.run.received(), waiter.printer.exit_code());
-    let not_received = selection.must_succeed.ranges().flat_map(|range| received.absent_in(range));
-    exit =
-        worse(exit, other_tasks::await_ends(client, &not_received.collect(), waiter.args).await?);
-    exit = worse(exit, selection.report_missing());
-    let Some((name, previous_wait)) = last_wait else {
-        return Ok(exit);
-    };
-    // Suppose that `wait all` collects a failed task and exits with an error. A second `wait all`
-    // finds nothing left to collect, and would succeed. So repeat the earlier failure, unless the
-    // earlier wait ran to completion and this wait has new tasks.
-    let has_new_tasks = !received.is_empty() || !selection.must_succeed.is_empty();
-    if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
-        eprintln!(
-            " an earlier wait received tasks that failed or were cancelled: `muster status --tasks all` lists them"
-        );
-        exit = worse(exit, previous_wait.exit);
-    }
-    let numbering = client.numbering().await?;
-    // Report tasks that this computer submitted, but that the master no longer has.
-    let losses = SubmitHistory::read(name, &numbering)?.take_unreported_losses();
-    if !losses.latest.is_empty() {
-        let tasks = losses.latest.ranges().collect();
-        eprintln!(" {}", BadSelector::Lost { tasks });
-        exit = ExitCode::Failed;
-    }
-    if !losses.earlier.is_empty() {
-        let tasks = describe_tasks(&Vec::from_iter(losses.earlier.ranges()));
-        eprintln!(
-            " warning: the project was created again; no result has arrived for {tasks} of the \
-             former project"
-        );
-    }
-    LastWait { exit, is_complete: true }.write(selection.master);
-    Ok(exit)
-}
-
 fn has_cancelled_task(arrival: &Arrival) -> bool {
     matches!(arrival, Arrival::Ended(ended) if ended.outcomes.iter().any(Outcome::is_cancelled))
-}
-
-/// Returns the worse exit code. Failed is worse than cancelled, which is worse than success.
-fn worse(one: ExitCode, other: ExitCode) -> ExitCode {
-    match (one, other) {
-        (ExitCode::Failed, _) | (_, ExitCode::Failed) => ExitCode::Failed,
-        (ExitCode::Success, other) => other,
-        (one, _) => one,
-    }
 }
 
 /// How often `wait all` checks for newly submitted tasks.

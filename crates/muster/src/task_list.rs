@@ -7,12 +7,13 @@ use std::io::{self, Write};
 use muster_frontend::connect::status_json;
 use muster_frontend::connect::task_places::TaskPlaces;
 use muster_frontend::records::last_submit::LastSubmit;
+use muster_frontend::records::running_runs::running_runs;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
-use muster_proto::wire::WaitingQueue;
+use muster_proto::wire::{KnownState, WaitingQueue};
 use muster_proto::{Span, TaskId};
 use muster_report::csv;
 use muster_report::escape::escape_control;
@@ -20,7 +21,7 @@ use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit, read_study};
 use crate::output::{shell_quote, stdout_error};
 
 /// Output format for a task list.
@@ -38,6 +39,8 @@ pub struct TaskFilter {
     /// The selected submission, if the user wrote `last` (the latest from this host) or `here` (the
     /// latest from this directory).
     last_submit: Option<LastSubmit>,
+    /// The master's name, if the user wrote `.`.
+    study_at: Option<String>,
 }
 
 /// The state, phase or category that a task must have. A phase is a finer division of the states,
@@ -46,25 +49,28 @@ pub struct TaskFilter {
 enum Property {
     State(TaskState),
     Phase(Phase),
+    Held,
     Category(String),
 }
 
 impl Property {
-    /// Parses `failed`, `state=failed`, `queued`, `phase=running` or `@name`.
+    /// Parses `failed`, `state=failed`, `queued`, `phase=running`, `held` or `@name`.
     fn parse(text: &str) -> Option<Property> {
         if let Some(category) = text.strip_prefix('@').filter(|name| !name.is_empty()) {
             return Some(Property::Category(category.to_owned()));
         }
         let name = text.strip_prefix("state=").unwrap_or(text);
-        let phase = Phase::named(text.strip_prefix("phase=").unwrap_or(name));
+        let phase_name = text.strip_prefix("phase=").unwrap_or(name);
+        let phase = Phase::named(phase_name);
         let state = TaskState::named(name).map(Property::State);
-        state.or(phase.map(Property::Phase))
+        state.or(phase.map(Property::Phase)).or((phase_name == "held").then_some(Property::Held))
     }
 
     fn matches(&self, record: &TaskRecord) -> bool {
         match self {
             Property::State(state) => record.state == *state,
             Property::Phase(phase) => record.phase() == *phase,
+            Property::Held => record.is_held,
             Property::Category(name) => record.category == *name,
         }
     }
@@ -83,7 +89,27 @@ impl TaskFilter {
             None => TaskSelector::parse_at(text, master)?,
         };
         let ranges = selector.ranges(name)?;
-        Ok(TaskFilter { ranges, property, last_submit: selector.recorded_submit(name)? })
+        // The master of a local run has only that run's tasks, and no index of them.
+        let is_own_master = || running_runs().iter().any(|run| run.name == *name && run.is_here);
+        let study_at = (selector == TaskSelector::Study && !is_own_master()).then(|| name.clone());
+        Ok(TaskFilter { ranges, property, last_submit: selector.recorded_submit(name)?, study_at })
+    }
+
+    /// Returns whether the selector is `.`.
+    pub fn is_study(&self) -> bool {
+        self.study_at.is_some()
+    }
+
+    /// Returns whether the selection stands for whole commands, including the tasks that they have
+    /// yet to submit. Numbers, a retry, and the tasks that are under way do not.
+    pub fn includes_later_tasks(&self) -> bool {
+        match (&self.property, &self.last_submit) {
+            (Some(Property::State(state)), _) => *state == TaskState::Waiting,
+            (Some(Property::Phase(phase)), _) => [Phase::Waiting, Phase::Queued].contains(phase),
+            (Some(Property::Held | Property::Category(_)), _) => true,
+            (None, Some(command)) => command.run.is_some() || command.is_run,
+            (None, None) => self.ranges == [(TaskId(1), TaskId(u64::MAX))],
+        }
     }
 
     /// Returns whether `text` is a syntactically valid filter.
@@ -93,14 +119,14 @@ impl TaskFilter {
 
     /// Returns whether tasks are selected by their state, not by their numbers.
     pub fn is_by_state(&self) -> bool {
-        matches!(self.property, Some(Property::State(_) | Property::Phase(_)))
+        matches!(self.property, Some(Property::State(_) | Property::Phase(_) | Property::Held))
     }
 
     /// Returns the category by which tasks are selected.
     pub fn category(&self) -> Option<&str> {
         match &self.property {
             Some(Property::Category(name)) => Some(name),
-            Some(Property::State(_) | Property::Phase(_)) | None => None,
+            Some(Property::State(_) | Property::Phase(_) | Property::Held) | None => None,
         }
     }
 
@@ -113,7 +139,7 @@ impl TaskFilter {
     pub fn state(&self) -> Option<TaskState> {
         match self.property {
             Some(Property::State(state)) => Some(state),
-            Some(Property::Category(_) | Property::Phase(_)) | None => None,
+            Some(Property::Category(_) | Property::Phase(_) | Property::Held) | None => None,
         }
     }
 
@@ -122,14 +148,9 @@ impl TaskFilter {
         self.property.as_ref().is_none_or(|property| property.matches(record))
     }
 
-    /// Returns the same selection of numbers, with tasks of any state and category.
-    pub fn unfiltered(&self) -> TaskFilter {
-        TaskFilter { last_submit: self.last_submit.clone(), ..TaskFilter::of(self.ranges.clone()) }
-    }
-
     /// Selects the tasks of `ranges`.
     pub fn of(ranges: Vec<TaskRange>) -> TaskFilter {
-        TaskFilter { ranges, property: None, last_submit: None }
+        TaskFilter { ranges, property: None, last_submit: None, study_at: None }
     }
 
     /// Returns the selected tasks as ranges. Fetches task records only if the filter has a
@@ -138,6 +159,9 @@ impl TaskFilter {
     /// # Errors
     /// See [`TaskFilter::for_each`].
     pub async fn ranges(&self, client: &Client) -> Result<Vec<TaskRange>, CommandError> {
+        if let Some(name) = &self.study_at {
+            return Ok(read_study(client, name).await?.states().all_tasks().ranges().collect());
+        }
         if self.property.is_none() {
             self.check_last(client).await?;
             return Ok(self.ranges.clone());
@@ -149,6 +173,19 @@ impl TaskFilter {
         };
         self.for_each(client, add).await?;
         Ok(to_ranges(tasks))
+    }
+
+    /// Returns the ranges for a command that acts on unfinished tasks. For `.`, these include the
+    /// unfinished tasks of replaced rows, which could still overwrite files.
+    ///
+    /// # Errors
+    /// See [`TaskFilter::for_each`].
+    pub async fn unfinished_ranges(&self, client: &Client) -> Result<Vec<TaskRange>, CommandError> {
+        let Some(name) = &self.study_at else {
+            return self.ranges(client).await;
+        };
+        let study = read_study(client, name).await?;
+        Ok(study.tasks_where(|one| one.state == KnownState::Open).ranges().collect())
     }
 
     /// Calls `visit` with the record of each task, in order.
@@ -176,6 +213,16 @@ impl TaskFilter {
         locations: &TaskPlaces,
         mut visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
+        if let Some(name) = &self.study_at {
+            let (tasks, mut result) =
+                (read_study(client, name).await?.states().all_tasks(), Ok(()));
+            let visit = |mut record| {
+                locations.fill_in(&mut record);
+                result = std::mem::replace(&mut result, Ok(())).and_then(|()| visit(&record));
+            };
+            client.visit_tasks(&tasks, visit).await?;
+            return result;
+        }
         self.check_last(client).await?;
         for (first, last) in &self.ranges {
             let mut next = Some(*first);
@@ -312,7 +359,7 @@ fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
     };
     let cells = [
         &record.task.0.to_string(),
-        record.phase().as_str(),
+        record.shown_phase(Phase::as_str),
         &exit.map_or_else(String::new, |code| code.to_string()),
         &escape_control(&place_of(record)),
         &seconds,
@@ -340,7 +387,7 @@ pub fn to_json(record: &TaskRecord) -> serde_json::Value {
         "schema": "muster.task/1",
         "task": record.task.0,
         "state": record.state,
-        "phase": record.phase(),
+        "phase": record.shown_phase(Phase::as_str),
         "exit_code": record.exit_code(),
         "cause": cause(record),
         "site": record.site,
@@ -380,7 +427,7 @@ fn csv_cells(record: &TaskRecord) -> Vec<String> {
         csv::text_cell(record.category.clone()),
         seconds(record.submitted_ms),
         retried_as.unwrap_or_default(),
-        record.phase().as_str().to_owned(),
+        record.shown_phase(Phase::as_str).to_owned(),
     ]
 }
 

@@ -109,6 +109,43 @@ impl TaskSet {
         absent.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
         absent
     }
+
+    /// Iterates over the tasks in order.
+    pub fn tasks(&self) -> impl Iterator<Item = TaskId> {
+        self.ranges().flat_map(tasks_of)
+    }
+
+    /// Returns the number of tasks.
+    pub fn len(&self) -> u64 {
+        self.ranges().map(|(first, last)| last.0 - first.0 + 1).sum()
+    }
+
+    /// Returns the tasks that are also in `other`.
+    #[must_use]
+    pub fn intersection(&self, other: &TaskSet) -> TaskSet {
+        self.ranges().flat_map(|range| other.present_in(range)).collect()
+    }
+
+    /// Returns the tasks that are not in `other`.
+    #[must_use]
+    pub fn difference(&self, other: &TaskSet) -> TaskSet {
+        self.ranges().flat_map(|range| other.absent_in(range)).collect()
+    }
+
+    /// Names the tasks for a message, as [`describe_tasks`] does.
+    pub fn describe(&self) -> String {
+        describe_tasks(&Vec::from_iter(self.ranges()))
+    }
+
+    /// Formats the tasks as a selector, as [`format_ranges`] does.
+    pub fn to_selector(&self) -> String {
+        format_ranges(&Vec::from_iter(self.ranges()))
+    }
+
+    /// Collects single tasks. `collect` takes ranges instead.
+    pub fn of(tasks: impl IntoIterator<Item = TaskId>) -> TaskSet {
+        tasks.into_iter().map(|task| (task, task)).collect()
+    }
 }
 
 impl Extend<TaskRange> for TaskSet {

@@ -44,8 +44,8 @@ pub struct LiveProject {
     pub history: LoadHistory,
     /// The largest groups of similar failures, each with its size and first task.
     pub failures: Vec<(u64, TaskRecord)>,
-    /// The number of failures that `muster retry` skips, because later runs have succeeded.
-    pub superseded_failures: u64,
+    /// The number of failed tasks that no later task has repeated or replaced, if it is known.
+    pub open_failures: Option<u64>,
     /// The command of each submit in the overview, keyed by the submit's first task.
     pub commands: BTreeMap<TaskId, String>,
     /// The error of the last request, if the master does not answer.

@@ -118,6 +118,8 @@ pub struct Ensemble {
     per_task_environment: Vec<(String, PlaceholderText)>,
     /// The options for resources and time that have placeholders.
     row_options: Vec<PerRowOption>,
+    /// The updates of the tasks' earlier tries, which override `settings` and `row_options`.
+    inherited_updates: Vec<crate::records::updates::RunUpdate>,
     /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
@@ -219,6 +221,7 @@ impl Ensemble {
             deliveries: None,
             map: spec.map.clone(),
             per_task_output_dirs: None,
+            inherited_updates: Vec::new(),
             submitted_count: 0,
             sources,
         };

@@ -274,7 +274,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Joins the first few names with commas, and adds `...` if there are more.
-pub(crate) fn format_list(names: &[String]) -> String {
+pub fn format_list(names: &[String]) -> String {
     let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| printable(name));
     let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
     Vec::from_iter(first.chain(rest)).join(", ")

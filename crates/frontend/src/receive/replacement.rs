@@ -70,15 +70,19 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
     // The rules compare two recorded tasks in two ways:
     // - `may_be_overwritten_by`: the file is not worth keeping, for example because `source` failed
     //   and `incoming` is its retry.
-    // - `is_outdated_by`: both tasks succeeded, and `incoming` is the newer task.
+    // - `is_outdated`: `source` succeeded, and `incoming` is newer. Even a failure then takes the
+    //   file's name, as it does if the older result was downloaded before `incoming` was submitted.
     let incoming = result.recorded;
+    let is_outdated = |source: ResultSource, incoming: ResultSource| {
+        source.is_outdated_by(ResultSource { has_succeeded: !result.is_interrupted, ..incoming })
+    };
     let (source, changed_since_submit) = match file {
         ExistingFile::JustPlaced(other_task, source, provenance) => {
             return match source.zip(incoming) {
                 Some((source, incoming)) if source.may_be_overwritten_by(incoming) => {
                     Verdict::Replace
                 }
-                Some((source, incoming)) if source.is_outdated_by(incoming) => {
+                Some((source, incoming)) if is_outdated(source, incoming) => {
                     Verdict::MoveAside(other_task)
                 }
                 // Both tasks succeeded, but records are missing, so the higher task id wins.
@@ -113,9 +117,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
         _ if result.is_interrupted && successful_source.is_some() => {
             Verdict::Keep(RenameReason::Interrupted)
         }
-        (_, Some((source, incoming)))
-            if changed_since_submit && source.is_outdated_by(incoming) =>
-        {
+        (_, Some((source, incoming))) if changed_since_submit && is_outdated(source, incoming) => {
             Verdict::MoveAside(source.task)
         }
         (_, Some((source, incoming))) if source.may_be_overwritten_by(incoming) => Verdict::Replace,

@@ -3,7 +3,7 @@
 //! A *run* is one `muster run` or `muster submit`. A *delivery* is the download of one result file
 //! to a local path.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -67,9 +67,6 @@ pub struct Delivery {
 pub struct Deliveries {
     /// The deliveries to each absolute path, oldest run first.
     files: BTreeMap<PathBuf, Vec<Delivery>>,
-    /// The number of the last run in which each task succeeded. The outer key is the run's
-    /// directory. The inner key is the task's *identity*, a digest of its command and file names.
-    successes: HashMap<String, HashMap<u64, u64>>,
 }
 
 /// Looks up deliveries to any path, reading each record lazily and at most once.
@@ -124,7 +121,7 @@ impl Deliveries {
 
     fn add_record(&mut self, mut record: RunRecord) -> Result<(), FileError> {
         let (run, start) = (record.number, record.start.clone());
-        record.read_entries(&mut |entry| {
+        record.read_entries(&mut |_, entry| {
             if let RunEntry::Task(task) = entry {
                 self.add(run, &start, &task);
             }
@@ -141,14 +138,8 @@ impl Deliveries {
         };
         let files = task.delivered.iter().map(|(path, digest)| (start.locate(path), *digest));
         let files = Vec::from_iter(files);
-        let sibling_files: Arc<[_]> = if source.has_succeeded {
-            let successes = self.successes.entry(start.directory.clone());
-            let last_run = successes.or_default().entry(task.identity).or_default();
-            *last_run = run.max(*last_run);
-            Arc::default()
-        } else {
-            files.as_slice().into()
-        };
+        let sibling_files: Arc<[_]> =
+            if source.has_succeeded { Arc::default() } else { files.as_slice().into() };
         for (path, digest) in files {
             let sibling_files = Arc::clone(&sibling_files);
             let path_deliveries = self.files.entry(path).or_default();
@@ -163,10 +154,5 @@ impl Deliveries {
     /// Returns the deliveries to an absolute path, oldest run first.
     pub fn to(&self, path: &Path) -> &[Delivery] {
         self.files.get(path).map_or(&[], Vec::as_slice)
-    }
-
-    /// Returns the last run in which a task of this identity has succeeded in `directory`.
-    pub fn last_success_of(&self, directory: &str, identity: u64) -> Option<u64> {
-        self.successes.get(directory)?.get(&identity).copied()
     }
 }

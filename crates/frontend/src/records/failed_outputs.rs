@@ -1,14 +1,17 @@
 //! Warns when a run reads outputs of failed or unfinished tasks of earlier runs. These files are
 //! either incomplete or outdated.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_proto::text::quantity::counted;
+use muster_proto::wire::KnownState;
 
+use super::fingerprint;
+use super::recorded_run::{Detail, EntryReader, RecordedRun};
 use super::run_index::RunIndex;
-use super::run_record::{RunEntry, RunRecord, RunStart};
+use super::run_record::RunStart;
 use crate::FileError;
 use crate::describe::ensemble::{Ensemble, Fingerprinter};
 use crate::receive::result_places::is_after;
@@ -66,7 +69,7 @@ fn find_suspect_outputs(
 ) -> Result<BTreeMap<PathBuf, SuspectOutput>, FileError> {
     let (mut suspects, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
     for record in RunIndex::open(state).records_in(&start.directory).rev().take(RUNS_MAX) {
-        let mut record = record?;
+        let record = record?;
         // Skip an earlier run of this same command if the command may write anywhere in the
         // directory, because the new run presumably writes those outputs again.
         //
@@ -75,15 +78,14 @@ fn find_suspect_outputs(
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start.description.as_ref().is_some_and(|submit| submit.returns_whole_directory));
+        let (command, is_resume) = (record.start.command, record.start.is_resume);
         if !is_own_earlier_run && !record.start.depends_on(start) && !record.has_succeeded() {
-            let (mut files, unfinished) = read_run(&mut record)?;
+            let record = RecordedRun::replay(record, Detail::States)?;
             // Ignore unfinished tasks if the command was resumed later, because the resume either
             // ran them or found them up to date.
-            if !resumed_commands.contains(&record.start.command) && suspects.len() < UNFINISHED_MAX
-            {
-                files.extend(unfinished);
-            }
-            for file in files {
+            let wants_unfinished =
+                !resumed_commands.contains(&command) && suspects.len() < UNFINISHED_MAX;
+            for file in outputs_of(&record, wants_unfinished)? {
                 let path = record.start.locate(&file.name);
                 if suspects
                     .get(&path)
@@ -93,45 +95,49 @@ fn find_suspect_outputs(
                 }
             }
         }
-        if record.start.is_resume {
-            resumed_commands.insert(record.start.command);
-        }
+        resumed_commands.extend(is_resume.then_some(command));
     }
     Ok(suspects)
 }
 
-/// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
-fn read_run(record: &mut RunRecord) -> Result<(Vec<SuspectOutput>, Vec<SuspectOutput>), FileError> {
-    let (run, is_in_place) = (record.number, record.start.is_in_place);
-    let with_cutoff = |until_ms| move |name| SuspectOutput { name, run, until_ms };
-    let (mut failed, mut declared_outputs) = (Vec::new(), HashMap::new());
-    record.read_entries(&mut |entry| {
-        if let RunEntry::Planned(planned) = entry {
-            let output_dir = Path::new(&planned.place);
-            let names =
-                planned.outputs.iter().map(|name| output_dir.join(name).display().to_string());
-            declared_outputs.insert(planned.number, Vec::from_iter(names));
-        } else if let RunEntry::Task(task) = entry {
-            let outputs = declared_outputs.remove(&task.number).unwrap_or_default();
-            if task.failure.is_some() {
-                // The downloaded files come first in `delivered`, and only they have a size.
-                let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                // If `result` already existed, the output of the failed task 7 may have been saved
-                // as `result.t7`. Flag the outdated `result`, which is what later commands read.
-                let suffix = format!(".{}", task.task);
-                let names = returned
-                    .map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned());
-                let partial =
-                    task.touched.into_iter().filter(|_| is_in_place).map(|file| file.path);
-                failed.extend(
-                    names.chain(partial).chain(outputs).map(with_cutoff(task.delivered_ms)),
-                );
-            }
+/// Returns the outputs of a run's failed tasks and, if wanted, of its tasks that have no result.
+fn outputs_of(run: &RecordedRun, wants_unfinished: bool) -> Result<Vec<SuspectOutput>, FileError> {
+    let (mut reader, mut suspects) = (EntryReader::default(), Vec::new());
+    for number in run.numbers() {
+        let planned = run.planned_lines(number).next_back();
+        let end =
+            run.last_end(number).filter(|end| planned.is_none_or(|at| at.offset < end.offset));
+        if end.map_or(!wants_unfinished, |end| end.state == KnownState::Done) {
+            continue;
         }
-    })?;
-    let started_ms = record.start.to_file_clock(record.start.started_ms);
-    let unfinished = declared_outputs.into_values().flatten().map(with_cutoff(started_ms));
-    Ok((failed, unfinished.collect()))
+        let (mut names, mut until_ms) = (Vec::new(), run.start.to_file_clock(run.start.started_ms));
+        if let Some(line) = planned {
+            let planned = reader.planned(run, line.offset)?;
+            names
+                .extend(planned.outputs.iter().map(|name| fingerprint::join(&planned.place, name)));
+        }
+        if let Some(line) = end {
+            let task = reader.end(run, line.offset)?;
+            // The downloaded files come first in `delivered`, and only they have a size.
+            let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
+            // If `result` already existed, the output of the failed task 7 may have been saved as
+            // `result.t7`. Flag the outdated `result`, which is what later commands read.
+            let suffix = format!(".{}", task.task);
+            names.extend(
+                returned.map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned()),
+            );
+            names.extend(
+                task.touched.into_iter().filter(|_| run.start.is_in_place).map(|file| file.path),
+            );
+            until_ms = task.delivered_ms;
+        }
+        suspects.extend(names.into_iter().map(|name| SuspectOutput {
+            name,
+            run: run.number,
+            until_ms,
+        }));
+    }
+    Ok(suspects)
 }
 
 /// Maximum number of recent runs to search, which bounds the delay at the start of each command.

@@ -2,11 +2,10 @@
 //! `muster wait last` selects the latest submit, and `muster wait here` selects the latest submit
 //! from the current directory.
 //!
-//! Each command appends a `LastSubmit` entry to a local index file. The index also records how the
-//! last `muster wait all` finished.
+//! Each command appends a `LastSubmit` entry to a local index file.
 
 use muster_proto::MasterId;
-use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task_set::TaskSet;
@@ -142,37 +141,6 @@ impl LastSubmit {
     pub fn is_in(&self, numbering: &Numbering) -> bool {
         self.newest.is_none_or(|newest| numbering.contains(newest))
             && self.ranges.iter().all(|(_, last)| numbering.is_issued(*last))
-    }
-}
-
-/// The result of the last `muster wait all`. It is saved because the next wait cannot see the
-/// outcomes that this one collected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastWait {
-    /// The exit code for the tasks that had ended.
-    pub exit: ExitCode,
-    /// Whether all tasks had ended.
-    pub is_complete: bool,
-}
-
-impl LastWait {
-    /// Returns the last wait at a master. `name` is needed for the files of earlier releases.
-    pub fn read(master: MasterId, name: &str) -> LastWait {
-        let recorded = SubmittedTasks::read(master).ok().and_then(|index| index.last_wait);
-        let (code, is_complete) =
-            recorded.or_else(|| legacy::last_wait(master, name)).unwrap_or((0, true));
-        let exit =
-            [ExitCode::Failed, ExitCode::Cancelled].into_iter().find(|exit| *exit as u8 == code);
-        LastWait { exit: exit.unwrap_or(ExitCode::Success), is_complete }
-    }
-
-    /// Saves this wait, or prints a warning if that fails.
-    pub fn write(self, master: MasterId) {
-        if let Err(error) =
-            append_to_index(master, &[IndexEntry::Waited(self.exit as u8, self.is_complete)])
-        {
-            tracing::warn!(%error, "the next `muster wait all` will not know how these tasks have ended");
-        }
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) use versions::{OldVersions, upgrade_task_entry};
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
     let (master_dir, mut entries) =
         (path_of("submitted", &format!("{:016x}", master.0))?, Vec::new());
-    lines::read(&master_dir.join("tasks.jsonl"), 0, &mut |line: Value| {
+    lines::read(&master_dir.join("tasks.jsonl"), 0, &mut |_, line: Value| {
         // A *part* is a range of submitted tasks. Its `output_dirs` are either `listed` in another
         // file, one per task, or `common` to all its tasks.
         let output_dirs = line["part"]["output_dirs"].clone();

@@ -6,7 +6,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,20 +54,22 @@ fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Visits the complete lines from `offset` on, and returns the offset after them. A file that does
-/// not exist has no lines.
+/// Visits the complete lines from `offset` on, each with its own offset, and returns the offset
+/// after them. A file that does not exist has no lines.
 pub(super) fn read<T: DeserializeOwned>(
     path: &Path,
     mut offset: u64,
-    visit: &mut dyn FnMut(T),
+    visit: &mut dyn FnMut(u64, T),
 ) -> Result<u64, FileError> {
     let mut read = || {
         let (mut reader, mut line) =
             (BufReader::with_capacity(READ_BYTES, File::open(path)?), Vec::new());
         reader.seek(SeekFrom::Start(offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
+            if let Ok(entry) = serde_json::from_slice(&line) {
+                visit(offset, entry);
+            }
             offset += line.len() as u64;
-            serde_json::from_slice(&line).into_iter().for_each(&mut *visit);
             line.clear();
         }
         io::Result::Ok(())
@@ -75,6 +77,33 @@ pub(super) fn read<T: DeserializeOwned>(
     match read() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::new(path, error)),
         Ok(()) | Err(_) => Ok(offset),
+    }
+}
+
+/// Reads single lines by their offsets. Keeps the last file open, and is fastest for ascending
+/// offsets.
+#[derive(Debug, Default)]
+pub(super) struct LineReader {
+    /// The open file, with its path and its read position.
+    open: Option<(PathBuf, BufReader<File>, u64)>,
+    line: Vec<u8>,
+}
+
+impl LineReader {
+    pub fn read<T: DeserializeOwned>(&mut self, path: &Path, offset: u64) -> Result<T, FileError> {
+        let mut read = || {
+            let open = self.open.take().filter(|(open, ..)| open.as_os_str() == path.as_os_str());
+            let (path, mut reader, position) = match open {
+                Some(open) => open,
+                None => (path.to_owned(), BufReader::new(File::open(path)?), 0),
+            };
+            reader.seek_relative(offset as i64 - position as i64)?;
+            self.line.clear();
+            let end = offset + reader.read_until(b'\n', &mut self.line)? as u64;
+            self.open = Some((path, reader, end));
+            io::Result::Ok(serde_json::from_slice(&self.line)?)
+        };
+        read().map_err(|source| FileError::new(path, source))
     }
 }
 

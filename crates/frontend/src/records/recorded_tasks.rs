@@ -3,23 +3,19 @@
 //! A *run* is one `muster run` or `muster submit`. A task has an *id* at the master and a *number*
 //! within its run. A retry keeps the number but gets a new id.
 
-use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{MasterId, TaskId};
 
-use super::dirs;
-use super::fingerprint::{self, Directories, FileSet, InputsByPath};
-use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
-use super::submitted_tasks::{RunPart, SubmitDescription, SubmittedTasks};
-use crate::describe::ensemble::MapSpec;
+use super::recorded_run::{EntryReader, RecordedRun};
+use super::run_record::{PlannedTask, RunRecord, RunStart, TaskEntry};
+use super::submitted_tasks::{RunPart, RunPlace, SubmitDescription, SubmittedTasks};
+use super::{dirs, fingerprint};
 use crate::receive::result_places::FileTime;
-use crate::records::submitted_tasks::RunPlace;
 use crate::{Client, FileError};
 
 /// The records of the runs at one master. Each record is read when one of its tasks is first looked
@@ -31,32 +27,19 @@ pub struct RecordedTasks {
     state: PathBuf,
     /// The loaded runs by run number. `None` means that the run has no record.
     runs: BTreeMap<u64, Option<RecordedRun>>,
+    /// The first lines of records, for callers that need nothing else.
+    starts: BTreeMap<u64, Option<RunStart>>,
+    reader: EntryReader,
+    /// The entries of the task that was found last.
+    found: FoundEntries,
 }
 
-/// A run record, loaded into memory.
-#[derive(Debug)]
-pub struct RecordedRun {
-    pub number: u64,
-    pub start: RunStart,
-    /// Whether a running command has the record locked.
-    pub is_running: bool,
-    /// The exit status of the run's command.
-    pub exit: Option<i32>,
-    /// The arguments of `muster.map`, if the run came from that function.
-    pub map: Option<Arc<MapSpec>>,
-    /// The tasks as they were first planned and submitted, by their numbers in the run.
-    pub planned: HashMap<u64, PlannedTask>,
-    /// The ended tasks, by their numbers in the run and their ids at the master.
-    pub ended: BTreeMap<(u64, TaskId), TaskEntry>,
-    /// The files that all tasks share. The key is `None` for the first submit. For a retry, the key
-    /// is the time at which the retry read the files again.
-    pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
-    /// The listings of the input directories.
-    pub directories: Directories,
-    /// The tasks as resubmitted by retries, keyed by number and by the time at which the retry read
-    /// the inputs.
-    retried: HashMap<(u64, FileTime), PlannedTask>,
-    record: RunRecord,
+#[derive(Debug, Default)]
+struct FoundEntries {
+    planned: Option<PlannedTask>,
+    end: Option<TaskEntry>,
+    /// Set only if it differs from `end`.
+    last_end: Option<TaskEntry>,
 }
 
 /// A task of a recorded run.
@@ -71,6 +54,8 @@ pub struct TaskInRun<'a> {
     pub planned: Option<&'a PlannedTask>,
     /// The task's outcome, if it was delivered to this computer.
     pub end: Option<&'a TaskEntry>,
+    /// The latest delivered outcome of the task or of a retry of it.
+    pub last_end: Option<&'a TaskEntry>,
 }
 
 impl RecordedTasks {
@@ -81,14 +66,20 @@ impl RecordedTasks {
     pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
         Ok(RecordedTasks {
             submitted: SubmittedTasks::read(master)?,
-            state: dirs::state()?,
-            runs: BTreeMap::new(),
+            ..RecordedTasks::without_index(dirs::state()?)
         })
     }
 
     /// Opens the records without the index, for a caller that already knows each task's run.
     pub(crate) fn without_index(state: PathBuf) -> RecordedTasks {
-        RecordedTasks { submitted: SubmittedTasks::default(), state, runs: BTreeMap::new() }
+        RecordedTasks {
+            submitted: SubmittedTasks::default(),
+            state,
+            runs: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            reader: EntryReader::default(),
+            found: FoundEntries::default(),
+        }
     }
 
     /// Returns the state directory that contains the records.
@@ -106,12 +97,24 @@ impl RecordedTasks {
         tasks: &TaskSet,
     ) -> Result<BTreeSet<String>, FileError> {
         let mut origins = BTreeSet::new();
-        for task in self.submitted.sample_task_per_run(tasks) {
-            origins.extend(
-                self.find(client, task)?.map(|recorded| recorded.run.start.directory.clone()),
-            );
+        for run in self.submitted.runs_of(client, tasks) {
+            origins.extend(self.start_of(run)?.map(|start| start.directory.clone()));
         }
         Ok(origins)
+    }
+
+    /// Returns the first line of a run's record, without reading the rest.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn start_of(&mut self, run: u64) -> Result<Option<&RunStart>, FileError> {
+        let start = match self.starts.entry(run) {
+            MapEntry::Occupied(entry) => entry.into_mut(),
+            MapEntry::Vacant(new) => {
+                new.insert(RunRecord::open(&self.state, run)?.map(|record| record.start))
+            }
+        };
+        Ok(start.as_ref())
     }
 
     /// Returns `tasks` and their ancestors, earliest run first. Tasks without a record are omitted.
@@ -141,14 +144,11 @@ impl RecordedTasks {
             seen.insert_range(range);
         }
         // Replace each ancestor with its latest retry. Rows count from 0, and task numbers from 1.
-        for run in runs {
-            for rows in self.submitted.tasks_of_run(client, run) {
-                for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
-                    if let Some(task) =
-                        ancestors.get_mut(&(run, number)).filter(|task| !tasks.contains(**task))
-                    {
-                        *task = retry;
-                    }
+        for (part, rows) in self.submitted.tasks_of_runs(client, &runs) {
+            for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
+                let ancestor = ancestors.get_mut(&(part.run, number));
+                if let Some(task) = ancestor.filter(|task| !tasks.contains(**task)) {
+                    *task = retry;
                 }
             }
         }
@@ -184,9 +184,7 @@ impl RecordedTasks {
         let Some(run) = run else {
             return Ok(None);
         };
-        let is_listed = read_at.map_or(run.planned.contains_key(&number), |time| {
-            run.retried.contains_key(&(number, time))
-        });
+        let is_listed = run.planned_in(number, read_at).is_some();
         // An old record of `muster submit` (which has no job log) lists only its first tasks, so
         // reading on would not find a later task.
         let exceeds_legacy_limit =
@@ -196,13 +194,23 @@ impl RecordedTasks {
             // record was loaded.
             run.read_new_entries()?;
         }
-        let retry = read_at.and_then(|time| run.retried.get(&(number, time)));
+        let (run, reader) = (&*run, &mut self.reader);
+        let planned = run.planned_in(number, read_at).or_else(|| run.planned_lines(number).next());
+        let end = run.end_lines(number).rfind(|line| line.task == task).map(|line| line.offset);
+        let last_end = run.last_end(number).map(|line| line.offset).filter(|at| Some(*at) != end);
+        self.found = FoundEntries {
+            planned: planned.map(|line| reader.planned(run, line.offset)).transpose()?,
+            end: end.map(|offset| reader.end(run, offset)).transpose()?,
+            last_end: last_end.map(|offset| reader.end(run, offset)).transpose()?,
+        };
+        let FoundEntries { planned, end, last_end } = &self.found;
         Ok(Some(TaskInRun {
             run,
             number,
             read_at,
-            planned: retry.or_else(|| run.planned.get(&number)),
-            end: run.ended.get(&(number, task)),
+            planned: planned.as_ref(),
+            end: end.as_ref(),
+            last_end: last_end.as_ref().or(end.as_ref()),
         }))
     }
 
@@ -252,11 +260,7 @@ impl RecordedTasks {
     /// Frees the cached data of a task whose result will not be delivered again.
     pub fn forget(&mut self, (part, number): RunPlace) {
         if let Some(Some(run)) = self.runs.get_mut(&part.run) {
-            run.planned.remove(&number);
-            if let Some(read_at) = part.read_at {
-                run.retried.remove(&(number, read_at));
-            }
-            run.ended.clear();
+            run.forget(number);
         }
     }
 }
@@ -274,78 +278,6 @@ impl TaskInRun<'_> {
                 })
             },
         )
-    }
-}
-
-impl RecordedRun {
-    /// Reads the record of a run, if there is one below `state`.
-    ///
-    /// # Errors
-    /// Fails if the stored data cannot be read.
-    pub fn read(state: &Path, number: u64) -> Result<Option<RecordedRun>, FileError> {
-        let Some(record) = RunRecord::open(state, number)? else {
-            return Ok(None);
-        };
-        let mut run = RecordedRun {
-            number,
-            start: record.start.clone(),
-            is_running: record.is_running,
-            exit: None,
-            map: None,
-            planned: HashMap::new(),
-            ended: BTreeMap::new(),
-            shared: HashMap::new(),
-            directories: Directories::new(),
-            retried: HashMap::new(),
-            record,
-        };
-        run.read_new_entries()?;
-        Ok(Some(run))
-    }
-
-    fn read_new_entries(&mut self) -> Result<(), FileError> {
-        self.record.read_entries(&mut |entry| match entry {
-            RunEntry::Planned(task) => drop(match task.read_at {
-                Some(time) => self.retried.insert((task.number, time), task),
-                None => self.planned.insert(task.number, task),
-            }),
-            RunEntry::Task(task) => {
-                // If the run started its own master, drop the task's earlier outcomes. Each retry
-                // of that run starts a new master, whose ids start over. `last_end`, which picks
-                // the highest id, could otherwise return an old outcome.
-                if self.start.master.is_empty() && self.start.has_fingerprints {
-                    let earlier = (task.number, TaskId(0))..=(task.number, TaskId(u64::MAX));
-                    self.ended.extract_if(earlier, |_, _| true).for_each(drop);
-                }
-                self.ended.insert((task.number, task.task), task);
-            }
-            RunEntry::Shared(read_at, files) => {
-                let by_path = InputsByPath::of(&files);
-                self.shared.insert(read_at, (files, by_path));
-            }
-            RunEntry::Directory(fingerprint, listing) => {
-                drop(self.directories.insert(fingerprint, listing))
-            }
-            RunEntry::Map(map) => self.map = Some(map.into()),
-            RunEntry::Exit(code) => self.exit = Some(code),
-            RunEntry::Open(_)
-            | RunEntry::Touched(_)
-            | RunEntry::Undeclared(_)
-            | RunEntry::Examined(_)
-            | RunEntry::Withdrawn(_) => {}
-        })
-    }
-
-    /// Returns whether the run started its own local master.
-    pub fn is_embedded(&self) -> bool {
-        // An empty master name proves this only in the current format, which has fingerprints.
-        self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
-    }
-
-    /// Returns the latest outcome of the task with this number, including retries.
-    pub fn last_end(&self, number: u64) -> Option<&TaskEntry> {
-        let outcomes = self.ended.range((number, TaskId(0))..=(number, TaskId(u64::MAX)));
-        outcomes.map(|(_, end)| end).next_back()
     }
 }
 

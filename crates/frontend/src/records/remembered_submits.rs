@@ -4,10 +4,7 @@
 //! The arguments are signed and stored at the master, as the submit's *note*. The local run record
 //! has them too, in case the master is too old to store notes or the arguments are too long.
 
-use super::recorded_tasks::RecordedTasks;
-use crate::FileError;
-use muster_proto::task::DependencyKind;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::env;
 
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
@@ -17,9 +14,12 @@ use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
+use super::recorded_run::RecordedRun;
+use super::recorded_tasks::RecordedTasks;
+use super::run_record::RunStart;
+use super::signer::Signer;
 use crate::describe::ensemble::TaskDependency;
-use crate::records::signer::Signer;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, FileError};
 
 /// The stored arguments of a submit. Strings are encoded with [`os_text`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,9 @@ pub struct RememberedSubmit {
     /// Whether the arguments were given to `muster run` instead of `muster submit`.
     #[serde(skip)]
     pub is_run: bool,
+    /// The dependencies of a `muster run`, which records no `context`.
+    #[serde(skip)]
+    pub dependencies: Vec<TaskDependency>,
     /// The tasks of a call to Python's `muster.map`, which the arguments do not describe.
     #[serde(skip)]
     pub map: Option<std::sync::Arc<crate::describe::ensemble::MapSpec>>,
@@ -115,6 +118,7 @@ impl RememberedSubmit {
                     key,
                     table,
                     is_run: false,
+                    dependencies: Vec::new(),
                     map: None,
                 });
             }
@@ -132,40 +136,30 @@ impl RememberedSubmit {
         records: &mut RecordedTasks,
         tasks: &TaskSet,
     ) -> Result<Vec<RememberedSubmit>, FileError> {
-        let mut starts = BTreeMap::new();
-        for task in records.submitted.sample_task_per_run(tasks) {
-            if let Some(recorded) = records.find(client, task)?.filter(|recorded| {
-                !recorded.run.start.job_log.is_empty() || recorded.run.start.context.is_some()
-            }) {
-                starts.entry(recorded.run.number).or_insert_with(|| recorded.run.start.clone());
-            }
-        }
-        let submits = starts.into_iter().map(|(run, start)| {
-            let runs = records.submitted.tasks_of_run(client, run).into_iter();
-            RememberedSubmit {
+        let mut submits = Vec::new();
+        for run in records.submitted.runs_of(client, tasks) {
+            // Every `muster run` records a job log path, and `muster submit` never does.
+            let has_no_note =
+                |start: &&RunStart| !start.job_log.is_empty() || start.context.is_some();
+            let Some(start) = records.start_of(run)?.filter(has_no_note).cloned() else {
+                continue;
+            };
+            let map_run = start.is_map().then(|| RecordedRun::read(records.state(), run));
+            let runs = records.submitted.tasks_of_runs(client, &BTreeSet::from([run])).into_iter();
+            submits.push(RememberedSubmit {
                 arguments: start.arguments(),
                 directory: start.directory,
-                map: records.loaded_run(run).and_then(|run| run.map.clone()),
-                runs: runs.map(|rows| (rows.first.0, rows.row, rows.count)).collect(),
+                map: map_run.transpose()?.flatten().and_then(|run| run.files.map),
+                runs: runs.map(|(_, rows)| (rows.first.0, rows.row, rows.count)).collect(),
                 last: None,
                 context: start.context,
                 key: start.key,
                 table: start.table,
-                // Every `muster run` records a job log path, and `muster submit` never does.
                 is_run: !start.job_log.is_empty(),
-            }
-        });
-        Ok(submits.collect())
-    }
-
-    /// Returns the tasks that must succeed before a task of this submit can start.
-    pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
-        let dependencies = self.context.iter().flat_map(|context| &context.predecessors);
-        let task_dependencies =
-            dependencies.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
-        task_dependencies
-            .filter(|dependency| dependency.kind == DependencyKind::Succeeded)
-            .map(|dependency| (dependency.first, dependency.last))
+                dependencies: start.dependencies,
+            });
+        }
+        Ok(submits)
     }
 
     /// Returns the argument row of `task`, counted from 0, if the task belongs to this submit.

@@ -112,7 +112,7 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
             && !key_dir(state, &record.start.directory).join(run.to_string()).exists()
         {
             let mut is_outside = false;
-            record.read_entries(&mut |entry| is_outside |= reaches_outside(&entry))?;
+            record.read_entries(&mut |_, entry| is_outside |= reaches_outside(&entry))?;
             if is_outside {
                 add(state, OUTSIDE_KEY, run)?;
             }

@@ -28,6 +28,7 @@ use crate::records::remembered_submits::SubmitContext;
 use crate::records::snapshots::{self, DirectoryChanges};
 use crate::records::stream_store::StreamPlace;
 use crate::records::submitted_tasks::SubmitDescription;
+use crate::records::updates::{EncodedChanges, RunUpdate};
 use crate::records::{dirs, legacy, lines, run_index};
 
 /// The first line of a record, which describes the run. Strings use the encoding of
@@ -99,6 +100,9 @@ pub struct RunStart {
     pub context: Option<SubmitContext>,
     /// The digest of the table of task arguments, if the table comes from a file.
     pub table: Option<u64>,
+    /// The options that `muster update` can change, as the command gave them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<EncodedChanges>,
 }
 
 /// The runs (*steps*) that a run depends on, directly or indirectly.
@@ -224,6 +228,8 @@ pub enum RunEntry {
     /// The identities of the tasks that are still open, which the run is going to execute. A task's
     /// identity is a digest by which the task is matched across runs.
     Open(Vec<u64>),
+    /// The identities of the earlier tasks that a resume has kept or adopted.
+    Inherited(Vec<u64>),
     /// The arguments of `muster.map`, for a retry.
     Map(Box<MapSpec>),
     /// A task that is about to be submitted.
@@ -244,8 +250,24 @@ pub enum RunEntry {
     Withdrawn(u64),
     /// A task has ended.
     Task(TaskEntry),
+    /// These tasks, each given by its identity and its id, no longer count as unsuccessful.
+    Settled(Settlement, Vec<(u64, Option<TaskId>)>),
+    /// The user has dismissed the tasks that the record does not list.
+    UnlistedDismissed,
+    /// `muster update` has changed the options of tasks.
+    Updated(RunUpdate),
     /// The run has ended with this exit code.
     Exit(i32),
+}
+
+/// Why a task without a delivered success does not count against its row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Settlement {
+    /// The row is no longer wanted.
+    Dismissed,
+    /// The task never started, and a resume has kept the row's earlier success instead.
+    EarlierKept,
 }
 
 /// A task as it was submitted, with everything that another command needs to download its result.
@@ -281,6 +303,12 @@ pub struct PlannedTask {
     /// changed them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<u64>,
+    /// The digest of the task's arguments, if the task can write to the user's directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<u64>,
+    /// The shell command, if this is the run's `--on-done` task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_done: Option<String>,
 }
 
 /// Outputs that could not be written to their destinations. The master no longer stores them, so
@@ -398,7 +426,7 @@ pub struct RecordWriter {
 }
 
 /// A record that is open for reading.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RunRecord {
     /// The run number. Later runs have greater numbers.
     pub number: u64,
@@ -529,7 +557,7 @@ impl RunRecord {
         matches: &dyn Fn(&TaskEntry) -> bool,
     ) -> Result<Vec<TaskEntry>, FileError> {
         let mut task_entries = Vec::new();
-        self.read_entries(&mut |entry| {
+        self.read_entries(&mut |_, entry| {
             if let RunEntry::Task(task_entry) = entry
                 && matches(&task_entry)
             {
@@ -539,11 +567,11 @@ impl RunRecord {
         Ok(task_entries)
     }
 
-    /// Visits the entries that were added since the last call.
+    /// Visits the entries that were added since the last call, each with its offset in the file.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
-    pub fn read_entries(&mut self, visit: &mut dyn FnMut(RunEntry)) -> Result<(), FileError> {
+    pub fn read_entries(&mut self, visit: &mut dyn FnMut(u64, RunEntry)) -> Result<(), FileError> {
         if self.start.version > RECORD_VERSION {
             let reason = format!(
                 "the record has version {}, which needs a later release of Muster",
@@ -551,11 +579,11 @@ impl RunRecord {
             );
             return Err(FileError::new(&self.path, io::Error::other(reason)));
         }
-        self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
+        self.offset = lines::read(&self.path, self.offset, &mut |offset, mut entry| {
             if let RunEntry::Task(task_entry) = &mut entry {
                 legacy::upgrade_task_entry(&self.start, task_entry);
             }
-            visit(entry);
+            visit(offset, entry);
         })?;
         Ok(())
     }
@@ -628,7 +656,7 @@ mod tests {
         let mut record = RunRecord::open(state_dir.path(), 1).unwrap().unwrap();
         assert!(record.is_running);
         let mut entries = Vec::new();
-        record.read_entries(&mut |entry| entries.push(entry)).unwrap();
+        record.read_entries(&mut |_, entry| entries.push(entry)).unwrap();
         assert!(matches!(entries[..], [RunEntry::Exit(3)]));
         assert_eq!(metadata.permissions().mode() & 0o077, 0);
 

@@ -16,6 +16,8 @@ pub struct RunningRun {
     pub keys: PathBuf,
     /// The address of the run's master.
     pub address: SocketAddr,
+    /// Whether the run was started in the current directory.
+    pub is_here: bool,
 }
 
 /// Lists the user's active runs on this host, sorted by name.
@@ -33,8 +35,9 @@ fn find_run(dir: &Path) -> Option<RunningRun> {
     let pid: u32 = parts.nth(1)?.parse().ok()?;
     let federation = dir.join("federation");
     let port = fs::read_to_string(federation.join("master.port")).ok()?;
-    let is_alive = Path::new("/proc").join(pid.to_string()).exists();
-    is_alive.then_some(RunningRun {
+    let process = Path::new("/proc").join(pid.to_string());
+    process.exists().then_some(RunningRun {
+        is_here: fs::read_link(process.join("cwd")).ok() == std::env::current_dir().ok(),
         name: format!("run-{pid}"),
         keys: federation.join("keys"),
         address: SocketAddr::from(([127, 0, 0, 1], port.trim().parse().ok()?)),

@@ -76,7 +76,8 @@ pub(crate) fn mark_reported(
 /// Reads the snapshot of a run. Sandboxed runs and runs of earlier releases have none.
 pub(crate) fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
     let mut snapshot = None;
-    lines::read(&path_of(state_dir, part.run), 0, &mut |(read_at, line): (
+    lines::read(&path_of(state_dir, part.run), 0, &mut |_,
+                                                        (read_at, line): (
         Option<FileTime>,
         SnapshotLine,
     )| match line {

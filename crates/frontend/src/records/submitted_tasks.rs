@@ -34,6 +34,7 @@ use crate::describe::ensemble::EnsembleSpec;
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::{FileTime, file_system_time};
 use crate::records::last_submit::LastSubmit;
+use crate::records::last_wait::LastWaits;
 use crate::records::run_record::{RECORDS_DIR, text_of};
 use crate::records::{dirs, legacy, lines};
 use crate::{Client, FileError, TaskRange};
@@ -47,8 +48,10 @@ pub(super) enum IndexEntry {
     Names(FileTime, Vec<String>),
     /// A command that has submitted tasks.
     Command(LastSubmit),
-    /// The exit code of a `muster wait all`, and whether all tasks had ended.
+    /// Up to release 0.6: the exit code of a `muster wait all`, and whether all tasks had ended.
     Waited(u8, bool),
+    /// What the latest waits have covered.
+    WaitedFor(LastWaits),
     /// Tasks that were retried at a master that does not remember retries itself.
     Retried(Vec<TaskIdentity>),
     /// A part of a submit that the master has accepted.
@@ -249,8 +252,7 @@ pub struct SubmittedTasks {
     pub(super) master: MasterId,
     /// The commands that submitted tasks, oldest first.
     pub(super) commands: Vec<LastSubmit>,
-    /// The exit code of the latest `muster wait all`, and whether all tasks had ended by then.
-    pub(super) last_wait: Option<(u8, bool)>,
+    pub(super) last_waits: Option<LastWaits>,
     path: PathBuf,
     /// The file offset of the next unread entry.
     offset: u64,
@@ -376,41 +378,48 @@ impl SubmittedTasks {
         Some((*run, rows.row_of(task).filter(|_| *entry_incarnation == incarnation)? + 1))
     }
 
-    /// Returns the tasks of a recorded run, including retries, sorted by id.
-    pub fn tasks_of_run(&self, client: &Client, run: u64) -> Vec<RowRun> {
-        let entries = self.runs_by_task.iter().filter(|((incarnation, first), (part, _))| {
-            part.run == run
-                && client
-                    .identify(*first)
-                    .is_some_and(|identity| identity.incarnation == *incarnation)
-        });
-        let mut rows = Vec::from_iter(entries.map(|(_, (_, rows))| *rows));
-        rows.sort_by_key(|rows| rows.first);
-        rows
+    /// Returns the tasks of recorded runs, including retries, sorted by id. Tasks that the master
+    /// has lost are left out.
+    pub fn tasks_of_runs(&self, client: &Client, runs: &BTreeSet<u64>) -> Vec<(RunPart, RowRun)> {
+        let mut tasks = Vec::from_iter(self.surviving_rows(client, |run, _| runs.contains(&run)));
+        tasks.sort_by_key(|(_, rows)| rows.first);
+        tasks
     }
 
-    /// Returns the latest task for each row of `runs`, keyed by run and task number.
-    pub fn last_tasks(
+    /// Returns the recorded runs that `tasks` belong to.
+    pub fn runs_of(&self, client: &Client, tasks: &TaskSet) -> BTreeSet<u64> {
+        let has_task = |rows: &RowRun| tasks.present_in(rows.range()).next().is_some();
+        let rows = self.surviving_rows(client, |_, rows| has_task(rows));
+        rows.filter(|(_, rows)| has_task(rows)).map(|(part, _)| part.run).collect()
+    }
+
+    /// Returns the `tasks` that belong to no recorded run.
+    pub fn external(&self, client: &Client, tasks: &TaskSet) -> TaskSet {
+        let has_task = |_, rows: &RowRun| tasks.present_in(rows.range()).next().is_some();
+        let recorded = self.surviving_rows(client, has_task).map(|(_, rows)| rows.range());
+        tasks.difference(&recorded.collect())
+    }
+
+    /// Returns whether a command has reached this master by `name`.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.names.contains_key(name)
+    }
+
+    fn surviving_rows(
         &self,
         client: &Client,
-        runs: &BTreeSet<u64>,
-    ) -> BTreeMap<(u64, u64), (TaskId, RunPart)> {
-        let mut latest_tasks = BTreeMap::new();
-        for ((incarnation, _), (part, rows)) in
-            self.runs_by_task.iter().filter(|(_, (part, _))| runs.contains(&part.run))
-        {
-            let kept = client
-                .identify_range(rows.range())
-                .into_iter()
-                .filter(|issued| issued.incarnation == *incarnation);
-            for task in kept.flat_map(|issued| tasks_of(issued.range())) {
-                let last = latest_tasks
-                    .entry((part.run, rows.row + task.0 - rows.first.0 + 1))
-                    .or_insert((task, *part));
-                *last = (task, *part).max(*last);
-            }
-        }
-        latest_tasks
+        is_wanted: impl Fn(u64, &RowRun) -> bool,
+    ) -> impl Iterator<Item = (RunPart, RowRun)> {
+        let entries = self.runs_by_task.iter();
+        let wanted = entries.filter(move |(_, (part, rows))| is_wanted(part.run, rows));
+        wanted.flat_map(|(&(incarnation, _), &(part, rows))| {
+            let issued = client.identify_range(rows.range()).into_iter();
+            issued.filter(move |issued| issued.incarnation == incarnation).map(move |issued| {
+                let (first, last) = issued.range();
+                let row = rows.row + (first.0 - rows.first.0);
+                (part, RowRun { first, row, count: last.0 - first.0 + 1, digest: 0 })
+            })
+        })
     }
 
     /// Returns the first task and the description of the submit that `task` belongs to.
@@ -421,16 +430,6 @@ impl SubmittedTasks {
     ) -> Option<(TaskId, &SubmitDescription)> {
         let submitted = self.range_containing(client, task)?;
         Some((submitted.submit, &submitted.description))
-    }
-
-    /// Returns a sample of `tasks` with at least one task from each recorded run that they belong
-    /// to.
-    pub fn sample_task_per_run(&self, tasks: &TaskSet) -> Vec<TaskId> {
-        let present = self
-            .runs_by_task
-            .values()
-            .filter_map(|(_, rows)| tasks.present_in(rows.range()).next());
-        present.map(|(first, _)| first).collect()
     }
 
     /// Returns when a task's submit began, by the local file system's clock.
@@ -466,8 +465,9 @@ impl SubmittedTasks {
         }
     }
 
-    pub(super) fn read_new_lines(&mut self) -> Result<(), FileError> {
-        self.offset = lines::read(&self.path.clone(), self.offset, &mut |entry| self.add(entry))?;
+    pub(crate) fn read_new_lines(&mut self) -> Result<(), FileError> {
+        self.offset =
+            lines::read(&self.path.clone(), self.offset, &mut |_, entry| self.add(entry))?;
         Ok(())
     }
 
@@ -485,7 +485,10 @@ impl SubmittedTasks {
                     None => self.commands.push(command),
                 }
             }
-            IndexEntry::Waited(exit, is_complete) => self.last_wait = Some((exit, is_complete)),
+            IndexEntry::Waited(exit, is_complete) => {
+                self.last_waits = Some(LastWaits::of_exit(exit, is_complete));
+            }
+            IndexEntry::WaitedFor(waits) => self.last_waits = Some(waits),
             IndexEntry::Retried(tasks) => self.retried.extend(tasks),
             IndexEntry::Part(part) => {
                 drop(self.submit_ranges.insert((part.incarnation, part.range.0), part))

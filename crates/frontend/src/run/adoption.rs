@@ -34,8 +34,11 @@ pub(super) struct Adoption {
     pub with_dependents: TaskSet,
     /// The tasks at the master whose results are no longer wanted.
     pub outdated: TaskSet,
-    /// The failed and cancelled tasks that will run again and whose results were not collected.
+    /// The failed and cancelled tasks that will run again and whose results were not collected, and
+    /// an `--on-done` task that will be submitted again.
     pub unsuccessful: TaskSet,
+    /// The identities of the kept and the adopted tasks.
+    pub inherited: Vec<u64>,
     /// The number and id of each task that has finished at this master and is not run again.
     pub finished_tasks: Vec<(u64, TaskId)>,
     /// For each task that is not run again, the number of the earlier run and the task's entries in
@@ -113,6 +116,7 @@ pub(super) async fn adopt(
     observer: &mut dyn RunObserver,
 ) -> Result<Adopted, CommandError> {
     let adoption = &mut plan.adoption;
+    client.discard(&adoption.unsuccessful).await?;
     if !adoption.outdated.is_empty() {
         observer.observe(RunEvent::Note(format!(
             "{} of an earlier command: cancelled, because the command, an input file, an option or a variable has changed",
@@ -121,7 +125,6 @@ pub(super) async fn adopt(
         cancel_dependents(client, &adoption.outdated, observer).await?;
         client.discard(&adoption.outdated).await?;
     }
-    client.discard(&adoption.unsuccessful).await?;
     if client.supports_updates() {
         update_options(client, plan, observer).await?;
     } else if !adoption.with_other_jobs_limit.is_empty() {
@@ -188,9 +191,8 @@ async fn update_options(
         let request = UpdateTasks {
             ranges: tasks.ranges().collect(),
             changes: plan.ensemble.changeable_options(position),
-            hold: None,
             is_resubmit: true,
-            lists_followers: false,
+            ..UpdateTasks::default()
         };
         let updated = client.update(request).await?.unwrap_or_default();
         changed += updated.changed;

@@ -26,7 +26,7 @@ use crate::describe::ensemble::{Ensemble, Fingerprinter};
 use crate::receive::result_places::{FileTime, is_after};
 use crate::records::earlier_runs::{EarlierRuns, Submitted, Write};
 use crate::records::fingerprint::{
-    self, FileSet, InputState, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
+    self, FileSet, InputState, InputsByPath, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
 };
 use crate::records::legacy::OldVersions;
 use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
@@ -220,6 +220,15 @@ impl<'a> Comparison<'a> {
         outputs
             .chain(named_paths.cloned())
             .any(|path| self.earlier.writes_to(&path).iter().any(is_unrelated))
+    }
+
+    /// Returns whether the task at `position` gets one of `files` as an input.
+    pub fn reads_any(&mut self, position: u64, files: &[TouchedFile]) -> bool {
+        let own = self.fingerprinter.read(self.ensemble, Some(position));
+        [&own, &self.shared].map(InputsByPath::of).iter().any(|inputs| {
+            let directories = &self.fingerprinter.directories;
+            files.iter().any(|file| inputs.find(directories, &file.path).is_some())
+        })
     }
 
     /// Returns the task state that one output implies, or `None` if the file was edited outside
@@ -472,8 +481,11 @@ impl<'a> Comparison<'a> {
         };
         let key = (task.submitted.run, planned.read_at.or(Some(since)));
         if !self.shared_changes.contains_key(&key) {
-            let mut changes =
-                self.compare(run.shared.get(&planned.read_at), &Rc::clone(&self.shared), &is_newer);
+            let mut changes = self.compare(
+                run.shared_files(planned.read_at),
+                &Rc::clone(&self.shared),
+                &is_newer,
+            );
             changes.retain(|change| self.may_invalidate(change));
             self.shared_changes.insert(key, changes.into());
         }

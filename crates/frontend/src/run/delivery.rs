@@ -29,7 +29,7 @@ use crate::receive::download::download;
 use crate::receive::result_places::{PlacedFile, ResultPlaces};
 use crate::records::recorded_tasks::RecordedTasks;
 use crate::submit::submit_ensemble::join_blocking;
-use crate::{Client, ClientError, MasterUse};
+use crate::{Client, MasterUse};
 
 /// Delivers the results of one command.
 pub(super) struct Delivery<'a> {
@@ -40,7 +40,7 @@ pub(super) struct Delivery<'a> {
     streams_dir: PathBuf,
     started_ms: u64,
     /// Finds out from where each task was submitted, and so where its outputs go.
-    origins: Origins,
+    pub origins: Origins,
     /// Shared with the blocking thread that fingerprints files and writes the records.
     recorder: Arc<Mutex<EndRecorder>>,
     unplaced: UnplacedResults,
@@ -83,6 +83,10 @@ impl<'a> Delivery<'a> {
             // Ignore errors here. They are reported when the first outcome is written.
             recorder.writer(part.run).ok();
         }
+    }
+
+    pub async fn unlock_records(&self) {
+        self.recorder.lock().await.close_writers();
     }
 
     /// Delivers outcomes, and returns how many were acknowledged. The master keeps the others.
@@ -204,7 +208,9 @@ impl<'a> Delivery<'a> {
             }
             routes.insert(outcome.task, route);
         }
-        let master_records = list_tasks(self.client, &tasks_to_list).await?;
+        let mut master_records = BTreeMap::new();
+        let add = |record: TaskRecord| drop(master_records.insert(record.task, record));
+        self.client.visit_tasks(&tasks_to_list, add).await?;
         for (task, route) in &mut routes {
             // If the submit time is not known locally, take it from the master's record. Convert it
             // to `(seconds, nanoseconds)`, rounding up to the end of the millisecond.
@@ -239,26 +245,4 @@ impl<'a> Delivery<'a> {
             submitted.note_received(self.client, &delivered_ranges.collect());
         }
     }
-}
-
-/// Fetches the master's records of `tasks`. The result is empty if the master only supports version
-/// 1 of the wire protocol.
-pub(super) async fn list_tasks(
-    client: &Client,
-    tasks: &TaskSet,
-) -> Result<BTreeMap<TaskId, TaskRecord>, ClientError> {
-    let (mut master_records, mut from) = (BTreeMap::new(), TaskId(1));
-    let (_, last) = tasks.ranges().next_back().unwrap_or_default();
-    while from <= last
-        && let Some((first, _)) = tasks.present_in((from, last)).next()
-    {
-        let page = client.list_tasks(first, last).await?.unwrap_or_default();
-        from = TaskId(page.last().map_or(last, |record| record.task).0 + 1);
-        master_records.extend(
-            page.into_iter()
-                .filter(|record| tasks.contains(record.task))
-                .map(|record| (record.task, record)),
-        );
-    }
-    Ok(master_records)
 }

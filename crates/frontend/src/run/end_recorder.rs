@@ -153,8 +153,7 @@ impl EndRecorder {
             if let Some(run) = self.records.loaded_run(part.run) {
                 // Include the recorded outcomes, because an earlier `muster wait` may have received
                 // a task that ended later.
-                let outcomes = run.ended.values().filter(|end| end.read_at == part.read_at);
-                let ended_ms = outcomes.map(|end| end.ended_ms).fold(ended_ms, u64::max);
+                let ended_ms = run.ended_ms_of(part.read_at).max(ended_ms);
                 let end = RunEnd { read_at: part.read_at, ended_ms, has_unrecorded_tasks: false };
                 let entries = scan.examine(self.records.state(), run, end)?;
                 self.writer(part.run)?.add(&entries)?;
@@ -172,6 +171,10 @@ impl EndRecorder {
             Entry::Occupied(existing) => existing.into_mut(),
             Entry::Vacant(new) => new.insert(RecordWriter::reopen(self.records.state(), run)?),
         })
+    }
+
+    pub fn close_writers(&mut self) {
+        self.writers.clear();
     }
 
     fn write_run(&mut self, part: RunPart, outcomes: Vec<PendingOutcome>) -> Result<(), FileError> {

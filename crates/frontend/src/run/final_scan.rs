@@ -11,14 +11,17 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use muster_proto::diagnostic::CommandError;
+
 use super::touched_files::{CLOCK_SKEW_MS, SharedFiles, TouchFinder};
 use crate::FileError;
 use crate::receive::result_places::{FileTime, is_after};
-use crate::records::earlier_runs::EarlierRuns;
 use crate::records::fingerprint::{Listing, MISSING, UNCOMPARED};
-use crate::records::recorded_tasks::{RecordedRun, TaskInRun};
+use crate::records::recorded_run::{Detail, RecordedRun};
+use crate::records::recorded_tasks::TaskInRun;
 use crate::records::run_record::{RecordWriter, RunEntry, RunStart};
 use crate::records::snapshots::{self, DirectoryChanges};
+use crate::records::study::Study;
 use crate::records::submitted_tasks::RunPart;
 
 /// Scans one or more runs. Runs in the same directory share one listing.
@@ -55,11 +58,11 @@ impl FinalScan {
         end: RunEnd,
     ) -> Result<Vec<RunEntry>, FileError> {
         let read_at = end.read_at;
-        if !run.shared.get(&read_at).is_some_and(|(files, _)| run.start.needs_final_scan(files)) {
+        if !run.needs_final_scan(read_at) {
             return Ok(Vec::new());
         }
         // A placeholder task, because only the files that all tasks share are examined here.
-        let task = TaskInRun { run, number: 0, read_at, planned: None, end: None };
+        let task = TaskInRun { run, number: 0, read_at, planned: None, end: None, last_end: None };
         self.finder.begin_batch();
         let touched = self.finder.find_shared(task, end.ended_ms, SharedFiles::InDirectories);
         let snapshot = snapshots::read_start(state, RunPart { run: run.number, read_at })?;
@@ -102,28 +105,19 @@ impl FinalScan {
     }
 }
 
-/// Loads the runs of a directory, first scanning any run whose command exited without its final
+/// Reads the study in a directory, first scanning any run whose command exited without its final
 /// scan.
-pub(super) fn read_scanned_runs(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
-    let earlier = EarlierRuns::read(state, directory)?;
-    let unscanned = Vec::from_iter(
-        earlier.runs.iter().filter(|run| !run.is_running && !run.unscanned.is_empty()),
-    );
-    if unscanned.is_empty() {
-        return Ok(earlier);
-    }
+pub(super) fn read_scanned_study(state: &Path, directory: &str) -> Result<Study, CommandError> {
+    let mut study = Study::from_records(directory, Detail::Files)?;
     let mut scan = FinalScan::default();
-    for earlier_run in unscanned {
-        let Some(run) = RecordedRun::read(state, earlier_run.number)? else {
-            continue;
-        };
-        for (&read_at, &ended_ms) in &earlier_run.unscanned {
-            let has_unrecorded_tasks = run.ended.len() < run.planned.len();
+    for run in study.runs.iter_mut().filter(|run| !run.is_running) {
+        for (read_at, ended_ms) in run.files.unscanned.clone() {
+            let has_unrecorded_tasks = run.has_unrecorded_tasks();
             let entries =
-                scan.examine(state, &run, RunEnd { read_at, ended_ms, has_unrecorded_tasks })?;
+                scan.examine(state, run, RunEnd { read_at, ended_ms, has_unrecorded_tasks })?;
             RecordWriter::reopen(state, run.number)?.add(&entries)?;
+            run.read_new_entries()?;
         }
     }
-    drop(earlier);
-    EarlierRuns::read(state, directory)
+    Ok(study)
 }

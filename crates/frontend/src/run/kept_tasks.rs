@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Component, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
+use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
 use muster_transport::clock::wall_ms;
 
@@ -14,6 +15,7 @@ use crate::FileError;
 use crate::describe::sandbox_path::local_path;
 use crate::receive::notes::format_list;
 use crate::records::dirs;
+use crate::records::study::Settlements;
 
 /// What the user has to know about the tasks that a resume does not run.
 #[derive(Clone, Debug, Default)]
@@ -50,11 +52,39 @@ pub struct ResumeNotes {
     /// Files in the directory of `--in-place` tasks that have changed, but that the command does
     /// not name.
     pub unnamed: UnnamedChanges,
+    /// Number of tasks that start from the beginning, although an earlier try had checkpoints.
+    pub restarted: u64,
+    /// The earlier tries among them from whose checkpoints the master can continue.
+    pub continuable: TaskSet,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
+    /// The unfinished tries that the resume has made obsolete.
+    pub(super) settlements: Settlements,
 }
 
 impl ResumeNotes {
+    /// Records what the resume has decided and reported. A dry run does not call this.
+    ///
+    /// # Errors
+    /// Fails if the state directory cannot be written.
+    pub fn record(&self) -> Result<(), CommandError> {
+        self.unnamed.mark_reported()?;
+        self.settlements.write()
+    }
+
+    /// Returns a warning if tasks lose the progress that their checkpoints had saved.
+    pub fn warn_of_restarts(&self) -> Option<String> {
+        let tasks = counted(self.restarted, "task");
+        let mut text = format!("starting {tasks} from the beginning, and not from a checkpoint");
+        if !self.continuable.is_empty() {
+            let numbers = self.continuable.to_selector();
+            text += &format!(
+                "; to continue instead, cancel this run and use `muster retry --continue {numbers}`"
+            );
+        }
+        (self.restarted > 0).then_some(text)
+    }
+
     /// Returns a suffix for the summary line, such as `; 3 kept tasks ran before config.ini
     /// changed`. Covers only the files in `unnamed`, and is empty if none changed after the run.
     pub fn describe_older_tasks(&self) -> String {

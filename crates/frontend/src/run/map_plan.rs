@@ -159,7 +159,8 @@ async fn resume(
     let (notes, plan) = join_blocking(spawn_blocking(decide)).await?;
     warnings.0.extend(notes.save_overwritten(false)?);
     warnings.0.extend(notes.warnings());
-    notes.unnamed.mark_reported()?;
+    warnings.0.extend(notes.warn_of_restarts());
+    notes.record()?;
     Ok(plan)
 }
 

@@ -87,6 +87,11 @@ impl Origins {
         }
     }
 
+    /// Counts the current directory as one from which tasks were submitted.
+    pub fn add_current_directory(&mut self) {
+        self.directories.insert(self.current_dir.clone());
+    }
+
     /// Registers the submit directories in `outcomes` that this computer has signed.
     pub fn add_signed(&mut self, outcomes: &[Outcome]) {
         self.signer = self.signer.take().or_else(Signer::read);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 
+use super::OnDoneTask;
 use super::adoption::Adoption;
 use super::unfinished::RestOfRun;
 use crate::describe::arguments::PlaceholderText;
@@ -35,6 +36,8 @@ pub struct RunPlan {
     pub has_output_dir: bool,
     /// The tasks that are retried, if the plan is a retry.
     pub repeat: Option<Repeat>,
+    /// The task of `muster submit --on-done`.
+    pub on_done: Option<OnDoneTask>,
     /// The unfinished tasks of the recorded run that `muster retry --run` completes.
     pub(super) rest: Option<RestOfRun>,
     /// For each task of a Python `muster.map` call, the number of the latest run that contains one
@@ -106,6 +109,7 @@ impl RunPlan {
             output_dir,
             has_output_dir: output_dir_text != "." || spec.map.is_some(),
             repeat: None,
+            on_done: None,
             rest: None,
             predecessor_runs: Vec::new(),
             adoption: Adoption::default(),

@@ -18,8 +18,8 @@ use crate::FileError;
 use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, Fingerprinter, TaskIdentities, short_digest};
 use crate::records::fingerprint::FileSet;
-use crate::records::recorded_tasks::RecordedRun;
-use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunStart};
+use crate::records::recorded_run::{Detail, RecordedRun};
+use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunRecord, RunStart};
 use crate::records::submitted_tasks::RunPart;
 use crate::records::{dirs, snapshots};
 
@@ -37,9 +37,9 @@ pub(crate) struct PlanRecorder {
     shared: Option<FileSet>,
     /// The fingerprints of the input directories whose listings are already in the record.
     recorded_directories: HashSet<u64>,
-    /// For a retry, the tasks as first submitted, by number. A retry reuses their identities,
+    /// For a retry, the identities of the tasks as first submitted, by number. A retry reuses them,
     /// because an identity depends on environment variables that may have changed since then.
-    originals: HashMap<u64, PlannedTask>,
+    originals: HashMap<u64, u64>,
     /// The position after the last recorded task.
     pub(super) next_position: u64,
     /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
@@ -58,7 +58,16 @@ impl PlanRecorder {
             snapshots::write_start(&state, part, start)?;
         }
         // `read_at` is set only for a retry.
-        let original_run = part.read_at.map(|_| RecordedRun::read(&state, part.run)).transpose()?;
+        let record = part.read_at.map(|_| RunRecord::open(&state, part.run)).transpose()?;
+        let mut originals = HashMap::new();
+        if let Some(record) = record.flatten() {
+            let run = RecordedRun::replay(record, Detail::States)?;
+            let first_lines = run
+                .numbers()
+                .into_iter()
+                .filter_map(|number| Some((number, run.planned_lines(number).next()?.identity)));
+            originals.extend(first_lines);
+        }
         Ok(PlanRecorder {
             writer: RecordWriter::reopen(&state, part.run)?,
             part,
@@ -67,7 +76,7 @@ impl PlanRecorder {
             output_dir,
             shared: None,
             recorded_directories: HashSet::new(),
-            originals: original_run.flatten().map(|run| run.planned).unwrap_or_default(),
+            originals,
             next_position: 0,
             digests: HashMap::new(),
         })
@@ -127,6 +136,9 @@ impl PlanRecorder {
                 files: Some(files),
                 read_at,
                 options: read_at.is_none().then(|| options_of(ensemble, options, position)),
+                arguments: (ensemble.in_place().is_some() || ensemble.has_outputs())
+                    .then(|| short_digest(&ensemble.arguments_of(position))),
+                on_done: None,
             }));
             self.next_position = position + 1;
         }
@@ -146,9 +158,7 @@ impl PlanRecorder {
     }
 
     fn identity(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
-        self.originals
-            .get(&number)
-            .map_or_else(|| self.identities.of(ensemble, number), |original| original.identity)
+        self.originals.get(&number).copied().unwrap_or_else(|| self.identities.of(ensemble, number))
     }
 }
 

@@ -19,26 +19,69 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::outcome::Failure;
-use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
+use muster_proto::task::Argv;
+use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
 use muster_transport::runtime::Runtime;
 
-use super::{RunPlan, describe_stored_again, store_again};
+use super::{OnDoneTask, RunPlan, describe_stored_again, store_again};
 use crate::records::recorded_tasks::RecordedTasks;
 use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
-use crate::records::superseded::Superseded;
-use crate::{Client, TaskRange, to_ranges};
+use crate::{Client, to_ranges};
 
-pub use predecessors::redirect;
+pub use predecessors::{Predecessors, redirect};
 pub use read_again::Reading;
 
-/// The master's records of tasks.
-pub type Records = BTreeMap<TaskId, TaskRecord>;
+/// The tasks to retry.
+pub type Records = BTreeMap<TaskId, Box<EndedTask>>;
 /// Maps retried tasks to their new numbers.
 pub type NewNumbers = BTreeMap<TaskId, TaskId>;
+
+/// What a retry needs of the master's record of a task. It is a fraction of the record's size.
+#[derive(Debug)]
+pub struct EndedTask {
+    pub task: TaskId,
+    pub state: TaskState,
+    /// The predecessor whose failure kept the task from running.
+    pub prevented_by: Option<TaskId>,
+    pub retried_as: Option<TaskId>,
+    pub has_checkpoints: bool,
+    /// Whether the master no longer knows the command.
+    pub is_partial: bool,
+    pub is_on_done: bool,
+    is_in_bash: bool,
+    /// The truncated command.
+    command: Vec<String>,
+    pub inputs: Vec<String>,
+}
+
+impl EndedTask {
+    pub fn of(mut record: TaskRecord) -> Box<EndedTask> {
+        record.command.shrink_to_fit();
+        record.inputs.shrink_to_fit();
+        Box::new(EndedTask {
+            task: record.task,
+            state: record.state,
+            prevented_by: prevented_by(&record),
+            retried_as: record.retried_as,
+            has_checkpoints: record.has_checkpoints,
+            is_partial: record.is_partial,
+            is_on_done: record.category == super::on_done::CATEGORY,
+            is_in_bash: record.is_in_bash,
+            command: record.command,
+            inputs: record.inputs,
+        })
+    }
+
+    /// Returns a record with only the task's command.
+    pub fn to_record(&self) -> TaskRecord {
+        let blank = TaskRecord::waiting(self.task, &Argv::default());
+        TaskRecord { command: self.command.clone(), is_in_bash: self.is_in_bash, ..blank }
+    }
+}
 
 /// Callbacks into the CLI, which is the only layer that can parse recorded arguments.
 pub trait RetryCommand {
@@ -74,9 +117,16 @@ pub struct Retry<'a> {
     pub changes: OptionChanges,
     /// The tasks to which `changes` apply.
     pub tasks_to_change: TaskSet,
-    /// The predecessors whose results a later run has replaced, from
-    /// [`find_replaced_predecessors`].
+    /// The predecessors whose results are taken from the user's directory, because a later try has
+    /// delivered them or the user has edited them.
     pub replaced_predecessors: TaskSet,
+    /// The tasks that have such a predecessor.
+    pub with_replaced_predecessor: TaskSet,
+    /// Earlier tries among the tasks' predecessors and successors, each with the task that stands
+    /// for it now. The master learns of them with the first retry.
+    pub links: RefCell<NewNumbers>,
+    /// Tasks that must not run again, although the master may retry them with a predecessor.
+    pub abandoned: TaskSet,
     /// The start of the retry, captured before any file is read.
     pub start: RunStart,
     /// Parses arguments and prints messages.
@@ -89,51 +139,89 @@ impl Retry<'_> {
     /// # Errors
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
-        let master_can_retry = |record: &&TaskRecord| {
+        let master_can_retry = |record: &&EndedTask| {
             self.client.stores_submits()
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_replaced_predecessor(record)
         };
-        let all_tasks = tasks.keys().map(|task| (*task, *task)).collect();
+        let all_tasks = TaskSet::of(tasks.keys().copied());
+        let (on_done, tasks) = self.split_off_on_done(tasks)?;
         // Tasks that only failed to write an output to site storage repeat just that write.
         let storage_retries = self.runtime.block_on(store_again(self.client, &all_tasks))?;
         if let Some(note) = describe_stored_again(&storage_retries) {
             self.command.note(&note);
         }
-        let (storage_retried, rest): (Vec<_>, Vec<_>) =
-            tasks.values().partition(|record| storage_retries.contains_key(&record.task));
-        let (at_master, mut to_resubmit): (Vec<&TaskRecord>, Vec<_>) =
+        let (storage_retried, rest): (Vec<&EndedTask>, Vec<_>) =
+            tasks.iter().partition(|record| storage_retries.contains_key(&record.task));
+        let (at_master, mut to_resubmit): (Vec<&EndedTask>, Vec<_>) =
             rest.into_iter().partition(master_can_retry);
         let amended = self.read_again(&at_master, None);
         let mut retried = self.retry_at_master(&storage_retried, &storage_retries, &amended)?;
         // Predecessors have lower numbers and must be retried first, so begin with `to_resubmit`
         // if it includes the lowest number.
-        if to_resubmit.first().map(|record| record.task) == tasks.keys().next().copied() {
+        if to_resubmit.first().map(|record| record.task) == tasks.first().map(|first| first.task) {
             retried.extend(self.submit_again(&std::mem::take(&mut to_resubmit), &amended)?);
         }
         retried.extend(self.retry_at_master(&at_master, &NewNumbers::new(), &amended)?);
+        // The master has retried these along with a predecessor, but with outdated inputs.
+        let premature = to_resubmit.iter().filter(|record| record.retried_as.is_none());
+        let premature = TaskSet::of(premature.filter_map(|record| {
+            retried.get(&record.task).filter(|_| self.has_replaced_predecessor(record)).copied()
+        }));
+        self.runtime.block_on(self.client.discard(&premature))?;
+        to_resubmit
+            .retain(|record| retried.get(&record.task).is_none_or(|new| premature.contains(*new)));
         // Also resubmit the tasks that the master did not retry after all.
         to_resubmit
             .extend(at_master.into_iter().filter(|record| !retried.contains_key(&record.task)));
         to_resubmit.sort_by_key(|record| record.task);
         retried.extend(self.submit_again(&to_resubmit, &amended)?);
+        let others = Vec::from_iter(TaskSet::of(retried.values().copied()).ranges());
+        for (task, repeat) in on_done {
+            retried.insert(task, self.runtime.block_on(repeat.submit(self.client, None, &others))?);
+        }
         Ok(retried)
+    }
+
+    /// Separates the recorded `--on-done` tasks, which are submitted after the others.
+    fn split_off_on_done<'t>(
+        &self,
+        tasks: &'t Records,
+    ) -> Result<(BTreeMap<TaskId, OnDoneTask>, Vec<&'t EndedTask>), CommandError> {
+        let (mut on_done, mut others) = (BTreeMap::new(), Vec::new());
+        let mut records = self.records.borrow_mut();
+        for record in tasks.values() {
+            let found = record.is_on_done.then(|| records.find(self.client, record.task));
+            let repeat = found.transpose()?.flatten().and_then(|found| {
+                Some(OnDoneTask {
+                    command: found.planned?.on_done.clone()?,
+                    identity: found.planned?.identity,
+                    number: found.number,
+                    earlier_run: Some(found.run.number),
+                    read_at: self.start.file_time,
+                })
+            });
+            match repeat {
+                Some(repeat) => drop(on_done.insert(record.task, repeat)),
+                None => others.push(&**record),
+            }
+        }
+        Ok((on_done, others))
     }
 
     /// Returns whether a later run has replaced one of the task's predecessors. A retry by the
     /// master would then use the predecessor's outdated file or failure. Always false for a task
     /// that continues from a checkpoint, because that task keeps its old inputs.
-    fn has_replaced_predecessor(&self, task: &TaskRecord) -> bool {
+    fn has_replaced_predecessor(&self, task: &EndedTask) -> bool {
         !(self.changes.continues && task.has_checkpoints)
-            && predecessors_of(&self.submits, task.task)
-                .any(|range| self.replaced_predecessors.present_in(range).next().is_some())
+            && self.with_replaced_predecessor.contains(task.task)
     }
 
     /// Resubmits tasks from this host where possible, and leaves the remaining tasks to the master.
     fn submit_again(
         &self,
-        tasks: &[&TaskRecord],
+        tasks: &[&EndedTask],
         amended: &NewNumbers,
     ) -> Result<NewNumbers, CommandError> {
         let resubmitted = self.read_again(
@@ -150,10 +238,10 @@ impl Retry<'_> {
     ///
     /// The result maps each task that was sent to its new number, or to itself if only its files
     /// were uploaded.
-    fn read_again(&self, tasks: &[&TaskRecord], to_resubmit: Option<&TaskSet>) -> NewNumbers {
+    fn read_again(&self, tasks: &[&EndedTask], to_resubmit: Option<&TaskSet>) -> NewNumbers {
         // Group the tasks by their submit, and by whether `self.changes` applies to them. Use the
         // last matching submit, because an earlier master may have used the same task numbers.
-        let group_of = |record: &TaskRecord| {
+        let group_of = |record: &EndedTask| {
             let submit =
                 self.submits.iter().rposition(|submit| submit.row(record.task).is_some())?;
             Some((submit, to_resubmit.is_some() && self.tasks_to_change.contains(record.task)))
@@ -166,9 +254,9 @@ impl Retry<'_> {
             let ((submit, is_changed), _) = group[0];
             // Skip a task that failed only because its predecessor failed, if the master is going
             // to retry the predecessor. The master then retries both.
-            let is_retried_with_predecessor = |record: &&TaskRecord| {
+            let is_retried_with_predecessor = |record: &&EndedTask| {
                 let blocker =
-                    prevented_by(record).filter(|blocker| !new_numbers.contains_key(blocker));
+                    record.prevented_by.filter(|blocker| !new_numbers.contains_key(blocker));
                 blocker
                     .zip(to_resubmit)
                     .is_some_and(|(blocker, old_numbers)| old_numbers.contains(blocker))
@@ -207,7 +295,7 @@ impl Retry<'_> {
     /// successors. The keys of `amended` are the tasks whose input files were uploaded again.
     fn retry_at_master(
         &self,
-        tasks: &[&TaskRecord],
+        tasks: &[&EndedTask],
         resubmitted: &NewNumbers,
         amended: &NewNumbers,
     ) -> Result<NewNumbers, CommandError> {
@@ -217,10 +305,11 @@ impl Retry<'_> {
         let mut recorder =
             SubmitRecorder::begin(self.client, self.master_name, self.client.master_id())?;
         recorder.hold_results();
-        // List the resubmitted tasks first, because the master must know them before it runs their
-        // successors.
+        // List the links and the resubmitted tasks first, because the master must know them before
+        // it runs their successors.
+        let links = self.links.take();
         let mut selected =
-            Vec::from_iter(resubmitted.iter().map(|(task, new)| (*task, Some(*new))));
+            Vec::from_iter(links.iter().chain(resubmitted).map(|(task, new)| (*task, Some(*new))));
         let others = tasks.iter().filter(|record| !resubmitted.contains_key(&record.task));
         selected.extend(others.map(|record| (record.task, None)));
         let request = self.client.retry_changed(&selected, &self.tasks_to_change, self.changes);
@@ -231,7 +320,10 @@ impl Retry<'_> {
         };
         // Deduplicate: a task may appear once by its number, and again as a successor of another
         // task.
-        let retried = NewNumbers::from_iter(pairs);
+        let mut retried = NewNumbers::from_iter(pairs);
+        retried.retain(|task, _| !links.contains_key(task));
+        let unwanted = retried.extract_if(.., |task, _| self.abandoned.contains(*task));
+        self.runtime.block_on(self.client.discard(&TaskSet::of(unwanted.map(|(_, new)| new))))?;
         let already_retried =
             BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
         let created_by_master = retried.iter().filter(|(task, new)| {
@@ -268,6 +360,8 @@ impl Retry<'_> {
         amended: &NewNumbers,
     ) -> Result<(), CommandError> {
         let (client, index) = (self.client, &mut self.records.borrow_mut().submitted);
+        // The master may have retried a task that this command had only just submitted.
+        index.read_new_lines()?;
         let (mut entries, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
         for (new, task) in original_by_new {
             let submit = index.description(client, *task).map(|(first, _)| first);
@@ -298,32 +392,10 @@ impl Retry<'_> {
     }
 }
 
-/// Returns the predecessors of the `selected` tasks whose results a later run has replaced.
-/// Predecessors that are selected themselves are omitted.
-///
-/// # Errors
-/// Fails if a record cannot be read, or the master cannot be reached.
-pub async fn find_replaced_predecessors(
-    client: &Client,
-    submits: &[RememberedSubmit],
-    selected: &TaskSet,
-    records: &mut RecordedTasks,
-) -> Result<TaskSet, CommandError> {
-    let tasks = selected.ranges().flat_map(tasks_of);
-    let predecessors: TaskSet = tasks.flat_map(|task| predecessors_of(submits, task)).collect();
-    let others = predecessors.ranges().flat_map(|range| selected.absent_in(range));
-    Ok(Superseded::find(client, &others.collect(), records).await?.replaced)
-}
-
 /// Returns the predecessor whose failure kept a task from running.
-pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
+fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
     let Some(Failure::Dependency(task)) = record.failure else {
         return None;
     };
     Some(task)
-}
-
-fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
-    let submit = submits.iter().rfind(|submit| submit.row(task).is_some());
-    submit.into_iter().flat_map(move |submit| submit.predecessors_of(task))
 }

@@ -23,6 +23,7 @@ use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::run_record::{RecordWriter, RunEntry};
 use crate::records::signer::{Signer, random_key};
 use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
+use crate::records::updates::EncodedChanges;
 use crate::submit::submit_ensemble::{
     SubmitOptions, SubmittedPart, join_blocking, submit_ensemble,
 };
@@ -318,7 +319,7 @@ pub(super) fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item =
 }
 
 pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
-    let RunPlan { ensemble, start, identities, .. } = plan;
+    let RunPlan { ensemble, start, identities, adoption, .. } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
     start.dependencies = ensemble.dependencies().to_vec();
     if !start.is_map() {
@@ -327,13 +328,18 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
     start.fixed_options = Some(ensemble.fixed_options_digest());
+    start.options = Some(EncodedChanges::of(&ensemble.common_options()));
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // For a very large run, list only the first tasks. That is enough to show other commands that
     // the run is in progress.
     let full_count = Some(ensemble.unsubmitted_count()).filter(|count| *count <= LISTED_TASKS_MAX);
     let task_identities = (0..full_count.unwrap_or(100))
         .map(|position| identities.of(ensemble, ensemble.number_of(position)));
-    record.add(&[RunEntry::Open(task_identities.collect())])?;
+    let mut entries = vec![RunEntry::Open(task_identities.collect())];
+    let inherited = std::mem::take(&mut adoption.inherited);
+    entries.extend((!inherited.is_empty()).then_some(RunEntry::Inherited(inherited)));
+    entries.extend(ensemble.inherited_updates().iter().cloned().map(RunEntry::Updated));
+    record.add(&entries)?;
     Ok(record)
 }
 

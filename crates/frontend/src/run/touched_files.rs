@@ -69,7 +69,7 @@ impl TouchFinder {
             (&task.run.start, task.planned.and_then(|planned| planned.files.as_ref()));
         let mut search = Search::new(task, own_files, entry.ended_ms);
         // If the run has only one task, the shared files count as that task's own.
-        let shared = task.run.shared.get(&task.read_at).filter(|_| start.is_single);
+        let shared = task.run.files.shared.get(&task.read_at).filter(|_| start.is_single);
         for files in own_files.into_iter().chain(shared.map(|(files, _)| files)) {
             self.search_set(&mut search, files, true);
         }
@@ -119,7 +119,7 @@ impl TouchFinder {
         let mut search = Search::new(task, None, ended_ms);
         search.walks_directories = scope == SharedFiles::InDirectories;
         if let Some((files, _)) =
-            task.run.shared.get(&task.read_at).filter(|_| !task.run.start.is_single)
+            task.run.files.shared.get(&task.read_at).filter(|_| !task.run.start.is_single)
         {
             self.search_set(&mut search, files, false);
         }
@@ -163,7 +163,7 @@ impl TouchFinder {
                     let listing_at_submit = search
                         .original_fingerprint(&path)
                         .filter(|_| is_task_specific)
-                        .and_then(|dir_fingerprint| run.directories.get(&dir_fingerprint));
+                        .and_then(|dir_fingerprint| run.files.directories.get(&dir_fingerprint));
                     for name in listing_at_submit.iter().flat_map(|listing| listing.keys()) {
                         search.add_if_removed(fingerprint::join(&path, name));
                     }
@@ -171,7 +171,7 @@ impl TouchFinder {
                 Ok(metadata) if is_task_specific => drop(search.add(path, &metadata, true)),
                 Ok(metadata) => self.add_once(search, path, &metadata),
                 // The task has deleted its input, as `gzip` does.
-                Err(_) if search.task_inputs.find(&run.directories, &path).is_some() => {
+                Err(_) if search.task_inputs.find(&run.files.directories, &path).is_some() => {
                     search.touched.push(TouchedFile {
                         path,
                         fingerprint: MISSING,
@@ -210,9 +210,9 @@ impl<'a> Search<'a> {
     /// Returns the fingerprint that an input had at submit time.
     fn original_fingerprint(&self, path: &str) -> Option<u64> {
         let run = self.task.run;
-        self.task_inputs
-            .find(&run.directories, path)
-            .or_else(|| run.shared.get(&self.task.read_at)?.1.find(&run.directories, path))
+        self.task_inputs.find(&run.files.directories, path).or_else(|| {
+            run.files.shared.get(&self.task.read_at)?.1.find(&run.files.directories, path)
+        })
     }
 
     /// Returns whether `time` lies between the task's submission (or retry) and its end.

@@ -3,20 +3,22 @@
 //! The run's command is planned again, and only these tasks are submitted. Their outcomes are added
 //! to the same record, so a second retry does not repeat those that succeed.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::text::quantity::counted;
+use muster_proto::wire::KnownState;
 
 use super::RunPlan;
 use crate::describe::ensemble::MapSpec;
 use crate::records::dirs;
-use crate::records::earlier_runs::EarlierRuns;
-use crate::records::run_record::{RunEntry, RunRecord, RunStart};
+use crate::records::recorded_run::{Detail, RecordedRun};
+use crate::records::run_record::RunStart;
+use crate::records::study::{Row, Study};
 use crate::records::submitted_tasks::RunPart;
 
-/// A recorded run and its progress.
+/// A recorded run, and the rows of it that are to run again.
 #[derive(Debug)]
 pub struct UnfinishedRun {
     /// The run number, as shown by `muster runs`.
@@ -25,12 +27,18 @@ pub struct UnfinishedRun {
     pub start: RunStart,
     /// The tasks, if the run is a call of `muster.map`.
     pub map: Option<Arc<MapSpec>>,
-    /// The identities (digests of command and file names) of the run's tasks. For a very large run,
-    /// tasks that were never submitted may be missing.
-    identities: HashSet<u64>,
-    /// The identities of the submitted tasks, by their numbers in the run.
-    submitted: HashMap<u64, u64>,
-    /// The numbers of the tasks whose latest outcome is a success.
+    /// The identities of the rows to run.
+    wanted: HashSet<u64>,
+    /// Set if the record does not list all tasks, because the run is very large.
+    unlisted: Option<UnlistedTasks>,
+}
+
+#[derive(Debug)]
+struct UnlistedTasks {
+    count: u64,
+    /// The identities of the other tasks of the run.
+    listed: HashSet<u64>,
+    /// The identities that have succeeded in any run.
     succeeded: HashSet<u64>,
 }
 
@@ -44,33 +52,41 @@ pub(super) struct RestOfRun {
 }
 
 impl UnfinishedRun {
-    /// Reads a record.
+    /// Selects the rows of the run `number` that have not succeeded and satisfy `is_wanted`.
+    /// `start` is the first line of the run's record.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
-    pub fn read(mut record: RunRecord) -> Result<UnfinishedRun, CommandError> {
-        let mut run = UnfinishedRun {
-            number: record.number,
-            start: record.start.clone(),
-            map: None,
-            identities: HashSet::new(),
-            submitted: HashMap::new(),
-            succeeded: HashSet::new(),
-        };
-        record.read_entries(&mut |entry| {
-            if let RunEntry::Open(identities) = entry {
-                run.identities.extend(identities);
-            } else if let RunEntry::Map(map) = entry {
-                run.map = Some(map.into());
-            } else if let RunEntry::Planned(task) = entry {
-                run.identities.insert(task.identity);
-                run.submitted.insert(task.number, task.identity);
-            } else if let RunEntry::Task(outcome) = entry {
-                run.succeeded.remove(&outcome.number);
-                run.succeeded.extend(outcome.failure.is_none().then_some(outcome.number));
-            }
-        })?;
-        Ok(run)
+    pub fn of(
+        study: &Study,
+        number: u64,
+        start: RunStart,
+        is_wanted: impl Fn(&Row) -> bool,
+    ) -> Result<UnfinishedRun, CommandError> {
+        let runs = BTreeSet::from([number]);
+        let rows = || study.rows_of_runs(&runs).filter(|row| !row.last().is_on_done);
+        let has_succeeded = |row: &&Row| row.last().state == KnownState::Done;
+        let wanted =
+            rows().filter(|row| !has_succeeded(row) && !row.is_dismissed() && is_wanted(row));
+        let unlisted = Some(study.unlisted_of(number)).filter(|count| *count > 0);
+        let map_run = start.is_map().then(dirs::state).transpose()?;
+        let map_run = map_run.map(|state| RecordedRun::read(&state, number)).transpose()?;
+        Ok(UnfinishedRun {
+            number,
+            start,
+            map: map_run.flatten().and_then(|run| run.files.map),
+            wanted: wanted.map(|row| row.identity).collect(),
+            unlisted: unlisted.map(|count| UnlistedTasks {
+                count,
+                listed: rows().map(|row| row.identity).collect(),
+                succeeded: study
+                    .rows
+                    .iter()
+                    .filter(has_succeeded)
+                    .map(|row| row.identity)
+                    .collect(),
+            }),
+        })
     }
 
     /// Checks that the record has everything that is needed to submit the tasks again.
@@ -88,14 +104,9 @@ impl UnfinishedRun {
         }
     }
 
-    /// Returns whether every task has a recorded success.
+    /// Returns whether no task is left to run.
     pub fn is_complete(&self) -> bool {
-        self.succeeded.len() as u64 >= self.start.tasks
-    }
-
-    /// Returns whether task `number` has a recorded success.
-    pub fn has_succeeded(&self, number: u64) -> bool {
-        self.succeeded.contains(&number)
+        self.wanted.is_empty() && self.unlisted.is_none()
     }
 
     /// Restricts `plan`, which was built from the run's command, to the unfinished tasks.
@@ -103,21 +114,24 @@ impl UnfinishedRun {
     /// # Errors
     /// Fails if the command no longer expands to the same tasks.
     pub fn apply_to(&self, plan: &mut RunPlan) -> Result<(), CommandError> {
-        let has_all_rows = !self.start.is_resume && plan.ensemble.task_count() == self.start.tasks;
-        // The record of a very large run does not list every task, so accept unlisted rows.
-        let has_unlisted_tasks = has_all_rows && (self.identities.len() as u64) < self.start.tasks;
-        let mut rows = BTreeSet::new();
-        for row in 0..plan.ensemble.task_count() {
-            let number = plan.ensemble.number_of(row);
-            let identity = plan.identities.of(&plan.ensemble, number);
-            let belongs_to_run = match self.submitted.get(&number) {
-                Some(submitted) => *submitted == identity,
-                None => has_unlisted_tasks || self.identities.contains(&identity),
-            };
-            rows.extend((belongs_to_run && !self.has_succeeded(number)).then_some(row));
+        let task_count = plan.ensemble.task_count();
+        let expected =
+            self.wanted.len() as u64 + self.unlisted.as_ref().map_or(0, |tasks| tasks.count);
+        // Only their number shows whether the unlisted tasks are still the same.
+        let unlisted = (self.unlisted.as_ref())
+            .filter(|tasks| tasks.listed.len() as u64 + tasks.count == task_count);
+        let (mut rows, mut found) = (BTreeSet::new(), 0);
+        for row in 0..task_count {
+            let identity = plan.identities.of(&plan.ensemble, plan.ensemble.number_of(row));
+            if self.wanted.contains(&identity) {
+                found += 1;
+                rows.insert(row);
+            } else if let Some(tasks) = unlisted.filter(|tasks| !tasks.listed.contains(&identity)) {
+                found += 1;
+                rows.extend((!tasks.succeeded.contains(&identity)).then_some(row));
+            }
         }
-        let expected = self.start.tasks.saturating_sub(self.succeeded.len() as u64);
-        if rows.len() as u64 != expected {
+        if found != expected {
             return Err(CannotFinish::OtherTasks { run: self.number, unfinished: expected }.into());
         }
         plan.start.words.clone_from(&self.start.words);
@@ -133,10 +147,10 @@ impl UnfinishedRun {
 /// # Errors
 /// Fails if a record cannot be read.
 pub fn count_older_results(run: u64, directory: &str) -> Result<usize, CommandError> {
-    let earlier = EarlierRuns::read(&dirs::state()?, directory)?;
-    let unrepeated = earlier.tasks.values().filter(|task| {
-        task.end.is_some()
-            && task.unfinished_in_run.is_some_and(|index| earlier.runs[index].number == run)
+    let study = Study::from_records(directory, Detail::States)?;
+    let unrepeated = study.rows.iter().filter(|row| {
+        row.outcome().is_some()
+            && row.unfinished_in_run().is_some_and(|index| study.runs[index].number == run)
     });
     Ok(unrepeated.count())
 }

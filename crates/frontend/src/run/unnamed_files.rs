@@ -19,8 +19,9 @@ use crate::FileError;
 use crate::describe::command_files::with_directories;
 use crate::describe::ensemble::Fingerprinter;
 use crate::receive::result_places::{FileTime, is_after};
-use crate::records::earlier_runs::{EarlierRun, EarlierRuns};
+use crate::records::earlier_runs::EarlierRuns;
 use crate::records::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
+use crate::records::recorded_run::RecordedRun;
 use crate::records::submitted_tasks::RunPart;
 use crate::records::{dirs, snapshots};
 
@@ -131,7 +132,7 @@ impl<'a> Search<'a> {
                 || run.start.depends_on(&plan.start);
             search.related_runs.extend(is_related.then_some(index));
             search.named.extend(run.start.own_files.iter().cloned());
-            search.add_inputs(run.shared.get(&None), is_this_command);
+            search.add_inputs(run.shared_files(None), is_this_command);
             search.add_changes(run, is_related);
         }
         for task in earlier.tasks.values() {
@@ -161,14 +162,18 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn add_changes(&mut self, run: &'a EarlierRun, is_related: bool) {
-        for changes in run.changes.values() {
+    fn add_changes(&mut self, run: &'a RecordedRun, is_related: bool) {
+        for changes in run.files.changes.values() {
             for (path, stamp) in changes.added.iter().chain(&changes.changed) {
                 *self.final_stamps.entry((path, *stamp)).or_default() |= is_related;
             }
         }
-        for path in
-            run.changes.values().flat_map(|changes| changes.added.keys()).chain(&run.undeclared)
+        for path in run
+            .files
+            .changes
+            .values()
+            .flat_map(|changes| changes.added.keys())
+            .chain(&run.files.undeclared)
         {
             *self.is_creator_related.entry(path).or_default() |= is_related;
         }
@@ -178,7 +183,7 @@ impl<'a> Search<'a> {
     fn compare(
         &mut self,
         state: &Path,
-        run: &EarlierRun,
+        run: &RecordedRun,
         part: RunPart,
     ) -> Result<[Vec<String>; 2], FileError> {
         let Some(snapshot) = snapshots::read_start(state, part)? else {
@@ -186,7 +191,7 @@ impl<'a> Search<'a> {
         };
         // A command records a run's changes after its last result. If they are missing, another
         // command is still receiving results, and there is nothing to compare yet.
-        let Some(changes) = run.changes.get(&part.read_at) else {
+        let Some(changes) = run.files.changes.get(&part.read_at) else {
             return Ok(Default::default());
         };
         let written =
@@ -222,7 +227,7 @@ impl<'a> Search<'a> {
     ///
     /// Applies only to single-task commands, because they are often merge scripts that find their
     /// inputs themselves.
-    fn find_rewritten_merge_inputs(&self, merge: &EarlierRun) -> Vec<String> {
+    fn find_rewritten_merge_inputs(&self, merge: &RecordedRun) -> Vec<String> {
         let (runs, start) = (&self.earlier.runs, &self.plan.start);
         if !start.is_single {
             return Vec::new();
@@ -236,23 +241,24 @@ impl<'a> Search<'a> {
             run.number > merge.number && preceding_commands.contains(&run.start.command)
         });
         let written = reruns
-            .flat_map(|run| run.changes.values())
+            .flat_map(|run| run.files.changes.values())
             .flat_map(|changes| changes.added.keys().chain(changes.changed.keys()));
         written.filter(|path| !self.is_known(path)).cloned().collect()
     }
 
     /// Finds changed files by modification time, for runs of earlier releases, which have no
     /// snapshot.
-    fn find_newer_files(&self, run: &EarlierRun) -> Vec<String> {
+    fn find_newer_files(&self, run: &RecordedRun) -> Vec<String> {
         let ended_ms = run.start.to_file_clock(run.ended_ms);
-        let old_results =
-            HashSet::<&String>::from_iter(self.earlier.runs.iter().flat_map(|run| &run.undeclared));
+        let old_results = HashSet::<&String>::from_iter(
+            self.earlier.runs.iter().flat_map(|run| &run.files.undeclared),
+        );
         let newer = snapshots::list(&self.plan.start).into_iter().filter(|(path, metadata)| {
             is_after((metadata.mtime(), metadata.mtime_nsec()), ended_ms)
                 && !self.is_result(path, snapshots::stamp(metadata))
                 && !old_results.contains(path)
         });
-        let deleted = run.undeclared.iter().filter(|path| !run.start.locate(path).exists());
+        let deleted = run.files.undeclared.iter().filter(|path| !run.start.locate(path).exists());
         newer
             .map(|(path, _)| path)
             .chain(deleted.cloned())

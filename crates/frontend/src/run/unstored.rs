@@ -13,14 +13,14 @@ use muster_proto::task::{
     Argv, Command, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
     SiteDestination, TaskBody, Template,
 };
-use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
+use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
 use muster_proto::{Resources, TaskId, tagged};
 
 use crate::Client;
-use crate::records::deliveries::DeliveryFinder;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use crate::records::run_record::KeptOutputs;
+use crate::records::study::{History, Standings};
 use crate::records::submitted_tasks::{RunPart, add_to_run};
 
 /// Returns the outputs to record for a task that failed only because they could not be written to
@@ -51,31 +51,19 @@ pub async fn store_again(
     // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
     let unplaced = records.submitted.unplaced(client, tasks);
     let unstored = TaskSet::from_iter(unplaced.iter().flat_map(|(tasks, _)| tasks.ranges()));
-    // Find the latest retry of each task. A task and its retries share one row, which is the pair
-    // of the run (the user's command) and the task's number within that run.
-    let row_of = |task| {
-        records
-            .submitted
-            .place_in_run(client, task)
-            .map(|(part, number)| ((part.run, number), task))
-    };
-    let failed_by_row =
-        BTreeMap::from_iter(unstored.ranges().flat_map(tasks_of).filter_map(row_of));
-    let mut latest_tasks =
-        records.submitted.last_tasks(client, &failed_by_row.keys().map(|(run, _)| *run).collect());
-    latest_tasks.retain(|row, _| failed_by_row.contains_key(row));
-    let mut deliveries = DeliveryFinder::new(records.state());
-    for (row, (latest_task, _)) in latest_tasks {
-        let Some(recorded @ TaskInRun { run, end: Some(end), .. }) =
-            records.find(client, latest_task)?
-        else {
+    let (mut standings, mut failed_by_latest) = (Standings::default(), BTreeMap::new());
+    standings.load(client, &unstored, History::Recent).await?;
+    for task in unstored.difference(&standings.dismissed).tasks() {
+        let latest = standings
+            .successor(task)
+            .map_or(Some(task), |successor| successor.task.filter(|_| !successor.is_other_row));
+        failed_by_latest.extend(latest.map(|latest| (latest, task)));
+    }
+    for (latest_task, failed) in failed_by_latest {
+        let Some(recorded) = records.find(client, latest_task)? else {
             continue;
         };
-        let recent_deliveries = deliveries.read(&run.start.locate(""), run.number)?;
-        // Skip the task if the same work has succeeded in a later run.
-        let is_replaced = recent_deliveries.last_success_of(&run.start.directory, end.identity)
-            > Some(run.number);
-        let Some((template, body)) = build_store_task(recorded).filter(|_| !is_replaced) else {
+        let Some((template, body)) = build_store_task(recorded) else {
             continue;
         };
         let new_task = match client.submit(&template, vec![body]).await {
@@ -91,7 +79,7 @@ pub async fn store_again(
             [(new_task, recorded.number)],
         )?;
         records.submitted.note_retried(client, &[latest_task])?;
-        retries.insert(failed_by_row[&row], new_task);
+        retries.insert(failed, new_task);
     }
     Ok(retries)
 }

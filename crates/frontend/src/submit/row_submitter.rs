@@ -25,6 +25,14 @@ use crate::{Client, ClientError, NewTasks, TaskRange};
 /// Unsubmitted tasks, each with its position in the ensemble. Holds at most one frame's worth.
 pub(super) type UnsubmittedRows = VecDeque<(u64, TaskBody)>;
 
+/// How a task's settings differ from those of the ensemble.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct RowSettings {
+    request: Option<RowRequest>,
+    /// An index into [`Ensemble::inherited_updates`].
+    update: Option<usize>,
+}
+
 /// Submits rows of one ensemble.
 pub(super) struct RowSubmitter<'a> {
     client: &'a Client,
@@ -61,7 +69,8 @@ impl<'a> RowSubmitter<'a> {
         let (positions, ranges) = if count > 0 {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
-            let first_request = tasks.front().and_then(|(position, _)| self.request_of(*position));
+            let first_request = tasks.front().map(|(position, _)| self.request_of(*position));
+            let first_request = first_request.unwrap_or_default();
             let same_request =
                 tasks.iter().take_while(|task| self.request_of(task.0) == first_request);
             let (positions, bodies): (Vec<u64>, _) = tasks.drain(..same_request.count()).unzip();
@@ -75,11 +84,17 @@ impl<'a> RowSubmitter<'a> {
         Ok(join_parts(&positions, &ranges))
     }
 
-    /// Returns the resources and time limits of a task, if its row sets them.
-    fn request_of(&self, position: u64) -> Option<RowRequest> {
+    fn request_of(&self, position: u64) -> RowSettings {
         // A retry that only uploads new files keeps the task's original resources.
-        let is_new = self.options.tasks_to_amend.is_empty();
-        is_new.then(|| self.ensemble.request_of(position)).flatten()
+        if !self.options.tasks_to_amend.is_empty() {
+            return RowSettings::default();
+        }
+        let mut updates = self.ensemble.inherited_updates().iter();
+        RowSettings {
+            request: self.ensemble.request_of(position),
+            update: updates
+                .position(|update| update.covers(Some(self.ensemble.number_of(position)))),
+        }
     }
 
     /// Returns how many leading tasks can be sent in one frame with several templates.
@@ -98,7 +113,7 @@ impl<'a> RowSubmitter<'a> {
         let fitting = tasks.iter().zip(0..).take_while(|((position, body), offset)| {
             let request = self.request_of(*position);
             bytes += body.weight();
-            if std::mem::replace(&mut previous_request, request) != request {
+            if previous_request.replace(request) != Some(request) {
                 bytes += template_bytes;
             }
             // Rows matter only if the master records them under a submit. Add 1 because
@@ -120,7 +135,7 @@ impl<'a> RowSubmitter<'a> {
         for (position, body) in tasks {
             let request = self.request_of(position);
             positions.push(position);
-            match groups.last_mut().filter(|_| request == previous_request) {
+            match groups.last_mut().filter(|_| Some(request) == previous_request) {
                 Some(group) => group.tasks.push(body),
                 None => groups.push(TaskGroup {
                     template: Arc::new(self.template_with(request).into_owned()),
@@ -128,7 +143,7 @@ impl<'a> RowSubmitter<'a> {
                     keys: Vec::new(),
                 }),
             }
-            previous_request = request;
+            previous_request = Some(request);
         }
         Ok((positions, self.client.submit_groups(groups).await?))
     }
@@ -136,7 +151,7 @@ impl<'a> RowSubmitter<'a> {
     /// Submits rows that have the same resource request.
     async fn submit_with_one_template(
         &mut self,
-        request: Option<RowRequest>,
+        request: RowSettings,
         positions: &[u64],
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
@@ -158,10 +173,16 @@ impl<'a> RowSubmitter<'a> {
         self.client.submit_rows(&template, tasks).await
     }
 
-    fn template_with(&self, request: Option<RowRequest>) -> Cow<'a, Template> {
-        request.map_or(Cow::Borrowed(self.template), |request| {
-            Cow::Owned(request.apply(self.template))
-        })
+    fn template_with(&self, settings: RowSettings) -> Cow<'a, Template> {
+        let mut template = Cow::Borrowed(self.template);
+        if let Some(request) = settings.request {
+            template = Cow::Owned(request.apply(&template));
+        }
+        if let Some(index) = settings.update {
+            let changes = self.ensemble.inherited_updates()[index].changes.decode();
+            template = Cow::Owned(changes.update(&template));
+        }
+        template
     }
 }
 

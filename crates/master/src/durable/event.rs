@@ -22,11 +22,11 @@ use muster_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::MovedTasks;
 use crate::durable::identity::NewIncarnation;
 use crate::durable::predecessor_runs::LeasedAhead;
 use crate::durable::snapshot::StatePart;
 use crate::users::submit_table::SubmitPart;
+use crate::{LaterTasks, MovedTasks};
 
 /// A change to the durable state. Only what a restarted master could not cheaply relearn is
 /// recorded.
@@ -116,6 +116,8 @@ pub enum MasterEvent {
     Held(Vec<TaskRange>),
     /// The listed tasks are no longer held.
     Released(Vec<TaskRange>),
+    /// The tasks that this session submits from now on are changed or held.
+    LaterTasksUpdated(u64, LaterTasks),
     /// New or changed rows in the usage ledger.
     Used(Vec<UsageRow>),
     /// A part of the snapshot with which a compaction replaces all earlier records.
@@ -215,6 +217,9 @@ impl Record for MasterEvent {
             MasterEvent::Held(ranges) => write(buffer, 38, PLAIN, ranges),
             MasterEvent::Released(ranges) => write(buffer, 39, PLAIN, ranges),
             MasterEvent::Used(rows) => write(buffer, 40, PLAIN, rows),
+            MasterEvent::LaterTasksUpdated(session, later) => {
+                write(buffer, 41, TAGGED, &(session, later));
+            }
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -269,6 +274,9 @@ impl Record for MasterEvent {
             (38, 1) => read(payload).map(MasterEvent::Held),
             (39, 1) => read(payload).map(MasterEvent::Released),
             (40, 1) => read(payload).map(MasterEvent::Used),
+            (41, TAGGED) => {
+                read(payload).map(|(session, later)| MasterEvent::LaterTasksUpdated(session, later))
+            }
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -319,6 +327,7 @@ impl Record for MasterEvent {
             | MasterEvent::Updated(_)
             | MasterEvent::Held(_)
             | MasterEvent::Released(_)
+            | MasterEvent::LaterTasksUpdated(..)
             | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)

@@ -195,8 +195,11 @@ impl DurableState {
             .iter()
             .map(|(limit, count)| MasterEvent::Restored(StatePart::Failures(*limit, *count)));
         let held = cut(self.held.ranges(), |_| ITEM_BYTES).into_iter().map(MasterEvent::Held);
+        let later_tasks = (self.later_tasks.iter())
+            .map(|(session, later)| MasterEvent::LaterTasksUpdated(*session, later.clone()));
         failures
             .chain(held)
+            .chain(later_tasks)
             .chain(UsageRow::cut(self.usage.rows()).into_iter().map(MasterEvent::Used))
     }
 

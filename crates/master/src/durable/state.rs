@@ -80,6 +80,8 @@ pub struct DurableState {
     pub(crate) overlapped: BTreeSet<TaskId>,
     /// The open tasks that a user has put on hold.
     pub held: TaskSet,
+    /// The updates that also apply to tasks that have not been submitted yet, by session.
+    pub(crate) later_tasks: BTreeMap<u64, crate::LaterTasks>,
     pub(crate) failure_counts: super::failure_counts::FailureCounts,
     /// The project's core time, on the master's own workers and at its sites.
     pub usage: muster_proto::usage::UsageTable,
@@ -211,6 +213,9 @@ impl DurableState {
             MasterEvent::SiteLinked(site) => drop(self.known_sites.insert(site.clone())),
             MasterEvent::Updated(moved) => self.move_tasks(moved),
             MasterEvent::Held(ranges) => self.held.extend(ranges.iter().copied()),
+            MasterEvent::LaterTasksUpdated(session, later) => {
+                self.later_tasks.insert(*session, later.clone());
+            }
             MasterEvent::Released(ranges) => self.release_holds(ranges),
             MasterEvent::Used(rows) => self.usage.apply(rows),
             MasterEvent::Overlapped(task) => self.add_overlapped(*task),
@@ -383,6 +388,10 @@ impl DurableState {
         // The `+ 1` is the session's own reference. Add it before releasing the session's previous
         // submit, which may hold the only other reference to the same template.
         self.add_template_refs(*template, tasks.len() as u64 + 1);
+        let update = self.update_of_new_tasks(*session, &self.templates[template].template);
+        if update.is_some_and(|later| later.is_held) && !tasks.is_empty() {
+            self.held.insert_range((*first, TaskId(first.0 + tasks.len() as u64 - 1)));
+        }
         // One submit may span several records, so merge those with the same sequence number.
         let same_submit =
             self.sessions.get(session).filter(|previous| previous.sequence == *sequence);
@@ -478,6 +487,7 @@ impl DurableState {
             self.sessions.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
         if let Some(oldest) = oldest {
             self.remove_session(oldest);
+            self.later_tasks.remove(&oldest);
         }
     }
 

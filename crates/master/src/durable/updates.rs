@@ -1,11 +1,11 @@
-//! Applies the journal events for two changes to unfinished tasks: new options, and the release
-//! from a hold. Options are stored in a *template* that many tasks share, so a task gets new
-//! options by moving to another template.
+//! Applies the journal events for new options and for holds. Options are stored in a *template*
+//! that many tasks share, so a task gets new options by moving to another template.
 
 use std::sync::Arc;
 
 use muster_proto::TemplateId;
-use muster_proto::task::Template;
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{TaskChanges, Template};
 use muster_proto::task_set::{TaskRange, tasks_of};
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,45 @@ pub struct MovedTasks {
     pub ranges: Vec<TaskRange>,
 }
 
+/// The tasks that one command submits, or that a program submits in one category.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TaskSeries {
+    pub submit: SubmitKey,
+    /// The submitter, or `None` for the project's owner.
+    pub person: Option<String>,
+    pub category: String,
+}
+
+impl TaskSeries {
+    /// Returns the series of a template's tasks, or `None` if they belong to no submit.
+    pub fn of(template: &Template) -> Option<TaskSeries> {
+        Some(TaskSeries {
+            submit: template.submit?,
+            person: template.submitter.clone(),
+            category: template.category.clone(),
+        })
+    }
+}
+
+/// An update of the tasks that a session has yet to submit. This is part of the journal format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaterTasks {
+    pub series: TaskSeries,
+    pub changes: TaskChanges,
+    pub is_held: bool,
+}
+
 impl DurableState {
+    /// Returns the update for the tasks that `session` submits with `template`, if there is one.
+    pub(crate) fn update_of_new_tasks(
+        &self,
+        session: u64,
+        template: &Template,
+    ) -> Option<&LaterTasks> {
+        let later = self.later_tasks.get(&session)?;
+        (TaskSeries::of(template)? == later.series).then_some(later)
+    }
+
     pub(super) fn move_tasks(&mut self, moved: &MovedTasks) {
         if let Some(contents) = &moved.contents {
             self.template_count = moved.template.0;

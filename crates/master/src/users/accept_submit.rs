@@ -99,6 +99,9 @@ pub(crate) fn number_group(
     complete_template(&mut template, sender.person.as_deref(), &tasks);
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
+    if let Some(later) = state.update_of_new_tasks(sender.session, &template) {
+        template = Arc::new(later.changes.update(&template));
+    }
     // Reuse the session's previous template if it is identical, so that it is journaled only once.
     let previous_id = state.sessions.get(&sender.session).map(|session| session.template);
     let reused_id = previous_id.filter(|id| {
@@ -150,7 +153,7 @@ pub(crate) fn accept_tasks(
     for task in (first.0..).take(count).map(TaskId) {
         let leases = &mut attempts.leases;
         leases.history.add(now, task, TaskEvent::Submitted);
-        if can_enqueue_directly {
+        if can_enqueue_directly && !state.held.contains(task) {
             leases.sched.enqueue(state.key(task), class, None);
         } else {
             await_or_enqueue(state, attempts, dependents, task);

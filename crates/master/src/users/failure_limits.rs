@@ -16,7 +16,7 @@ use crate::DurableState;
 #[derive(Debug, Default)]
 pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ExceededLimit {
     /// Where the next search for tasks to cancel begins. The search is repeated for new tasks,
     /// because the command may still be submitting.
@@ -30,7 +30,10 @@ impl FailureLimits {
         let counts = &state.failure_counts;
         self.0.retain(|limit, _| counts.is_exceeded(limit));
         for limit in counts.failed.keys().filter(|limit| counts.is_exceeded(limit)) {
-            let exceeded = self.0.entry(*limit).or_default();
+            let exceeded = self.0.entry(*limit).or_insert_with(|| ExceededLimit {
+                first_unchecked: TaskId::default(),
+                last_cancelled: find_last_cancelled(state, limit),
+            });
             let old_first_unchecked =
                 std::mem::replace(&mut exceeded.first_unchecked, state.numbering.next_task());
             // Nothing to do if no task was submitted since the last check.
@@ -70,6 +73,15 @@ impl FailureLimits {
         });
         notes.take(NOTES_MAX)
     }
+}
+
+/// Returns the last cancelled task among the submits that have `limit`. This restores the cause of
+/// the cancellations after a restart.
+fn find_last_cancelled(state: &DurableState, limit: &FailureLimit) -> Option<TaskId> {
+    let templates = state.templates.values().map(|shared| &*shared.template);
+    let limited = templates.filter(|template| template.failure_limit == Some(*limit));
+    let ranges = limited.flat_map(|template| state.submits.ranges_of(template));
+    ranges.flat_map(|range| state.unsuccessful.cancelled_in(range)).map(|(_, last)| last).max()
 }
 
 const NOTES_MAX: usize = 10;

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
 use muster_proto::reason::Explanation;
 use muster_proto::submit::{RowRun, Rows, SubmitKey};
+use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
 use muster_proto::{LinkId, Span, TaskId, TemplateId};
@@ -206,6 +207,13 @@ impl Submits {
         {
             self.add_run(&name, RowRun { first: new, row, count: 1, digest: 0 });
         }
+    }
+
+    /// Returns the tasks of the submit that `template` names.
+    pub fn ranges_of(&self, template: &Template) -> impl Iterator<Item = TaskRange> {
+        let person = template.submitter.clone();
+        let submit = template.submit.and_then(|key| self.submits.get(&SubmitName { key, person }));
+        submit.into_iter().flat_map(|submit| &submit.runs).map(|first| self.run_at(*first).range())
     }
 
     /// Splits the table into snapshot records.

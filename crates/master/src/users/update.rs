@@ -4,7 +4,7 @@
 //! A task's options are stored in a *template*, which many tasks share. To change the options of
 //! only some tasks, the master makes a changed copy of the template and *moves* those tasks to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use muster_proto::limits::{BATCH_MAX, RANGES_MAX, SITES_LISTED_MAX};
@@ -17,7 +17,7 @@ use muster_sched::send_after;
 
 use crate::attempts::Attempts;
 use crate::journal::MasterJournal;
-use crate::{DurableState, Effect, MasterEvent, MovedTasks};
+use crate::{DurableState, Effect, LaterTasks, MasterEvent, MovedTasks, TaskSeries};
 
 /// The requests that are not complete, oldest first, each with the link that awaits the reply.
 #[derive(Debug, Default)]
@@ -32,13 +32,18 @@ struct Update {
     remaining: TaskSet,
     /// The template that has replaced each old template.
     replacements: BTreeMap<TemplateId, TemplateId>,
+    /// The series of the tasks that have been selected so far.
+    series: BTreeSet<TaskSeries>,
+    /// The highest task number that `remaining` has covered.
+    last_covered: TaskId,
     reply: Updated,
 }
 
 impl Updates {
     pub fn push(&mut self, link: LinkId, request: UpdateTasks) {
-        let remaining = request.ranges.iter().copied().collect();
-        self.0.push_back((link, Update { request, remaining, ..Update::default() }));
+        let remaining: TaskSet = request.ranges.iter().copied().collect();
+        let (_, last_covered) = remaining.ranges().next_back().unwrap_or_default();
+        self.0.push_back((link, Update { request, remaining, last_covered, ..Update::default() }));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -57,7 +62,11 @@ impl Updates {
         };
         let tasks = update.take_tasks(journal.state());
         update.apply(journal, attempts, &tasks, out);
+        if update.remaining.is_empty() && update.request.includes_later_tasks {
+            update.add_newer_tasks(journal.state());
+        }
         if update.remaining.is_empty() {
+            update.record_for_later_tasks(journal, out);
             if update.request.lists_followers {
                 update.reply.followers = find_followers(journal.state(), &update.request.ranges);
             }
@@ -127,6 +136,49 @@ impl Update {
         tasks
     }
 
+    /// Selects the tasks that have joined a selected series since the user chose the numbers.
+    fn add_newer_tasks(&mut self, state: &DurableState) {
+        let is_selected = |template: &Template| {
+            TaskSeries::of(template).is_some_and(|series| self.series.contains(&series))
+        };
+        let templates = state.templates.iter().filter(|(_, shared)| is_selected(&shared.template));
+        let templates = BTreeSet::from_iter(templates.map(|(id, _)| *id));
+        let newer = state.open.range(TaskId(self.last_covered.0.saturating_add(1))..);
+        for (task, _) in newer.filter(|(_, open)| templates.contains(&open.template)) {
+            self.remaining.insert(task);
+        }
+        self.last_covered = self.last_covered.max(state.numbering.last_used);
+    }
+
+    /// Records the update for the sessions that may submit more tasks of a selected series.
+    fn record_for_later_tasks(&self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
+        let (state, request) = (journal.state(), &self.request);
+        let updates = state.sessions.iter().filter_map(|(id, session)| {
+            let previous = state.later_tasks.get(id);
+            let template = state.templates.get(&session.template);
+            let series = template
+                .and_then(|shared| TaskSeries::of(&shared.template))
+                .into_iter()
+                .chain(previous.map(|later| later.series.clone()))
+                .find(|series| self.series.contains(series))?;
+            let unchanged = (previous.filter(|later| later.series == series).cloned())
+                .unwrap_or(LaterTasks { series, changes: TaskChanges::default(), is_held: false });
+            let mut later = unchanged.clone();
+            if request.includes_later_tasks {
+                later.changes = later.changes.followed_by(request.changes.clone());
+                later.is_held = request.hold.unwrap_or(later.is_held);
+            } else if request.hold == Some(false) {
+                // A release by number ends the hold too, if it includes the newest task.
+                let newest = session.first.0 + u64::from(session.count.saturating_sub(1));
+                later.is_held &= state.held.contains(TaskId(newest));
+            }
+            (later != unchanged).then_some(MasterEvent::LaterTasksUpdated(*id, later))
+        });
+        for event in Vec::from_iter(updates) {
+            journal.record(event, out);
+        }
+    }
+
     fn apply(
         &mut self,
         journal: &mut MasterJournal,
@@ -157,6 +209,7 @@ impl Update {
         for (old_id, tasks) in by_template {
             self.reply.selected += tasks.len() as u64;
             let old_template = Arc::clone(&journal.state().templates[&old_id].template);
+            self.series.extend(TaskSeries::of(&old_template));
             let has_moved = self.move_tasks(journal, attempts, old_id, &tasks, out);
             for task in tasks.into_iter().filter(|task| has_moved || hold_changed.contains(*task)) {
                 self.reply.changed += 1;

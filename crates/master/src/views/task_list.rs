@@ -241,6 +241,7 @@ impl LogEntry {
             | MasterEvent::Updated(_)
             | MasterEvent::Held(_)
             | MasterEvent::Released(_)
+            | MasterEvent::LaterTasksUpdated(..)
             | MasterEvent::Used(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::SubmittedBy(..)
@@ -350,6 +351,7 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         }),
         submitter: view.state.submitters.of(task).map(str::to_owned),
         open_phase: Some(view.open_phase(task)),
+        is_held: view.state.held.contains(task),
         first_in_queue: view.leases.sched.first_in_queue(view.state.key(task)).map(|key| key.task),
         ..TaskRecord::waiting(task, &view.state.argv(open))
     };

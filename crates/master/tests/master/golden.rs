@@ -94,7 +94,22 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         })),
         MasterEvent::Updated(_) => Some(MasterEvent::Held(vec![(TaskId(2), TaskId(300))])),
         MasterEvent::Held(ranges) => Some(MasterEvent::Released(ranges.clone())),
-        MasterEvent::Released(_) => {
+        MasterEvent::Released(_) => Some(MasterEvent::LaterTasksUpdated(
+            7,
+            muster_master::LaterTasks {
+                series: muster_master::TaskSeries {
+                    submit: muster_proto::submit::SubmitKey([3; 16]),
+                    person: Some("carol".to_owned()),
+                    category: "fold".to_owned(),
+                },
+                changes: muster_proto::task::TaskChanges {
+                    priority: Some(5),
+                    ..Default::default()
+                },
+                is_held: true,
+            },
+        )),
+        MasterEvent::LaterTasksUpdated(..) => {
             Some(MasterEvent::Used(vec![muster_testkit::samples::usage_row()]))
         }
         MasterEvent::Used(_) => Some(MasterEvent::Restored(counters())),
@@ -108,7 +123,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 
 /// The golden file names, in the order in which `samples` generates the records. For example,
 /// `20-received.9` is record kind 20, `Received`, in schema version 9.
-const NAMES: [&str; 62] = [
+const NAMES: [&str; 63] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -147,6 +162,7 @@ const NAMES: [&str; 62] = [
     "37-updated.9",
     "38-held.1",
     "39-released.1",
+    "41-later-tasks-updated.9",
     "40-used.1",
     "11-restored-counters.1",
     "11-restored-templates.1",

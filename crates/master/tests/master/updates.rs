@@ -96,8 +96,7 @@ fn update(harness: &mut Harness, changes: TaskChanges, hold: Option<bool>) {
             ranges: vec![(TaskId(1), TaskId(u64::MAX))],
             changes,
             hold,
-            is_resubmit: false,
-            lists_followers: false,
+            ..UpdateTasks::default()
         },
     );
     harness.tick();

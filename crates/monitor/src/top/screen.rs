@@ -1,6 +1,7 @@
 //! Draws the pages of `muster top`.
 
 use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::phase::Phase;
 use muster_proto::wire::{SubmitProgress, pool_of_worker};
 use muster_report::amounts::{bytes, count, seconds, share};
 use muster_report::escape::escape_control;
@@ -206,7 +207,7 @@ impl View {
     fn task_lines(&self, height: usize) -> Vec<String> {
         let (task, mut lines) = (&self.task, Vec::new());
         if let Some(record) = &task.record {
-            let (phase, time) = (record.phase().label(), tables::run_time_of(record));
+            let (phase, time) = (record.shown_phase(Phase::label), tables::run_time_of(record));
             lines.push(format!(
                 "{} {phase} {} {time}: {}",
                 record.task,

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::records::run_record::RunStart;
+use muster_frontend::records::study::Row;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskState;
@@ -11,13 +13,13 @@ use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
 
 use super::task_selector::check_single_tasks;
-use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks};
+use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks, read_study};
 use crate::output::print_warnings;
 
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]
 pub struct AfterArgs {
-    /// Run after these tasks (for example last or 1-10) have succeeded. If any of them fails, the
+    /// Run after these tasks (for example here, . or 1-10) have succeeded. If any of them fails, the
     /// new tasks also fail
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after: Option<String>,
@@ -66,16 +68,16 @@ impl AfterArgs {
         })
     }
 
-    /// Resolves all dependency options to task IDs. `master_name` is the master's project name or
-    /// address.
+    /// Resolves all dependency options to task IDs, for the run that `start` describes.
     ///
     /// # Errors
     /// Fails if a selection is invalid or names tasks that do not exist.
     pub fn dependencies(
         &self,
         master: &MasterAddressArgs,
-        master_name: &str,
+        start: &RunStart,
     ) -> Result<Vec<TaskDependency>, CommandError> {
+        let master_name = &start.master;
         // With these options, every new task has the same predecessors.
         let common = [
             (&self.after, DependencyKind::Succeeded),
@@ -89,7 +91,11 @@ impl AfterArgs {
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
         // Keeps the user's order, because `--after-each` pairs tasks by position.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
-            let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(master_name)?;
+            let selector = TaskSelector::parse_at(text, master)?;
+            if matches!(selector, TaskSelector::Study) {
+                return master.with_client(async |client| earlier_steps(client, start).await);
+            }
+            let selected_ranges = selector.ranges(master_name)?;
             let existing = existing_tasks(text, master_name, &numbering)?;
             let mut range_ends = selected_ranges.iter().map(|(_, last)| *last);
             // Reject a range that ends at an unknown task. The selector `all` ends at `u64::MAX`
@@ -121,6 +127,22 @@ impl AfterArgs {
     }
 }
 
+/// Returns the tasks of `.`, without the rows of the command `start` and of its dependents. A
+/// repeated command would otherwise wait for itself.
+async fn earlier_steps(client: &Client, start: &RunStart) -> Result<Vec<TaskRange>, CommandError> {
+    let study = read_study(client, &start.master).await?;
+    let earlier = Vec::from_iter(study.wanted_rows().map(Row::current).filter(|one| {
+        let other = &study.run_of(one).start;
+        other.command != start.command && !other.depends_on(start) && !one.is_on_done
+    }));
+    let missing = earlier.iter().find(|one| one.task.is_none() && one.state != KnownState::Done);
+    print_warnings(missing.map(|one| {
+        let run = study.run_of(one).number;
+        format!("the new tasks cannot wait for the tasks of run {run} that are not at the master")
+    }));
+    Ok(to_ranges(earlier.iter().filter_map(|one| one.task)))
+}
+
 /// Warns if the new tasks depend on tasks that have failed or were cancelled.
 ///
 /// For example, a user fixes a failed command and submits it again. `--after here` selects the
@@ -150,7 +172,7 @@ async fn warn_of_failed_predecessors(
     if !failed.is_empty() {
         print_warnings([format!(
             "some predecessors have already failed or were cancelled ({}), so the tasks that depend on them will not run; \
-             repeat the predecessors with `muster retry --run N` (`muster runs` lists the runs), or select other predecessors by number",
+             `muster retry .` repeats both, or select other predecessors by number",
             describe_tasks(&failed)
         )]);
     }

@@ -14,7 +14,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use crate::runtime::runtime;
 
 /// The addresses of the catalog.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct CatalogAddressArgs {
     /// Addresses of the catalog replicas, which masters, foremen and workers use to find each other
     /// [default: the addresses in this host's invitation token]

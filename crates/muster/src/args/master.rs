@@ -14,7 +14,7 @@ use super::catalog::CatalogAddressArgs;
 use crate::runtime::runtime;
 
 /// Options that name a running master.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct MasterAddressArgs {
     /// Project to connect to; optional if you have only one project on this host
     #[arg(long, visible_alias = "on", value_name = "NAME", env = "MUSTER_PROJECT")]
@@ -37,6 +37,24 @@ impl MasterAddressArgs {
     #[must_use]
     pub fn with_runs(&self) -> MasterAddressArgs {
         MasterAddressArgs { includes_runs: true, ..self.clone() }
+    }
+
+    /// Returns the options of a command line that has none, so that only variables set them.
+    pub fn from_environment() -> MasterAddressArgs {
+        let command = MasterAddressArgs::augment_args(clap::Command::new("muster"));
+        let matches = command.try_get_matches_from(["muster"]);
+        matches
+            .and_then(|matches| clap::FromArgMatches::from_arg_matches(&matches))
+            .unwrap_or_default()
+    }
+
+    /// Returns a copy of the options for the master that a record calls `name`, which is either
+    /// `ADDR:PORT` or a project.
+    #[must_use]
+    pub fn named(&self, name: &str) -> MasterAddressArgs {
+        let address = name.contains(':').then(|| name.to_owned());
+        let project = address.is_none().then(|| name.to_owned());
+        MasterAddressArgs { project, master: address, ..self.clone() }
     }
 
     /// Converts the options to a `MasterLocation`.

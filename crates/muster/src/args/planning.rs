@@ -11,6 +11,7 @@ use muster_frontend::Client;
 use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles, TaskDependency};
 use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
@@ -101,11 +102,11 @@ impl PlanningArgs {
         &self,
         after: &AfterArgs,
         master: &MasterAddressArgs,
-        master_name: &str,
+        start: &RunStart,
     ) -> Result<Vec<TaskDependency>, CommandError> {
         match &self.replay {
             Some(replay) if !replay.dependencies.is_empty() => Ok(replay.dependencies.clone()),
-            Some(_) | None => after.dependencies(master, master_name),
+            Some(_) | None => after.dependencies(master, start),
         }
     }
 
@@ -136,9 +137,9 @@ impl PlanningArgs {
             }
         };
         print_warnings(kept_tasks.save_overwritten(self.dry_run)?);
+        print_warnings(kept_tasks.warn_of_restarts());
         if !self.dry_run {
-            // Warn only once about changed files that the command line does not mention.
-            kept_tasks.unnamed.mark_reported()?;
+            kept_tasks.record()?;
         }
         // Tell the user which file changed. The whole directory is an input here, so the cause can
         // be surprising, for example a log that `tee` writes.
@@ -193,12 +194,7 @@ impl PlanningArgs {
         }
         // Earlier runs may have submitted the same tasks to other masters.
         for name in resume.other_masters(plan) {
-            let address = name.contains(':').then(|| name.to_owned());
-            let other = MasterAddressArgs {
-                project: address.is_none().then(|| name.to_owned()),
-                master: address,
-                ..master.clone()
-            };
+            let other = master.named(name);
             match other.with_client(async |client| Ok(resume.check_other_master(client).await)) {
                 Ok(check_result) => check_result?,
                 Err(_) => print_warnings([format!(

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::Args;
 use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_tasks::RecordedRun;
+use muster_frontend::records::recorded_run::RecordedRun;
 use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 
@@ -32,7 +32,7 @@ impl RunName {
     ///
     /// # Errors
     /// Fails if the record is missing or unreadable.
-    pub fn read(self, state_dir: &Path) -> Result<RecordedRun, CommandError> {
+    fn read(self, state_dir: &Path) -> Result<RecordedRun, CommandError> {
         let number = self.number(state_dir);
         Ok(RecordedRun::read(state_dir, number)?.ok_or(NotRecorded::Run(number))?)
     }

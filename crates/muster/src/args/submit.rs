@@ -83,9 +83,9 @@ impl SubmitArgs {
         &self,
         spec: &EnsembleSpec,
         master: &MasterAddressArgs,
-        master_name: &str,
+        start: &RunStart,
     ) -> Result<SubmitContext, CommandError> {
-        let mut predecessors = self.planning.dependencies(&self.after, master, master_name)?;
+        let mut predecessors = self.planning.dependencies(&self.after, master, start)?;
         // Leave out the dependencies of `--input-from`. They name fixed task numbers, so a retry
         // takes them from the recorded arguments.
         predecessors.retain(|dependency| match dependency {

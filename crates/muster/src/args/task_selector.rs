@@ -9,10 +9,12 @@
 //! records of its submits. The parameter `name`, a project name or an address, selects the master
 //! whose records are read.
 
-use muster_frontend::TaskRange;
-use muster_frontend::records::last_submit::{LastSubmit, LastWait, SubmitProgress};
+use muster_frontend::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_frontend::records::last_wait::LastWaits;
 use muster_frontend::records::run_record::text_of;
+use muster_frontend::records::study::Study;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
+use muster_frontend::{Client, TaskRange};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
@@ -32,12 +34,14 @@ pub enum TaskSelector {
     Last,
     /// The tasks of the newest run or submit started from the current directory.
     Here,
+    /// `.`: the rows of the current directory's [`Study`].
+    Study,
     /// Ranges of task ids.
     Ranges(Vec<TaskRange>),
 }
 
 impl TaskSelector {
-    /// Parses `all`, `last`, `here`, or a comma-separated list of items such as `5`, `t5`, `1-10`
+    /// Parses `all`, `last`, `here`, `.`, or a comma-separated list of items such as `5`, `t5`, `1-10`
     /// and `1-10:2` (every second task).
     ///
     /// # Errors
@@ -48,6 +52,7 @@ impl TaskSelector {
             "all" => return Ok(TaskSelector::All),
             "last" => return Ok(TaskSelector::Last),
             "here" => return Ok(TaskSelector::Here),
+            "." | "./" => return Ok(TaskSelector::Study),
             _ => {}
         }
         let mut ranges = Vec::new();
@@ -129,7 +134,7 @@ impl TaskSelector {
     /// Fails if no command matches, or a record is unreadable.
     pub fn recorded_submit(&self, name: &str) -> Result<Option<LastSubmit>, CommandError> {
         let (word, origin, directory) = match self {
-            TaskSelector::All | TaskSelector::Ranges(_) => return Ok(None),
+            TaskSelector::All | TaskSelector::Study | TaskSelector::Ranges(_) => return Ok(None),
             TaskSelector::Last => ("last", "host", None),
             TaskSelector::Here => ("here", "directory", Some(current_directory())),
         };
@@ -144,13 +149,14 @@ impl TaskSelector {
         })?))
     }
 
-    /// Returns the selected ranges at the master `name`.
+    /// Returns the selected ranges at the master `name`. Only the master can narrow down `.`, so it
+    /// gives all tasks here; see [`read_study`].
     ///
     /// # Errors
     /// Fails if `last` or `here` matches no command.
     pub fn ranges(&self, name: &str) -> Result<Vec<TaskRange>, CommandError> {
         match self {
-            TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
+            TaskSelector::All | TaskSelector::Study => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
             TaskSelector::Ranges(ranges) => Ok(ranges.clone()),
             TaskSelector::Last | TaskSelector::Here => {
                 Ok(self.recorded_submit(name)?.unwrap_or_default().ranges)
@@ -159,8 +165,19 @@ impl TaskSelector {
     }
 }
 
+/// Reads the study that `.` stands for at the master `name`.
+///
+/// # Errors
+/// Fails if no task was submitted from this directory, a record is unreadable, or the master is
+/// unreachable.
+pub async fn read_study(client: &Client, name: &str) -> Result<Study, CommandError> {
+    let study = Study::read(client, &current_directory()).await?;
+    let nothing = || BadSelector::NoLast { name: name.to_owned(), word: ".", origin: "directory" };
+    Ok(study.is_in_project().then_some(study).ok_or_else(nothing)?)
+}
+
 /// Returns the working directory in the form that records use.
-pub(super) fn current_directory() -> String {
+pub fn current_directory() -> String {
     text_of(std::env::current_dir().unwrap_or_default())
 }
 
@@ -244,8 +261,8 @@ fn check_not_lost(
     if !lost.is_empty() {
         history.mark_loss_reported(&lost);
         // Record the failure, so that `wait all` keeps reporting it until there are new tasks.
-        let last_wait = LastWait::read(numbering.master, name);
-        LastWait { exit: ExitCode::Failed, ..last_wait }.write(numbering.master);
+        let waits = LastWaits::read(numbering.master, name);
+        LastWaits { exit: ExitCode::Failed as u8, ..waits }.write(numbering.master);
         return Err(BadSelector::Lost { tasks: lost.ranges().collect() }.into());
     }
     Ok(())
@@ -290,7 +307,9 @@ pub fn check_not_reissued(
 #[derive(Debug, thiserror::Error)]
 pub enum BadSelector {
     /// The text is not a selector.
-    #[error("{text:?} selects no tasks: write 5, 1-10, 1-10:2, 1,3, all, here or last")]
+    #[error(
+        "{text:?} selects no tasks: write . for this directory, or 5, 1-10, 1-10:2, 1,3, all, here or last"
+    )]
     Syntax { text: String },
     /// The selection has more ranges than fit in one protocol frame.
     #[error(

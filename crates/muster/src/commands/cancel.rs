@@ -13,9 +13,10 @@ use crate::task_list::TaskFilter;
 /// Cancel waiting or running tasks
 #[derive(Args, Debug)]
 pub struct CancelArgs {
-    /// Tasks to cancel: numbers (`5`, `1,3`, `1-10`, or `1-10:2` for every second task), `all`,
-    /// `here` (the latest submission from this directory), `last` (the latest submission from this
-    /// computer), `waiting`, `running`, or a category such as `@fold`
+    /// Tasks to cancel: `.` (everything submitted from this directory), numbers (`5`, `1,3`, `1-10`,
+    /// or `1-10:2` for every second task), `all`, `here` (the latest submission from this
+    /// directory), `last` (the latest submission from this computer), `waiting`, `running`, `held`,
+    /// or a category such as `@fold`
     #[arg(required = true, value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]
@@ -38,7 +39,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         {
             return Err(StatesUnknown(reserve.site.clone()).into());
         }
-        let mut ranges = tasks.ranges(client).await?;
+        let mut ranges = tasks.unfinished_ranges(client).await?;
         if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
             // Ask before cancelling other people's tasks.
             ranges = confirm_others(client, ranges, "Cancel those tasks too?").await?;

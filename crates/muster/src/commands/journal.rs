@@ -148,6 +148,9 @@ fn master_event_json(event: &master::MasterEvent) -> Result<Value, InvalidRecord
         master::MasterEvent::Updated(moved) => event_json("updated", moved),
         master::MasterEvent::Held(ranges) => event_json("held", ranges),
         master::MasterEvent::Released(ranges) => event_json("released", ranges),
+        master::MasterEvent::LaterTasksUpdated(session, later) => {
+            event_json("later_tasks_updated", &(session, later))
+        }
         master::MasterEvent::Used(rows) => event_json("used", rows),
         master::MasterEvent::Overlapped(task) => event_json("overlapped", task),
         master::MasterEvent::SiteForgotten(site) => event_json("site_forgotten", site),

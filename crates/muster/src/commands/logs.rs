@@ -69,7 +69,13 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             .map(|()| ExitCode::Success);
     }
     let name = master.name()?;
-    let ranges = TaskSelector::parse_at(&args.task, &master)?.ranges(&name)?;
+    let selector = TaskSelector::parse_at(&args.task, &master)?;
+    let ranges = if matches!(selector, TaskSelector::Study) {
+        let filter = TaskFilter::parse(&args.task, &master)?;
+        master.with_client(async |client| filter.ranges(client).await)?
+    } else {
+        selector.ranges(&name)?
+    };
     let [(task, last)] = ranges[..] else {
         return Err(not_single_task_error(&args.task).into());
     };
@@ -82,7 +88,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         // Fail if the task was submitted but the master has lost it. If it was never submitted (its
         // number is above `last_used`), `OutputReader` reports that later.
         if task <= numbering.last_used {
-            existing_tasks(&args.task, &name, &numbering)?;
+            let text = if args.task == "." { task.to_string() } else { args.task.clone() };
+            existing_tasks(&text, &name, &numbering)?;
         }
         let mut has_checkpoints = false;
         let note_checkpoints = |record: &TaskRecord| {

@@ -4,6 +4,7 @@
 //! they waited for task 3 (its dependents) are resubmitted too. Where possible, tasks are rebuilt
 //! from the `submit` or `run` command that created them, which a `RememberedSubmit` records.
 
+mod dependencies;
 mod recorded_commands;
 mod selection;
 mod whole_run;
@@ -21,12 +22,11 @@ use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::remembered_submits::RememberedSubmit;
 use muster_frontend::records::run_record::{RunStart, describe_command};
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
-use muster_frontend::run::retry::{
-    NewNumbers, Records, Retry, find_replaced_predecessors, prevented_by,
-};
+use muster_frontend::run::UnfinishedRun;
+use muster_frontend::run::retry::{EndedTask, NewNumbers, Records, Retry};
 use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId, os_text};
@@ -34,16 +34,17 @@ use muster_report::escape::escape_control;
 
 use crate::args::values::parse_cores;
 use crate::args::{
-    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, Replay, RunName, SubmitArgs, describe_tasks,
-    format_ranges,
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, Replay, RunName, SubmitArgs, TaskSelector,
+    describe_tasks, existing_tasks, format_ranges, read_study,
 };
 use crate::error::SystemError;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, print_note, shell_quote};
-use crate::receive::{People, WaitSelection, Waiter};
+use crate::receive::{People, WaitSelection, Waiter, worse};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
+use dependencies::Dependencies;
 use recorded_commands::RecordedCommands;
-use selection::RetrySelection;
+use selection::{Chosen, RetrySelection};
 
 /// Resubmit tasks, for example failed tasks, and print their new numbers
 ///
@@ -54,14 +55,13 @@ use selection::RetrySelection;
 /// corrections take effect. On other computers it uses the master's copies, which are kept for a
 /// week.
 ///
-/// Unless you select tasks by number, Muster retries only your own tasks, and skips outdated tasks.
-/// A task is outdated if a later run has completed the same command or produced the task's output.
-/// An --in-place task without declared outputs is also outdated if an unrelated run has since
-/// succeeded in the same directory.
+/// Each piece of work runs once, with the command that you submitted last. Unless you select tasks by
+/// number, Muster retries only your own tasks, and skips a task if later commands write its output
+/// files, or may be its correction.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
-    /// Tasks to retry: `failed` (except tasks already being retried), `cancelled`, or a selection
-    /// such as `17`, `1-10`, `here` or `@fold`
+    /// Tasks to retry: `.` (the failed and cancelled tasks of this directory), `failed` or
+    /// `cancelled` (of the whole project), or a selection such as `17`, `1-10`, `here` or `@fold`
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
     /// Rerun the unfinished and failed tasks of an earlier run, which may be local. Give a number
@@ -109,13 +109,23 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(
     run: RunCommand<Run>,
     submit: SubmitCommand,
 ) -> Result<ExitCode, CommandError> {
-    match args.run {
-        Some(name) => whole_run::finish(args, name, run, submit),
-        None => retry_tasks::<Run>(args, &args.master, &args.tasks.join(",")),
+    if let Some(name) = args.run {
+        return whole_run::finish(args, name, run, submit);
     }
+    let Retried { mut exit, unsubmitted } = retry_tasks::<Run>(args, &args.master, None)?;
+    for run in unsubmitted {
+        exit = worse(exit, whole_run::submit_rest::<Run>(args, run, submit)?);
+    }
+    Ok(exit)
 }
 
-/// Retries the tasks that `selector` selects at `master`.
+struct Retried {
+    exit: ExitCode,
+    /// The runs with selected rows that have no task at the master.
+    unsubmitted: Vec<UnfinishedRun>,
+}
+
+/// Retries `tasks` at `master`, or else the tasks that the command line selects.
 ///
 /// If a task succeeded but its outputs could not be written to disk, they are only downloaded
 /// again. The other tasks are rebuilt from the commands that submitted them and resubmitted, and
@@ -123,11 +133,14 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(
 fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     master: &MasterAddressArgs,
-    selector: &str,
-) -> Result<ExitCode, CommandError> {
+    tasks: Option<TaskSet>,
+) -> Result<Retried, CommandError> {
     discard_stdin()?;
-    let master_name = master.name()?;
-    let filter = TaskFilter::parse(selector, master)?;
+    let (master_name, text) = (master.name()?, args.tasks.join(","));
+    let filter = match &tasks {
+        Some(tasks) => TaskFilter::of(tasks.ranges().collect()),
+        None => TaskFilter::parse(&text, master)?,
+    };
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
     // Changing options in a retry needs the same protocol version as task keys.
@@ -135,63 +148,80 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         return Err(OptionChangesUnsupported.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
+    let mut selection = RetrySelection::new(Chosen::State);
+    let (mut scope, mut unsubmitted) =
+        (TaskSet::from_iter([(TaskId(1), numbering.last_used)]), Vec::new());
+    let mut download_scope = None;
+    match (tasks, TaskSelector::parse(&text)) {
+        (Some(tasks), _) => (scope, selection.chosen) = (tasks, Chosen::Numbers),
+        (None, Ok(TaskSelector::Study)) => {
+            let study = runtime.block_on(read_study(&client, &master_name))?;
+            download_scope = Some(study.states().pending);
+            (scope, unsubmitted) = selection.add_study(&study)?;
+        }
+        (None, Ok(selector)) => {
+            scope = existing_tasks(&text, &master_name, &numbering)?;
+            let is_by_number = matches!(selector, TaskSelector::Ranges(_));
+            selection.chosen = if is_by_number { Chosen::Numbers } else { Chosen::Group };
+        }
+        (None, Err(_)) if filter.is_by_state() => {}
+        (None, Err(_)) => selection.chosen = Chosen::Group,
+    }
+    // The master counts these tasks as done, so filtering by the state `failed` would miss them.
+    let download_scope = match download_scope {
+        Some(pending) => pending,
+        None if filter.state() == Some(TaskState::Failed) => scope.clone(),
+        None => runtime.block_on(filter.ranges(&client))?.into_iter().collect(),
+    };
+    let (download_only, download_exit) =
+        runtime.block_on(download_pending_results(&client, &download_scope))?;
+    let mut records = RecordedTasks::open(numbering.master)?;
     // Start with the records that earlier releases wrote. Current records are added below.
     let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
-    let (download_only, download_exit) =
-        runtime.block_on(download_pending_results(&client, &filter))?;
-    let mut records = RecordedTasks::open(numbering.master)?;
-    already_retried.extend(records.submitted.retried(&client));
-    let selection = RetrySelection::find(
-        &client,
-        selector,
-        &filter,
-        &master_name,
-        &already_retried,
-        &mut records,
-    );
-    let mut selection = runtime.block_on(selection)?;
-    selection.tasks.retain(|task, _| !download_only.contains(*task));
-    let count = selection.tasks.len() as u64;
-    if count == 0 && download_only.is_empty() {
+    if selection.chosen == Chosen::State {
+        already_retried.extend(records.submitted.retried(&client));
+        scope = scope.difference(&TaskSet::of(already_retried));
+    }
+    let scope = scope.difference(&download_only);
+    runtime.block_on(selection.add_tasks(&client, &scope, &filter, &mut records))?;
+    let dependencies =
+        runtime.block_on(Dependencies::resolve(&client, &mut selection, &mut records))?;
+    let selected = selection.to_set();
+    if selected.is_empty() && download_only.is_empty() && unsubmitted.is_empty() {
         eprintln!(" no tasks to retry");
     }
-    runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
-    let selected: TaskSet = selection.tasks.keys().map(|task| (*task, *task)).collect();
+    runtime.block_on(client.check_room(QueueSize::of(selected.len(), 0)))?;
     submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
     submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     if args.run.is_none() {
         print_commands(&submits, &selected);
         let is_unselected = |task| !selected.contains(task);
-        let report = report_overlaps(&client, download_exit, is_unselected, print_note);
-        runtime.block_on(report);
+        runtime.block_on(report_overlaps(&client, download_exit, is_unselected, print_note));
     }
     let recorded_commands = RecordedCommands::new::<Run>(master, &master_name);
     let retry = Retry {
-        replaced_predecessors: runtime.block_on(find_replaced_predecessors(
-            &client,
-            &submits,
-            &selected,
-            &mut records,
-        ))?,
         runtime: &runtime,
         client: &client,
         master_name: &master_name,
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
-        tasks_to_change: args.tasks_with_overrides(&selection),
+        tasks_to_change: args.tasks_with_overrides(&selection, &dependencies.added),
+        replaced_predecessors: dependencies.replaced_predecessors,
+        with_replaced_predecessor: dependencies.with_replaced_predecessor,
+        links: RefCell::new(dependencies.links),
+        abandoned: dependencies.abandoned,
         start: RunStart::now(None),
         command: &recorded_commands,
     };
-    let retried = retry.run(&selection.tasks)?;
+    let RetrySelection { mut tasks, is_incomplete, standings, .. } = selection;
+    drop(standings);
+    let retried = retry.run(&tasks)?;
     // Dependents were added automatically, so do not report those that were not retried.
-    selection.tasks.retain(|task, _| {
-        !selection.failed_dependents.contains(*task) || retried.contains_key(task)
-    });
-    let is_complete =
-        report_retries(&retry, selection.tasks, &retried)? && !selection.is_incomplete;
+    tasks.retain(|task, _| !dependencies.added.contains(*task) || retried.contains_key(task));
+    let is_complete = report_retries(&retry, tasks, &retried)? && !is_incomplete;
     runtime.block_on(client.close());
-    Ok(if is_complete { download_exit } else { ExitCode::Failed })
+    Ok(Retried { exit: if is_complete { download_exit } else { ExitCode::Failed }, unsubmitted })
 }
 
 /// Redirects standard input to `/dev/null`. Otherwise, replaying a submit that read its arguments
@@ -205,15 +235,10 @@ fn discard_stdin() -> Result<(), SystemError> {
 /// succeeded. Such tasks need no retry. Returns these tasks and the exit code of the download.
 async fn download_pending_results(
     client: &Client,
-    filter: &TaskFilter,
+    scope: &TaskSet,
 ) -> Result<(TaskSet, ExitCode), CommandError> {
-    // The master counts these tasks as done, so filtering by the state `failed` would miss them.
-    let scope = match filter.state() {
-        Some(TaskState::Failed) => filter.unfiltered().ranges(client).await?,
-        Some(_) | None => filter.ranges(client).await?,
-    };
     let submitted_tasks = SubmittedTasks::read(client.master_id())?;
-    let undownloaded = submitted_tasks.unplaced(client, &scope.into_iter().collect());
+    let undownloaded = submitted_tasks.unplaced(client, scope);
     let states = client
         .task_states(&undownloaded.iter().flat_map(|(tasks, _)| tasks.ranges()).collect())
         .await?;
@@ -229,9 +254,7 @@ async fn download_pending_results(
     // Hide what the tasks printed, because the user has already seen it, and standard output is
     // reserved for the new task numbers.
     waiter.printer = RunPrinter::new(PrintStyle::Wait, StreamFormat::Hidden, client.durability());
-    let exit = waiter
-        .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks.clone())) })
-        .await?;
+    let exit = waiter.receive(async { Ok(WaitSelection::submitted(tasks.clone())) }).await?;
     Ok((tasks.into_iter().collect(), exit))
 }
 
@@ -291,13 +314,13 @@ impl RetryArgs {
     ///
     /// Tasks that failed only because of a predecessor keep their options unless the user names
     /// them.
-    fn tasks_with_overrides(&self, selection: &RetrySelection) -> TaskSet {
-        let gets_overrides = |record: &&TaskRecord| {
+    fn tasks_with_overrides(&self, selection: &RetrySelection, added: &TaskSet) -> TaskSet {
+        let gets_overrides = |record: &&EndedTask| {
             self.changes() != OptionChanges::default()
-                && !selection.failed_dependents.contains(record.task)
-                && (selection.is_by_number || prevented_by(record).is_none())
+                && !added.contains(record.task)
+                && (selection.chosen == Chosen::Numbers || record.prevented_by.is_none())
         };
-        let changed = selection.tasks.values().filter(gets_overrides);
+        let changed = selection.tasks.values().map(Box::as_ref).filter(gets_overrides);
         let without_checkpoint = changed.clone().filter(|record| {
             self.continues && !record.has_checkpoints && record.retried_as.is_none()
         });
@@ -353,7 +376,7 @@ fn report_retries(
         );
     }
     for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
-        let command = escape_control(&shell_quote(&record.shown_command()));
+        let command = escape_control(&shell_quote(&record.to_record().shown_command()));
         let inputs = match &record.inputs[..] {
             [] => String::new(),
             inputs => format!("; its input files were {}", escape_control(&inputs.join(", "))),

@@ -157,7 +157,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     if args.is_embedded() && !args.after.is_empty() {
         return Err(BadSelector::NoMaster.into());
     }
-    let dependencies = planning.dependencies(&args.after, &master, &plan.start.master)?;
+    let dependencies = planning.dependencies(&args.after, &master, &plan.start)?;
     plan.ensemble_mut().set_dependencies(dependencies)?;
     let logged_outcomes = job_log.read(&plan.ensemble, planning.tasks_to_skip())?;
     let kept_tasks = planning.complete(&mut plan, &master, &args.after, &logged_outcomes)?;

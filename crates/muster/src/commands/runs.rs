@@ -2,21 +2,28 @@
 //! shows one run's tasks.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::time::Duration;
 
 use clap::Args;
+use muster_frontend::Client;
 use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_tasks::RecordedRun;
-use muster_frontend::records::run_record::{TaskEntry, run_numbers, with_shell};
+use muster_frontend::records::recorded_run::{Detail, EntryReader, RecordedRun};
+use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
+use muster_frontend::records::study::{Study, Try};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
+use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_transport::runtime::Runtime;
+use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::args::RunName;
+use crate::args::{MasterAddressArgs, RunName};
 use crate::output::{local_time, print, shell_quote};
+use crate::runtime::runtime;
 
 /// List the runs started on this computer with `muster run` or `muster submit`, or show one run's
 /// tasks
@@ -30,91 +37,156 @@ pub struct RunsArgs {
     json: bool,
 }
 
-/// A recorded run with its task totals.
+/// A recorded run with its totals.
 struct RunSummary<'a> {
     run: &'a RecordedRun,
-    /// The latest outcome of each task, by task number.
-    outcomes: BTreeMap<u64, &'a TaskEntry>,
+    /// The run's last try of each task that it has planned, by task number.
+    tasks: BTreeMap<u64, &'a Try>,
+    /// The states of these tries.
+    own: Totals,
+    /// The present states of the run's rows, including those that it has kept or adopted.
+    rows: Totals,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize)]
+struct Totals {
+    total: u64,
     ok: u64,
     failed: u64,
+    cancelled: u64,
+}
+
+/// Reads studies, with the states that their masters know.
+struct StudyReader {
+    runtime: Runtime,
+    /// The connection to each master that has been tried, or `None` if it did not answer.
+    clients: BTreeMap<String, Option<Client>>,
 }
 
 pub fn runs(args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let state = dirs::state()?;
-    match args.run {
-        None => list(&state, args),
-        Some(name) => show(&RunSummary::of(&name.read(&state)?), args),
+    let mut reader = StudyReader { runtime: runtime()?, clients: BTreeMap::new() };
+    let exit = match args.run {
+        None => list(&mut reader, args),
+        Some(name) => {
+            let record = name.open(&dirs::state()?)?;
+            let study = reader.read(&record.start.directory, &record.start.master)?;
+            let mut summaries = RunSummary::of_study(&study).into_iter();
+            let summary = summaries.find(|summary| summary.run.number == record.number);
+            summary.map_or(Ok(ExitCode::Failed), |summary| show(&summary, args))
+        }
+    };
+    for client in reader.clients.into_values().flatten() {
+        reader.runtime.block_on(client.close());
+    }
+    exit
+}
+
+impl StudyReader {
+    /// Asks the master only if a result of it has not been downloaded.
+    fn read(&mut self, directory: &str, master: &str) -> Result<Study, CommandError> {
+        let mut study = Study::from_records(directory, Detail::States)?;
+        let is_unknown = |one: &Try| {
+            one.planned.is_some()
+                && one.end.is_none()
+                && !one.is_withdrawn
+                && study.run_of(one).start.master == master
+        };
+        if master.is_empty() || !study.rows.iter().flat_map(|row| &row.tries).any(is_unknown) {
+            return Ok(study);
+        }
+        let client = self.clients.entry(master.to_owned()).or_insert_with(|| {
+            let address = MasterAddressArgs::from_environment().named(master);
+            let connect = async { timeout(MASTER_TIMEOUT, address.connect(MASTER_TIMEOUT)).await };
+            self.runtime.block_on(connect).ok()?.ok()
+        });
+        if let Some(client) = client {
+            // If the master stops answering, show what the records know.
+            self.runtime.block_on(study.join(client)).ok();
+        }
+        Ok(study)
     }
 }
 
-fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let mut runs = Vec::new();
-    let mut table = TextTable::new([Right, Left, Left, Right, Right, Right, Left, Left]);
-    table.row([&"run", &"started", &"state", &"tasks", &"ok", &"failed", &"directory", &"command"]);
-    for number in run_numbers(state) {
-        let Some(run) = RecordedRun::read(state, number)? else {
-            continue;
-        };
-        let (start, run) = (&run.start, RunSummary::of(&run));
-        let mut command = printable(&run.command_line());
-        if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
-            command.replace_range(end.., " ...");
+fn list(reader: &mut StudyReader, args: &RunsArgs) -> Result<ExitCode, CommandError> {
+    let (state, mut places, mut lines) = (dirs::state()?, Vec::new(), BTreeMap::new());
+    for number in run_numbers(&state) {
+        let start = RunRecord::open(&state, number)?.map(|record| record.start);
+        places.extend(start.map(|start| (start.directory, start.master)));
+    }
+    places.sort();
+    places.dedup();
+    for (directory, master) in places {
+        let study = reader.read(&directory, &master)?;
+        for summary in RunSummary::of_study(&study) {
+            if summary.run.start.master == master {
+                lines.insert(summary.run.number, (summary.to_json(), summary.to_cells()));
+            }
         }
-        let (started, directory) = (local_time(start.started_ms), printable(&start.directory));
-        table.row([
-            &number,
-            &started,
-            &run.state(),
-            &start.tasks,
-            &run.ok,
-            &run.failed,
-            &directory,
-            &command,
-        ]);
-        runs.extend(args.json.then(|| run.to_json()));
     }
     if args.json {
+        let runs = Vec::from_iter(lines.into_values().map(|(json, _)| json));
         return print(&format!("{}\n", json!({ "schema": "muster.runs/1", "runs": runs })));
+    }
+    let mut table = TextTable::new([Right, Left, Left, Right, Right, Right, Left, Left]);
+    table.row([&"run", &"started", &"state", &"tasks", &"ok", &"failed", &"directory", &"command"]);
+    for (_, cells) in lines.values() {
+        table.row(cells.each_ref().map(|cell| cell as &dyn std::fmt::Display));
     }
     print(&table.to_string())
 }
 
 fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let (run, start) = (summary.run, &summary.run.start);
+    let (run, start, mut reader) = (summary.run, &summary.run.start, EntryReader::default());
+    let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
+    let (mut table, mut ended) = (TextTable::new([Right, Left, Right, Right, Left]), Vec::new());
+    table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
+    for (number, one) in &summary.tasks {
+        match (one.end, one.planned) {
+            (Some(offset), _) if args.json => ended.push(task_json(run, &reader.end(run, offset)?)),
+            (Some(offset), _) => {
+                let task = reader.end(run, offset)?;
+                table.row([
+                    number,
+                    &escape_control(task.failure.as_deref().unwrap_or("ok")),
+                    &format!("{:.1}", task.wall_ms as f64 / 1e3),
+                    &format!("{:.0}", task.memory_bytes as f64 / 1e6),
+                    &printable(&with_shell(&task.command, task.is_in_bash)),
+                ]);
+            }
+            (None, Some(offset)) if !args.json => {
+                let outcome = match one.state {
+                    KnownState::Done => "ok, not delivered",
+                    KnownState::Failed => "failed, not delivered",
+                    KnownState::Cancelled => "cancelled",
+                    KnownState::Open | KnownState::Forgotten => "not delivered",
+                };
+                let command = with_shell(&reader.planned(run, offset)?.command, prefers_bash);
+                table.row([number, &outcome, &"", &"", &printable(&command)]);
+            }
+            (None, _) => {}
+        }
+    }
     if args.json {
         let mut shown = summary.to_json();
-        shown["schema"] = json!("muster.runs/1");
-        shown["ended"] = summary.outcomes.values().map(|task| task_json(run, task)).collect();
+        (shown["schema"], shown["ended"]) = (json!("muster.runs/1"), ended.into());
         return print(&format!("{shown}\n"));
     }
-    let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
-    let planned = run.planned.values().map(|task| (task.number, (&task.command, None)));
-    let ended =
-        summary.outcomes.iter().map(|(number, task)| (*number, (&task.command, Some(*task))));
-    let mut table = TextTable::new([Right, Left, Right, Right, Left]);
-    table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
-    for (number, (command, entry)) in BTreeMap::from_iter(planned.chain(ended)) {
-        let outcome = entry.map_or("not delivered", |task| task.failure.as_deref().unwrap_or("ok"));
-        let seconds =
-            entry.map(|task| format!("{:.1}", task.wall_ms as f64 / 1e3)).unwrap_or_default();
-        let memory =
-            entry.map(|task| format!("{:.0}", task.memory_bytes as f64 / 1e6)).unwrap_or_default();
-        table.row([
-            &number,
-            &escape_control(outcome),
-            &seconds,
-            &memory,
-            &printable(&with_shell(command, entry.map_or(prefers_bash, |entry| entry.is_in_bash))),
-        ]);
-    }
+    let (own, rows) = (summary.own, summary.rows);
+    let now = (rows != own).then(|| {
+        format!(
+            "\nwith kept tasks and later runs: {} ok and {} failed of {}",
+            rows.ok, rows.failed, rows.total
+        )
+    });
     print(&format!(
-        "run {}, started {}, {}: {} ok and {} failed of {}\n\ncd {}\n{}\n\n{table}",
+        "run {}, started {}, {}: {} ok and {} failed of {}{}\n\ncd {}\n{}\n\n{table}",
         run.number,
         local_time(start.started_ms),
         summary.state(),
-        summary.ok,
-        summary.failed,
+        own.ok,
+        own.failed,
         start.tasks,
+        now.unwrap_or_default(),
         shell_quote(std::slice::from_ref(&start.directory)),
         summary.command_line(),
     ))
@@ -139,22 +211,61 @@ fn printable(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
+impl Totals {
+    fn add(&mut self, state: KnownState) {
+        self.total += 1;
+        self.ok += u64::from(state == KnownState::Done);
+        self.failed += u64::from(state == KnownState::Failed);
+        self.cancelled += u64::from(state == KnownState::Cancelled);
+    }
+}
+
 impl RunSummary<'_> {
-    fn of(run: &RecordedRun) -> RunSummary<'_> {
-        let outcomes = BTreeMap::from_iter(run.ended.values().map(|task| (task.number, task)));
-        let count = |predicate: fn(&TaskEntry) -> bool| {
-            outcomes.values().filter(|task| predicate(task)).count() as u64
-        };
-        RunSummary {
-            run,
-            ok: count(|task| task.failure.is_none()),
-            failed: count(|task| task.failure.is_some() && !task.is_cancelled),
-            outcomes,
+    fn of_study(study: &Study) -> Vec<RunSummary<'_>> {
+        let mut summaries = Vec::from_iter(study.runs.iter().map(|run| {
+            let totals = Totals { total: study.unlisted_of(run.number), ..Totals::default() };
+            RunSummary { run, tasks: BTreeMap::new(), own: totals, rows: totals }
+        }));
+        let mut inheriting_runs: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+        for (index, run) in study.runs.iter().enumerate() {
+            run.inherited
+                .iter()
+                .for_each(|row| inheriting_runs.entry(*row).or_default().push(index));
         }
+        for row in study.rows.iter().filter(|row| !row.last().is_on_done) {
+            let inheriting = inheriting_runs.remove(&row.identity).unwrap_or_default();
+            inheriting.iter().for_each(|run| summaries[*run].rows.add(row.current().state));
+            for (run, one) in BTreeMap::from_iter(row.tries.iter().map(|one| (one.run, one))) {
+                let summary = &mut summaries[run];
+                summary.tasks.extend(one.number.map(|number| (number, one)));
+                if !inheriting.contains(&run) {
+                    summary.own.add(one.state);
+                    summary.rows.add(row.current().state);
+                }
+            }
+        }
+        summaries
+    }
+
+    fn to_cells(&self) -> [String; 8] {
+        let (start, mut command) = (&self.run.start, printable(&self.command_line()));
+        if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
+            command.replace_range(end.., " ...");
+        }
+        [
+            self.run.number.to_string(),
+            local_time(start.started_ms),
+            self.state().to_owned(),
+            start.tasks.to_string(),
+            self.own.ok.to_string(),
+            self.own.failed.to_string(),
+            printable(&start.directory),
+            command,
+        ]
     }
 
     fn state(&self) -> &'static str {
-        match self.ok + self.failed {
+        match self.own.ok + self.own.failed {
             ended if ended == self.run.start.tasks => "ended",
             _ if self.run.is_running => "running",
             // Only `muster run` records a job log path, so an empty path means `muster submit`.
@@ -177,11 +288,14 @@ impl RunSummary<'_> {
             "directory": os_text::display(&start.directory),
             "command": self.command_line(),
             "tasks": start.tasks,
-            "ok": self.ok,
-            "failed": self.failed,
+            "ok": self.own.ok,
+            "failed": self.own.failed,
+            "rows": self.rows,
         })
     }
 }
 
 /// Maximum length of a command line in the list of runs.
 const COMMAND_CHARS_MAX: usize = 80;
+/// How long to wait for a master. The list is useful without its answer.
+const MASTER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -38,7 +38,7 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
             [(first, last)] if first == last => first,
             _ => return Err(not_single_task_error(&args.task).into()),
         },
-        TaskSelector::All | TaskSelector::Last | TaskSelector::Here => {
+        TaskSelector::All | TaskSelector::Last | TaskSelector::Here | TaskSelector::Study => {
             return Err(not_single_task_error(&args.task).into());
         }
     };

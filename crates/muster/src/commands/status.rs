@@ -10,16 +10,16 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::running_runs::running_runs;
-use muster_frontend::records::superseded::Superseded;
+use muster_frontend::records::study::{History, Standings};
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
 use muster_proto::reason::NoteKind;
-use muster_proto::wire::StatusReply;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{KnownState, StatusReply};
 use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Authority;
@@ -36,10 +36,10 @@ use crate::task_list::{ListFormat, print_tasks};
 pub struct StatusArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// List tasks instead of the summary. List all tasks, or select them by number (1-10, last) or
-    /// by state (waiting, running, done, failed, cancelled). `here` selects the tasks last
-    /// submitted from this directory. `running` includes tasks that are assigned but have not
-    /// started; use `phase=running` to leave them out
+    /// List tasks instead of the summary. List all tasks, those of the study in this directory (.),
+    /// or select them by number (1-10, last) or by state (waiting, held, running, done, failed,
+    /// cancelled). `running` includes tasks that are assigned but have not started; use
+    /// `phase=running` to leave them out
     #[arg(long, value_name = "TASKS", num_args = 0..=1, default_missing_value = "all")]
     tasks: Option<String>,
     /// Print the status again every two seconds, until interrupted
@@ -140,69 +140,66 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
     }
-    live.superseded_failures = 0;
-    live.failures = match live.status.failed {
-        0 => Vec::new(),
-        // Group similar failures here. The master can group them too, but that is only a fallback,
-        // because its groups include tasks that were already retried.
-        failed => match group_unretried(client, &mut live.superseded_failures).await? {
-            groups if groups.is_empty() && failed == phases.failed => {
+    (live.open_failures, live.failures) = (None, Vec::new());
+    if live.status.failed > 0 {
+        let (count, groups) = group_open_failures(client).await?;
+        live.open_failures = count;
+        live.failures = match groups {
+            Some(groups) => groups,
+            // The master's groups are only a fallback, because they include repeated tasks.
+            None if count.is_none_or(|count| count == phases.failed) => {
                 client.failures().await?.unwrap_or_default()
             }
-            groups => groups,
-        },
-    };
+            None => Vec::new(),
+        };
+    }
     Ok(())
 }
 
-/// Groups similar failed tasks, leaving out the tasks that `muster retry` has resubmitted. Returns
-/// each group's size and first task, largest group first. Returns no groups if the failed tasks
-/// fill [`FAILURE_PAGES_MAX`] pages or more.
+/// A group of similar failures: its size, and its first task.
+type FailureGroup = (u64, TaskRecord);
+
+/// Counts and groups the *open* failures: the failed tasks that no later task has repeated or
+/// replaced, and that were not dismissed. The largest group comes first.
 ///
-/// Also counts the *superseded* failures in `superseded_count`. A later run may have redone such a
-/// task, so `muster retry` skips it rather than overwrite the newer results.
-async fn group_unretried(
+/// Returns no groups if the tasks fill [`FAILURE_PAGES_MAX`] pages or more, because partial counts
+/// would mislead. Returns no count if the master is too old to tell.
+async fn group_open_failures(
     client: &Client,
-    superseded_count: &mut u64,
-) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
-    let (mut groups, mut next_task) = (BTreeMap::new(), TaskId(1));
-    let mut run_records = RecordedTasks::open(client.numbering().await?.master).ok();
+) -> Result<(Option<u64>, Option<Vec<FailureGroup>>), CommandError> {
+    let all = TaskSet::from_iter([(TaskId(1), client.numbering().await?.last_used)]);
+    let mut states = client.task_states(&all).await?;
+    states.retain(|entry| entry.state == KnownState::Failed);
+    let (failed, mut standings) =
+        (states.iter().map(|entry| entry.range).collect(), Standings::default());
+    // Without readable records, all tasks count as external.
+    standings.load(client, &failed, History::Recent).await.ok();
+    let open = TaskSet::difference(&failed, &standings.obsolete());
+    let (mut groups, mut next_task, mut count) = (BTreeMap::new(), TaskId(1), open.len());
     for _ in 0..FAILURE_PAGES_MAX {
-        let page = client.list_phase((next_task, TaskId(u64::MAX)), Phase::Failed).await?;
-        let page = page.unwrap_or_default();
-        let Some(last) = page.last() else {
-            let mut groups = Vec::from_iter(groups.into_values());
-            groups.sort_by_key(|(count, first): &(u64, TaskRecord)| {
-                (Reverse(count - first.repaired), first.task)
-            });
-            return Ok(groups);
+        let Some((first, _)) = open.present_in((next_task, TaskId(u64::MAX))).next() else {
+            let mut groups: Vec<FailureGroup> = groups.into_values().collect();
+            groups.sort_by_key(|(count, first)| (Reverse(*count), first.task));
+            return Ok((
+                (!failed.is_empty()).then_some(count),
+                (!failed.is_empty()).then_some(groups),
+            ));
         };
-        next_task = TaskId(last.task.0.saturating_add(1));
-        // Consult this computer's run records, because the master does not know that `--resume` has
-        // rerun a task.
-        let failed = page.iter().map(|record| (record.task, record.task)).collect();
-        let superseded = match &mut run_records {
-            Some(run_records) => {
-                Superseded::find(client, &failed, run_records).await.unwrap_or_default()
-            }
-            None => Superseded::default(),
+        let page = client.list_phase((first, TaskId(u64::MAX)), Phase::Failed).await?;
+        let Some(last) = page.iter().flatten().last() else {
+            return Ok((None, None));
         };
-        for record in page {
-            if record.state == TaskState::Failed && record.retried_as.is_none() {
-                *superseded_count += u64::from(superseded.contains(record.task));
-                // A superseded failure is also *repaired* if its result is known to be replaced,
-                // for example by a later successful run of the same command. Repaired failures form
-                // their own groups, which are sorted last.
-                let is_repaired = superseded.replaced.contains(record.task);
-                let (count, first) =
-                    groups.entry((is_repaired, record.failure_pattern())).or_insert((0, record));
-                *count += 1;
-                first.repaired += u64::from(is_repaired);
+        next_task = TaskId(last.task.max(first).0.saturating_add(1));
+        for record in page.into_iter().flatten().filter(|record| open.contains(record.task)) {
+            // Only the master knows the retries of external tasks.
+            if record.retried_as.is_some() {
+                count -= 1;
+            } else {
+                groups.entry(record.failure_pattern()).or_insert((0, record)).0 += 1;
             }
         }
     }
-    // Return no groups if there are too many pages, because partial counts would mislead.
-    Ok(Vec::new())
+    Ok((Some(count), None))
 }
 
 /// Returns whether several people share the federation: either this user was invited, or this user

@@ -6,10 +6,9 @@ use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::receive::notes::Syntax;
 use muster_frontend::run::{LoggedEnds, RunPlan};
 use muster_frontend::{Client, TaskRange};
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task::{Argv, TaskBody};
 use muster_proto::wire::QueueSize;
-use muster_proto::{Resources, os_text};
 use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
@@ -32,8 +31,8 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     // A dry run also works if no master is selected.
     let master_name =
         args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
-    let context = args.context(&spec, &args.master, &master_name)?;
     let mut plan = args.plan(&spec, &master_name)?;
+    let context = args.context(&spec, &args.master, &plan.start)?;
     print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &plan.ensemble));
@@ -43,6 +42,9 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     print_warnings(plan.ensemble.surplus_predecessors_warning());
     plan.start.context = Some(context);
     let were_tasks_requested = plan.ensemble.task_count() > 0;
+    if let Some(command) = args.on_done.as_ref().filter(|_| were_tasks_requested) {
+        plan.add_on_done(command);
+    }
     // When resuming, `complete` removes from the plan the tasks that are kept from the earlier run.
     let kept_tasks =
         planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
@@ -98,23 +100,23 @@ async fn send(
     let mut waiter =
         Waiter::begin(client, &args.receive, args.wait.then_some(People::Caller)).await?;
     waiter.expect_submit(args, &plan).await?;
+    let on_done = plan.on_done.take();
     waiter.run.submit(plan, &mut waiter.printer).await?;
     // Return an error from this step only after printing the tasks that the master did accept.
     let submitted = waiter.run.complete_submit(&mut waiter.printer).await;
     let ranges = waiter.run.open_tasks();
-    if !ranges.is_empty() {
-        if !args.quiet {
-            print_submitted(args, &ranges)?;
-        }
-        if let Some(command) = &args.on_done {
-            submit_on_done_task(client, command, &ranges).await?;
-        }
+    if !ranges.is_empty() && !args.quiet {
+        print_submitted(args, &ranges)?;
+    }
+    if let Some(on_done) = on_done.filter(|on_done| !ranges.is_empty() || on_done.is_repeat()) {
+        let task = on_done.submit(client, waiter.run.number(), &ranges).await?;
+        eprintln!(" task {} runs the --on-done command when the other tasks have ended", task.0);
     }
     submitted?;
     if !args.wait {
         return Ok(waiter.printer.exit_code());
     }
-    waiter.receive(async { Ok(WaitSelection::submitted(client.master_id(), ranges)) }).await
+    waiter.receive(async { Ok(WaitSelection::submitted(ranges)) }).await
 }
 
 /// Estimates how much room the tasks need in the master's queue. The middle task's command line is
@@ -145,41 +147,4 @@ fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), Comman
     };
     writeln!(io::stdout(), "{line}").map_err(stdout_error)?;
     Ok(())
-}
-
-/// Submits the `--on-done` task, which runs once the tasks in `ranges` have ended.
-async fn submit_on_done_task(
-    client: &Client,
-    command: &str,
-    ranges: &[TaskRange],
-) -> Result<(), CommandError> {
-    let dependencies =
-        ranges.iter().map(|&(first, last)| Dependency { first, last, kind: DependencyKind::Ended });
-    let command = os_text::encode(command.as_bytes()).into_owned();
-    let argv = Argv::new(&["/bin/sh", "-c", &command]).map_err(|_| LongCommand)?;
-    let template = Template {
-        command: Command::Exec(argv),
-        resources: Resources::cores(1),
-        category: "on-done".to_owned(),
-        prefers_bash: true,
-        ..Template::default()
-    };
-    let on_done_task = TaskBody { dependencies: dependencies.collect(), ..TaskBody::default() };
-    let submitted = client.submit(&template, vec![on_done_task]).await?;
-    eprintln!(
-        " task {} runs the --on-done command when the other tasks have ended",
-        format_ranges(&submitted)
-    );
-    Ok(())
-}
-
-/// The `--on-done` command is too long.
-#[derive(Debug, thiserror::Error)]
-#[error("the --on-done command is too long; put it into a script")]
-struct LongCommand;
-
-impl Diagnostic for LongCommand {
-    fn code(&self) -> &'static str {
-        "MU0503"
-    }
 }

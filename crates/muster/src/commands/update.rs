@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use clap::{ArgGroup, Args};
+use muster_frontend::Client;
 use muster_frontend::describe::task_options::{OptionValue, parse_update};
+use muster_frontend::records::updates::{UpdateReach, record_update};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::reason::NoteKind;
-use muster_proto::wire::{UpdateTasks, Updated};
+use muster_proto::task::TaskChanges;
+use muster_proto::wire::{KnownState, UpdateTasks, Updated};
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
 use crate::error::{EarlierMaster, InvalidOptions};
@@ -20,8 +23,8 @@ use crate::task_list::TaskFilter;
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
 pub struct UpdateArgs {
-    /// Tasks to change, selected as for `muster cancel`: numbers such as `1-10`, `all`, `here`, `last`,
-    /// `waiting`, `running`, or a category such as `@fold`
+    /// Tasks to change, selected as for `muster cancel`: `.`, numbers such as `1-10`, `all`, `here`,
+    /// `last`, `waiting`, `running`, `held`, or a category such as `@fold`
     #[arg(required = true, value_name = "TASKS")]
     selector: Vec<String>,
     /// CPU cores per task
@@ -71,13 +74,14 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
     let (name, tasks) = (master.name()?, TaskFilter::parse(&selector, &master)?);
     let count = master.with_client(async |client| {
         check_not_reissued(&selector, &name, &client.numbering().await?)?;
-        request.ranges = tasks.ranges(client).await?;
+        request.ranges = tasks.unfinished_ranges(client).await?;
+        request.includes_later_tasks = tasks.includes_later_tasks();
         if matches!(TaskSelector::parse(&selector), Ok(TaskSelector::All)) {
             request.ranges =
                 confirm_others(client, request.ranges, "Change those tasks too?").await?;
         }
         warn_of_excluded(client, request.changes.excluded.as_deref().unwrap_or_default()).await;
-        let updated = client.update(request).await?.ok_or(EarlierMaster("update tasks"))?;
+        let updated = update_and_record(client, request).await?;
         let mut unreached_sites = BTreeSet::from_iter(updated.unreached);
         // Also check the status for sites that missed the update. The master takes seconds to
         // notice a dead link, and cannot see links between foremen.
@@ -100,6 +104,25 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
         );
     }
     print(&format!("{count}\n"))
+}
+
+/// Updates tasks at the master, and records their new options for resumes and retries.
+async fn update_and_record(client: &Client, request: UpdateTasks) -> Result<Updated, CommandError> {
+    let reach = if request.includes_later_tasks { UpdateReach::Runs } else { UpdateReach::Tasks };
+    let (changes, mut states) = (request.changes.clone(), Vec::new());
+    if changes != TaskChanges::default() {
+        states = client
+            .durable_states(&request.ranges.iter().copied().collect())
+            .await?
+            .unwrap_or_default();
+        states.retain(|entry| entry.state == KnownState::Open && entry.is_own);
+    }
+    let updated = client.update(request).await?.ok_or(EarlierMaster("update tasks"))?;
+    if !states.is_empty() {
+        record_update(client, &states.iter().map(|entry| entry.range).collect(), &changes, reach)
+            .await?;
+    }
+    Ok(updated)
 }
 
 impl UpdateArgs {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use muster_frontend::records::study::{History, Study};
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_frontend::{Client, ClientError, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -11,7 +12,9 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 use tokio::time::timeout;
 
-use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued};
+use crate::args::{
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued, read_study,
+};
 use crate::output::run_on_done;
 use crate::receive::{
     People, WaitSelection, Waiter, note_results_of_others, warn_of_tasks_outside_retry,
@@ -22,16 +25,18 @@ use crate::task_list::TaskFilter;
 /// Wait for tasks and download their outputs
 #[derive(Args, Debug)]
 pub struct WaitArgs {
-    /// Tasks to wait for: numbers (`5`, `1,3`, `1-10`, or `1-10:2` for every second task), `all`,
-    /// `here` (the latest submission from this directory), `last` (the latest submission from this
-    /// computer), a state such as `failed`, or a category such as `@fold`
+    /// Tasks to wait for: `.` (the study in this directory), numbers (`5`, `1,3`, `1-10`, or
+    /// `1-10:2` for every second task), `all`, `here` (the latest submission from this directory),
+    /// `last` (the latest submission from this computer), a state such as `failed`, or a category
+    /// such as `@fold`
     #[arg(default_value = "all", value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
     #[command(flatten)]
     receive: ReceiveArgs,
-    /// Discard the results of the selected tasks that have ended, instead of waiting
+    /// Discard the results of the selected tasks that have ended, instead of waiting. Their
+    /// failures no longer count for `wait .`, `retry` and `status`
     #[arg(long, requires = "selector", conflicts_with_all = ["json", "timeout"])]
     discard: bool,
     /// Also collect the results of other people's tasks; those people will then not receive them
@@ -93,7 +98,8 @@ impl WaitArgs {
     }
 }
 
-/// Marks the finished tasks' results as delivered, without downloading them.
+/// Marks the finished tasks' results as delivered, without downloading them, and dismisses their
+/// rows.
 async fn discard(
     client: &Client,
     selector: &str,
@@ -113,8 +119,12 @@ async fn discard(
         eprintln!(" nothing is discarded: {error}");
         return Ok(ExitCode::Success);
     }
-    let ranges = filter.ranges(client).await?.into_iter();
-    let issued = ranges.flat_map(|range| numbering.issued_in(range));
+    let ranges = if filter.is_study() {
+        read_study(client, master_name).await?.tasks_where(|_| true).ranges().collect()
+    } else {
+        filter.ranges(client).await?
+    };
+    let issued = ranges.into_iter().flat_map(|range| numbering.issued_in(range));
     let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
     // Make the following calls fail if the master loses these tasks in the meantime.
     client.rely_on(&tasks);
@@ -137,7 +147,26 @@ async fn discard(
             discarded.extend(to_ranges(ended));
         }
     }
-    SubmittedTasks::read(numbering.master)?.note_received(client, &discarded);
+    let index = SubmittedTasks::read(numbering.master)?;
+    index.note_received(client, &discarded);
+    if filter.is_study() {
+        let study = read_study(client, master_name).await?;
+        study.dismiss(|row| row.is_in_project && !row.is_replaced())?;
+        study.dismiss_unlisted()?;
+    } else {
+        let ended = states.iter().filter(|entry| people.include(entry));
+        let unsuccessful =
+            ended.filter(|entry| ![KnownState::Open, KnownState::Done].contains(&entry.state));
+        discarded.extend(unsuccessful.map(|entry| entry.range));
+        let runs = index.runs_of(client, &discarded);
+        for study in Study::of_runs(client, &runs, History::Recent).await? {
+            study.dismiss(|row| {
+                row.task_to_retry()
+                    .or(row.current().task)
+                    .is_some_and(|task| discarded.contains(task))
+            })?;
+        }
+    }
     // Make one more round trip, to be sure that the master has handled all earlier requests.
     client.numbering().await?;
     Ok(ExitCode::Success)

@@ -18,6 +18,7 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::{OutcomeKind, RunResult};
 use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
 use muster_store::Durability;
 use muster_transport::clock::Clock;
@@ -65,23 +66,26 @@ pub struct RunPrinter {
     pub notes: RunNotes,
     /// The tasks whose results the command is waiting to download.
     pub to_download: TaskSet,
+    /// The tasks whose failures are not reported, because later tasks stand for them.
+    pub superseded: TaskSet,
+    /// The tasks that have been received without a success, by state.
+    pub unsuccessful: BTreeMap<KnownState, TaskSet>,
+    /// Whether an error other than a task failure has occurred.
+    pub has_error: bool,
     style: PrintStyle,
     format: StreamFormat,
     durability: Durability,
     /// The `--output` patterns that have matched nothing so far, per submit. The key is the
     /// submit's first task, or `None` for the tasks that this command submitted itself.
     unmatched_patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// The failed tasks whose retries this command also waits for, and those retries. Only the
-    /// retries affect the exit status. If task 3 was retried as task 9, this is `[{3}, {9}]`.
-    failed_and_retries: [TaskSet; 2],
+    /// The unsuccessful tasks that were not counted, because they are `superseded`.
+    uncounted: TaskSet,
     /// The description of this command's own submit.
     own_submit: Option<SubmitDescription>,
     /// Whether each one-time warning was printed. The first is about files that a task wrote but
     /// did not declare as outputs. The second is about a worker environment that differs from the
     /// user's.
     has_warned: [bool; 2],
-    /// Whether an error other than a task failure has occurred.
-    has_error: bool,
     /// The last byte that was printed since the last flush.
     last_byte: Option<u8>,
 }
@@ -100,7 +104,9 @@ impl RunPrinter {
             notes: RunNotes::default(),
             to_download: TaskSet::default(),
             unmatched_patterns: BTreeMap::new(),
-            failed_and_retries: Default::default(),
+            superseded: TaskSet::default(),
+            unsuccessful: BTreeMap::new(),
+            uncounted: TaskSet::default(),
             own_submit: None,
             has_warned: [false; 2],
             has_error: false,
@@ -124,7 +130,7 @@ impl RunPrinter {
         );
     }
 
-    /// Returns the exit code for what has happened so far.
+    /// Returns the exit code of a command that receives all the tasks that it has submitted.
     pub fn exit_code(&self) -> ExitCode {
         match (self.tally.failed > 0 || self.has_error, self.tally.cancelled > 0) {
             (true, _) => ExitCode::Failed,
@@ -135,13 +141,11 @@ impl RunPrinter {
 
     /// Prints the failures and warnings and, unless `is_quiet` is set, the notes about files.
     pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
-        let [retried_failures, retries] =
-            self.failed_and_retries.each_ref().map(|tasks| Vec::from_iter(tasks.ranges()));
         let failures = match (self.style, self.format) {
             (PrintStyle::Exec, _) | (PrintStyle::Wait, StreamFormat::Json) => String::new(),
             // For a single task, omit the excerpt of its standard error, which is still on the
             // screen.
-            (PrintStyle::Wait, _) if self.tally.done() == 1 && retried_failures.is_empty() => {
+            (PrintStyle::Wait, _) if self.tally.done() == 1 && self.uncounted.is_empty() => {
                 self.tally.reports.headlines()
             }
             (PrintStyle::Wait | PrintStyle::Run, _) => self.tally.reports.describe(),
@@ -149,12 +153,9 @@ impl RunPrinter {
         // Ignore write errors, because standard error may have been closed along with standard
         // output.
         io::stderr().write_all(failures.as_bytes()).ok();
-        if !retried_failures.is_empty() {
-            eprintln!(
-                " {}: retried as {}; only the retry affects the exit status",
-                describe_tasks(&retried_failures),
-                describe_tasks(&retries)
-            );
+        if !self.uncounted.is_empty() {
+            let tasks = self.uncounted.describe();
+            eprintln!(" {tasks}: unsuccessful, but repeated or replaced since, so not counted");
         }
         self.unmatched_patterns.values().for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
@@ -200,14 +201,13 @@ impl RunPrinter {
         let outcome = task.outcome;
         // It is an error if the task's output files could not be saved.
         self.has_error |= !task.is_placed;
-        // Do not count a failure if the command also waits for the task's retry.
-        let retry = task.master_record.and_then(|record| record.retried_as);
-        if let Some(retry) =
-            retry.filter(|retry| !outcome.is_done() && self.to_download.contains(*retry))
-        {
-            self.failed_and_retries[0].insert(outcome.task);
-            self.failed_and_retries[1].insert(retry);
-            self.tally.reports.add(outcome, || task.command());
+        if self.style == PrintStyle::Wait && !outcome.is_done() {
+            let state =
+                if outcome.is_cancelled() { KnownState::Cancelled } else { KnownState::Failed };
+            self.unsuccessful.entry(state).or_default().insert(outcome.task);
+        }
+        if !outcome.is_done() && self.superseded.contains(outcome.task) {
+            self.uncounted.insert(outcome.task);
         } else if self.add_notes(task, &output) && self.style != PrintStyle::Exec {
             // The task failed because its program is missing. One warning reports this for all
             // tasks, so omit the task from the list of failures, and drop its error output.

@@ -1,25 +1,39 @@
 //! Resolves the selector of `muster wait`, such as `1-100`, `@category` or `all`, into two sets.
 //!
-//! `must_succeed` determines the exit status, and `to_download` says which results to download. For
+//! `must_succeed` has the selected tasks, and `to_download` says which results to download. For
 //! example, a task that another person submitted affects the exit status if it is named, but its
 //! result is not downloaded.
 //!
 //! Only *pending* tasks have something to download: they are unfinished, or their result has not
-//! been delivered yet. The selector `all` covers only pending tasks.
+//! been delivered yet. The selector `all` selects only pending tasks.
 
 use std::collections::BTreeMap;
 
+use muster_frontend::records::study::{History, RowStates, Study};
 use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
 use muster_frontend::run::{describe_stored_again, store_again};
 use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::task_set::{TaskSet, format_ranges};
+use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, StateRange};
-use muster_proto::{MasterId, Role, TaskId};
+use muster_proto::{Role, TaskId};
 
 use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
 use crate::task_list::TaskFilter;
+
+/// The kind of a selection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The tasks that this command has submitted.
+    #[default]
+    Submitted,
+    /// Tasks given by their numbers, their submit, their state or their category.
+    Named,
+    All,
+    /// `.`, whose tasks are looked up during the wait.
+    Study,
+}
 
 /// Whose results a wait downloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +53,9 @@ impl People {
 /// The tasks that a wait covers.
 #[derive(Debug, Default)]
 pub struct WaitSelection {
-    pub(super) master: MasterId,
+    pub(super) scope: Scope,
+    /// The name of the master. Empty for [`Scope::Submitted`].
+    pub(super) name: String,
     pub(super) people: People,
     /// The tasks whose results are downloaded.
     pub(super) to_download: TaskSet,
@@ -47,8 +63,8 @@ pub struct WaitSelection {
     pub(super) last_known: TaskId,
     /// The tasks that must succeed, in addition to the tasks whose results are downloaded.
     pub(super) must_succeed: TaskSet,
-    /// The name of the master, if the selection is `all`.
-    pub(super) master_name_if_all: Option<String>,
+    /// The tasks of `must_succeed` that had failed or were cancelled when the selection was made.
+    pub(super) unsuccessful: TaskSet,
     /// Pending tasks whose category the master no longer knows. They may belong to the selected
     /// category.
     uncategorized: TaskSet,
@@ -58,9 +74,8 @@ pub struct WaitSelection {
 
 impl WaitSelection {
     /// Selects tasks that this command has submitted.
-    pub fn submitted(master: MasterId, ranges: Vec<TaskRange>) -> WaitSelection {
+    pub fn submitted(ranges: Vec<TaskRange>) -> WaitSelection {
         WaitSelection {
-            master,
             must_succeed: ranges.iter().copied().collect(),
             to_download: ranges.into_iter().collect(),
             ..WaitSelection::default()
@@ -78,12 +93,15 @@ impl WaitSelection {
     ) -> Result<WaitSelection, CommandError> {
         let numbering = client.numbering().await?;
         let mut selection = WaitSelection {
-            master: numbering.master,
+            scope: Scope::Named,
+            name: name.to_owned(),
             people,
             last_known: numbering.last_used,
             ..WaitSelection::default()
         };
-        if let Some(category) = filter.category() {
+        if filter.is_study() {
+            return Ok(WaitSelection { scope: Scope::Study, ..selection });
+        } else if let Some(category) = filter.category() {
             selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);
             selection.add_category(client, category, people).await?;
         } else if filter.is_by_state() {
@@ -100,35 +118,21 @@ impl WaitSelection {
         // is requested.
         let states = client.durable_states(&selection.must_succeed).await?;
         let pending = states.as_deref().map(|states| pending_tasks(states, people));
+        let unsuccessful = (states.iter().flatten())
+            .filter(|entry| matches!(entry.state, KnownState::Failed | KnownState::Cancelled));
+        let unsuccessful: TaskSet = unsuccessful.map(|entry| entry.range).collect();
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
             note_results_of_others(client, &states.unwrap_or_default(), people);
             selection.to_download = pending.clone().unwrap_or(selection.must_succeed);
             selection.must_succeed = pending.unwrap_or_default();
-            selection.master_name_if_all = Some(name.to_owned());
+            selection.scope = Scope::All;
         } else if client.user().role.may_submit() {
             selection.to_download = pending.unwrap_or_else(|| selection.must_succeed.clone());
         }
+        selection.unsuccessful = unsuccessful.intersection(&selection.must_succeed);
         // Fail the wait if the master loses any of these tasks.
         client.rely_on(&selection.must_succeed);
         Ok(selection)
-    }
-
-    /// For the selector `all`, returns the pending tasks submitted after `last_known`, and advances
-    /// `last_known`. Returns an empty set for other selectors.
-    pub(super) async fn later_tasks(
-        &self,
-        client: &Client,
-        last_known: &mut TaskId,
-    ) -> Result<TaskSet, CommandError> {
-        if self.master_name_if_all.is_none() {
-            return Ok(TaskSet::default());
-        }
-        let numbering = client.numbering().await?;
-        let new_tasks = numbering.issued_in((TaskId(last_known.0 + 1), numbering.last_used));
-        let new_tasks: TaskSet = new_tasks.map(|issued| issued.range()).collect();
-        *last_known = numbering.last_used.max(*last_known);
-        let states = client.durable_states(&new_tasks).await?;
-        Ok(states.map_or(new_tasks, |states| pending_tasks(&states, self.people)))
     }
 
     /// When a category is selected, reports the tasks that are lost or whose category is unknown.
@@ -181,7 +185,7 @@ impl WaitSelection {
 ///
 /// # Errors
 /// Fails if the master cannot be reached.
-async fn retry_site_writes(
+pub(super) async fn retry_site_writes(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
@@ -190,6 +194,16 @@ async fn retry_site_writes(
         eprintln!(" {note}");
     }
     Ok(retries)
+}
+
+/// Returns the pending `tasks` of `people`, or all `tasks` if the master cannot tell.
+pub(super) async fn find_pending(
+    client: &Client,
+    tasks: &TaskSet,
+    people: People,
+) -> Result<TaskSet, CommandError> {
+    let states = client.durable_states(tasks).await?;
+    Ok(states.map_or_else(|| tasks.clone(), |states| pending_tasks(&states, people)))
 }
 
 /// Returns the tasks submitted by `people` that are unfinished or have undelivered results.
@@ -211,25 +225,22 @@ pub async fn warn_of_tasks_outside_retry(
     filter: &TaskFilter,
 ) -> Result<(), CommandError> {
     // A command with a run number is an original submit, which includes all tasks of its run.
-    let Some(retry) = filter.last_submit().filter(|command| command.run.is_none()) else {
+    let Some(retry) =
+        filter.last_submit().filter(|command| command.run.is_none() && !command.is_run)
+    else {
         return Ok(());
     };
     let selected: TaskSet = retry.ranges.iter().copied().collect();
-    let submitted = SubmittedTasks::read(client.master_id())?;
-    let runs = (submitted.sample_task_per_run(&selected).into_iter())
-        .filter_map(|task| submitted.place_in_run(client, task))
-        .map(|(part, _)| part.run);
-    let others: TaskSet = (submitted.last_tasks(client, &runs.collect()).into_values())
-        .filter(|(task, _)| !selected.contains(*task))
-        .map(|(task, _)| (task, task))
-        .collect();
-    let states = client.durable_states(&others).await?.unwrap_or_default();
-    let pending = Vec::from_iter(pending_tasks(&states, People::Caller).ranges());
+    let runs = SubmittedTasks::read(client.master_id())?.runs_of(client, &selected);
+    let mut states = RowStates::default();
+    for study in Study::of_runs(client, &runs, History::Recent).await? {
+        study.add_states_of_runs(&runs, &mut states);
+    }
+    let pending = states.pending.difference(&selected);
     if !pending.is_empty() {
-        // Name the tasks, because `wait all` would also report the failures that were retried.
         eprintln!(
             " warning: this wait covered only part of a submit; `muster wait {}` downloads the rest",
-            format_ranges(&pending)
+            pending.to_selector()
         );
     }
     Ok(())

@@ -99,6 +99,9 @@ pub struct TaskRecord {
     /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
+    /// Whether a user has put the open task on hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
     /// The first task of the queue in which this task waits at the master. The project overview
     /// lists the queue's reason for waiting under that id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,6 +199,7 @@ impl TaskRecord {
             has_checkpoints: false,
             submitter: None,
             open_phase: None,
+            is_held: false,
             first_in_queue: None,
         }
     }
@@ -257,6 +261,13 @@ impl TaskRecord {
             TaskState::Failed => Phase::Failed,
             TaskState::Cancelled => Phase::Cancelled,
         }
+    }
+
+    /// Returns the phase as lists show it: `held` if a hold keeps the task from starting, and
+    /// otherwise the text that `name` gives for [`TaskRecord::phase`].
+    pub fn shown_phase(&self, name: fn(Phase) -> &'static str) -> &'static str {
+        let is_held = self.is_held && matches!(self.phase(), Phase::Waiting | Phase::Queued);
+        if is_held { "held" } else { name(self.phase()) }
     }
 
     /// Returns the task's error message: `printed_error` if set, and otherwise the message in

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Template;
 use crate::counted::Counted;
+use crate::wire::OptionChanges;
 use crate::{Span, tagged_fields};
 
 /// New values for a task's options. `None` keeps an option, and `Some(None)` removes a limit.
@@ -109,7 +110,27 @@ impl TaskChanges {
         changed
     }
 
-    fn without_unchanged(mut self, previous: &TaskChanges) -> TaskChanges {
+    /// Returns these changes followed by `later`, whose values take precedence.
+    #[must_use]
+    pub fn followed_by(self, later: TaskChanges) -> TaskChanges {
+        TaskChanges {
+            cores_milli: later.cores_milli.or(self.cores_milli),
+            memory_bytes: later.memory_bytes.or(self.memory_bytes),
+            disk_bytes: later.disk_bytes.or(self.disk_bytes),
+            gpus: later.gpus.or(self.gpus),
+            counted: later.counted.or(self.counted),
+            time_limit: later.time_limit.or(self.time_limit),
+            priority: later.priority.or(self.priority),
+            retries: later.retries.or(self.retries),
+            excluded: later.excluded.or(self.excluded),
+            running_max: later.running_max.or(self.running_max),
+            failure_limit: later.failure_limit.or(self.failure_limit),
+        }
+    }
+
+    /// Removes the values that `previous` has too.
+    #[must_use]
+    pub fn without_unchanged(mut self, previous: &TaskChanges) -> TaskChanges {
         clear_if_equal(&mut self.cores_milli, previous.cores_milli.as_ref());
         clear_if_equal(&mut self.memory_bytes, previous.memory_bytes.as_ref());
         clear_if_equal(&mut self.disk_bytes, previous.disk_bytes.as_ref());
@@ -145,6 +166,20 @@ impl TaskChanges {
     /// Returns an upper bound of the encoded size in bytes.
     pub(super) fn weight(&self) -> usize {
         self.applied_to(&Template::default()).weight()
+    }
+}
+
+impl From<OptionChanges> for TaskChanges {
+    fn from(changes: OptionChanges) -> TaskChanges {
+        TaskChanges {
+            cores_milli: changes.cores_milli,
+            memory_bytes: changes.memory_bytes,
+            disk_bytes: changes.disk_bytes,
+            time_limit: changes.time_limit.map(Some),
+            priority: changes.priority,
+            retries: changes.retries,
+            ..TaskChanges::default()
+        }
     }
 }
 

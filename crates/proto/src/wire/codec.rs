@@ -228,9 +228,15 @@ struct Trailer {
     person: Option<String>,
     /// Holds `Backlog::startable`.
     startable: Option<Startable>,
+    /// Holds `UpdateTasks::includes_later_tasks`.
+    includes_later_tasks: bool,
 }
 
-tagged_fields!(Trailer { fixed: [], required: [], ignorable: [kinds, person, startable] });
+tagged_fields!(Trailer {
+    fixed: [],
+    required: [],
+    ignorable: [kinds, person, startable, includes_later_tasks]
+});
 
 impl Trailer {
     /// Returns the trailer for `frame`, or `None` if it needs none.
@@ -249,6 +255,10 @@ impl Trailer {
             && backlog.startable.is_some()
         {
             return Some(Trailer { startable: backlog.startable.clone(), ..Trailer::default() });
+        } else if let Frame::UpdateTasks(update) = frame
+            && update.includes_later_tasks
+        {
+            return Some(Trailer { includes_later_tasks: true, ..Trailer::default() });
         } else {
             return None;
         };
@@ -266,6 +276,8 @@ impl Trailer {
             find.person = self.person;
         } else if let Frame::Backlog(backlog) = frame {
             backlog.startable = self.startable;
+        } else if let Frame::UpdateTasks(update) = frame {
+            update.includes_later_tasks = self.includes_later_tasks;
         }
     }
 }

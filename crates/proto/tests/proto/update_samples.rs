@@ -23,6 +23,7 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
             hold: Some(true),
             is_resubmit: false,
             lists_followers: false,
+            includes_later_tasks: false,
         }
         .into(),
         Updated {

@@ -152,7 +152,7 @@ class Study:
                 self.muster(self.line("submit", step, "--resume-changed"))
             until("the task runs", has_started)
             self.muster("cancel all")
-            self.muster("wait all", status=None)
+            self.muster("wait all", status=CANCELLED)
 
     def interrupt(self):
         """Repeats the first step on purpose, presses Ctrl-C, and may type the command that Muster prints last."""
@@ -176,7 +176,7 @@ class Study:
         if not self.is_local:
             results = self.results(self.path)
             self.muster("retry", directory=self.rng.choice([self.path, Path.cwd()]))
-            self.muster("wait all", status=None)
+            self.muster("wait all")
             assert self.results(self.path) == results
 
     def fail_and_retry(self):
@@ -229,8 +229,7 @@ class Study:
         front_end = self.rng.choice(self.waiting_front_ends() + ["submit", "submit"] * (not self.is_local))
         messages = {step: self.muster(self.line(front_end, step, resume), status) for step in self.steps}
         if front_end == "submit":
-            # `wait all` would repeat the exit status of the previous wait if no task has run since.
-            messages["wait"] = self.muster("wait all", status=None)
+            messages["wait"] = self.muster("wait all", status)
         return messages
 
     def fail_first_step(self, resume, command=None):

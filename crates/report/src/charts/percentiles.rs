@@ -41,7 +41,8 @@ impl PercentileChart {
 
     fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let name_widths = self.rows.iter().map(|row| style::text_width(&row.name));
-        let left = NAME_GAP_PX + name_widths.fold(0.0, f64::max).min(canvas.width / 3.0) + 2.0;
+        let left =
+            NAME_GAP_PX + name_widths.fold(0.0, f64::max).min(canvas.width / 3.0) + NAME_SLACK_PX;
         let count = self.rows.len().max(1) as f64;
         let axes = Axes {
             left,
@@ -131,7 +132,7 @@ fn draw_grid(axes: &Axes) -> Markup {
 fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").attr("class", "tick").attr("text-anchor", "end");
     let name = name.coord("x", axes.left - NAME_GAP_PX).coord("y", y + 4.5);
-    let name = name.text(style::shorten(&row.name, axes.left - NAME_GAP_PX));
+    let name = name.text(style::shorten(&row.name, axes.left - NAME_GAP_PX - NAME_SLACK_PX + 2.0));
     let to_pixels = |value: f64| {
         let exponent = if value > 0.0 { value.log10() } else { axes.x.low };
         (axes.x_px(exponent.clamp(axes.x.low, axes.x.high)), y)
@@ -146,6 +147,8 @@ fn draw_row(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
 
 /// The distance between a row's name and the plot area.
 const NAME_GAP_PX: f64 = 14.0;
+/// Room for a name whose letters are wider than the mean.
+const NAME_SLACK_PX: f64 = 10.0;
 /// The space for one number on the axis.
 const LABEL_WIDTH_PX: f64 = 52.0;
 const ROW_PX: f64 = 30.0;

@@ -207,7 +207,8 @@ pub fn links(report: &RunReport) -> Table {
 /// Names a link by its two ends.
 pub fn link_name(link: &LinkReport) -> String {
     let [upper_role, lower_role] = link.roles;
-    format!("{upper_role} {} - {lower_role} {}", link.upper, link.lower)
+    let upper = if link.upper == upper_role { String::new() } else { format!(" {}", link.upper) };
+    format!("{upper_role}{upper} - {lower_role} {}", link.lower)
 }
 
 /// Hits and misses of the caches.

@@ -31,6 +31,7 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
                 },
                 is_resubmit: false,
                 lists_followers: false,
+                includes_later_tasks: false,
             };
             script
                 .actions

@@ -96,6 +96,7 @@ impl JournaledRun {
             | MasterEvent::Updated(_)
             | MasterEvent::Held(_)
             | MasterEvent::Released(_)
+            | MasterEvent::LaterTasksUpdated(..)
             | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)

@@ -51,8 +51,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
                 ranges: vec![(TaskId(1), TaskId(TASKS))],
                 changes,
                 hold,
-                is_resubmit: false,
-                lists_followers: false,
+                ..UpdateTasks::default()
             };
             user_script(&mut generated)
                 .actions

@@ -51,7 +51,7 @@ pub async fn run(demo: &Demo<'_>) -> Result<(), CommandError> {
 
 fn record_status(demo: &Demo<'_>, status: &StatusReply, input: Digest) {
     let mut evidence = demo.evidence.borrow_mut();
-    evidence.scan.counts = (*status.tasks).clone();
+    evidence.scan.counts = *status.tasks;
     evidence.input = SITES.map(|name| {
         let site = status.sites.iter().find(|site| site.peer.site == name)?;
         site.cache.busiest.iter().find(|file| file.digest == input).cloned()

@@ -3,8 +3,11 @@
 //! A task's *identity* is its number plus the *incarnation* (one start of the master) that issued
 //! it. Unlike the number alone, it stays unique when a master is restored from a backup.
 
+use std::collections::BTreeMap;
+
 use muster_proto::certificates::PEOPLE;
 use muster_proto::limits::RANGES_MAX;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
@@ -146,6 +149,50 @@ impl Client {
         let states = self.durable_states(tasks).await?;
         Ok(states
             .map(|states| states.into_iter().filter(is_pending).map(|entry| entry.range).collect()))
+    }
+
+    /// Visits the master's records of `tasks`, in order. A master of wire version 1 has none.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached or refuses the request.
+    pub async fn visit_tasks(
+        &self,
+        tasks: &TaskSet,
+        mut visit: impl FnMut(TaskRecord),
+    ) -> Result<(), ClientError> {
+        let mut last_seen = TaskId(0);
+        while let Some((first, last)) = remaining_range(tasks, last_seen) {
+            let page = self.list_tasks(first, last).await?.unwrap_or_default();
+            last_seen = page.last().map_or(last, |record| record.task.max(first));
+            page.into_iter().filter(|record| tasks.contains(record.task)).for_each(&mut visit);
+        }
+        Ok(())
+    }
+
+    /// Returns the latest retry of each of `tasks` that has been retried, from any computer.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached or refuses the request.
+    pub async fn find_retries(
+        &self,
+        tasks: &TaskSet,
+    ) -> Result<BTreeMap<TaskId, TaskId>, ClientError> {
+        let (mut links, mut unexamined) = (BTreeMap::new(), tasks.clone());
+        while !unexamined.is_empty() {
+            let mut retries = TaskSet::default();
+            let add = |record: TaskRecord| {
+                if let Some(retry) = record.retried_as.filter(|retry| *retry > record.task) {
+                    links.insert(record.task, retry);
+                    retries.insert(retry);
+                }
+            };
+            self.visit_tasks(&unexamined, add).await?;
+            unexamined = retries.difference(tasks);
+        }
+        let latest =
+            |task| std::iter::successors(Some(task), |task| links.get(task).copied()).last();
+        let retried = links.iter().filter(|(task, _)| tasks.contains(**task));
+        Ok(retried.filter_map(|(task, retry)| Some((*task, latest(*retry)?))).collect())
     }
 
     /// Cancels superseded tasks, waits until they have stopped, and discards their results.

@@ -16,6 +16,7 @@ use super::Ensemble;
 use crate::describe::arguments::{PlaceholderText, Row};
 use crate::describe::task_options::identity_of;
 use crate::records::signer::Signer;
+use crate::records::updates::RunUpdate;
 
 /// An output directory that differs per task.
 #[derive(Debug)]
@@ -67,6 +68,27 @@ impl Ensemble {
             running_max: self.settings.running_max.map(Some),
             ..TaskChanges::of(row_template.as_ref().unwrap_or(&self.settings))
         }
+    }
+
+    /// Returns the changeable options that all tasks share, without the failure limit.
+    pub(crate) fn common_options(&self) -> TaskChanges {
+        let running_max = self.settings.running_max.map(Some);
+        TaskChanges { running_max, failure_limit: None, ..TaskChanges::of(&self.settings) }
+    }
+
+    /// Makes tasks keep the options that `muster update` gave to their earlier tries. No two
+    /// `updates` may cover the same task.
+    pub(crate) fn inherit_updates(&mut self, updates: Vec<RunUpdate>) {
+        self.inherited_updates = updates;
+    }
+
+    pub(crate) fn inherited_updates(&self) -> &[RunUpdate] {
+        &self.inherited_updates
+    }
+
+    /// Returns whether the tasks continue from checkpoints.
+    pub(crate) fn has_checkpoints(&self) -> bool {
+        self.settings.checkpoint
     }
 
     /// Makes the master cancel the remaining tasks when too many have failed.

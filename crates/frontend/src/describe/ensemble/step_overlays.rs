@@ -114,7 +114,7 @@ impl StepTask {
         // The outputs are local if the task runs in place, or if it succeeded and its files were
         // downloaded below `current_dir`.
         let is_local = start.is_in_place
-            || recorded_task.run.last_end(recorded_task.number).is_some_and(|end| {
+            || recorded_task.last_end.is_some_and(|end| {
                 end.failure.is_none()
                     && end
                         .delivered

@@ -1,14 +1,84 @@
-//! Updates the dependencies of retried tasks to point to the latest retries of their predecessors.
+//! Finds the tasks that stand for the predecessors of retried tasks now, and points dependencies
+//! to them.
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::KnownState;
 
 use super::NewNumbers;
 use crate::describe::ensemble::TaskDependency;
-use crate::run::delivery::list_tasks;
+use crate::records::recorded_tasks::RecordedTasks;
+use crate::records::study::{History, Standings};
 use crate::{Client, to_ranges};
+
+/// What has become of some predecessors.
+#[derive(Debug, Default)]
+pub struct Predecessors {
+    /// The predecessors whose results are in the user's directory: a later try has delivered them,
+    /// or the user has edited them.
+    pub replaced: TaskSet,
+    /// The predecessors with a later try that the master does not know as their retry.
+    pub links: NewNumbers,
+    /// The predecessors that have not succeeded, each with the task whose retry would repair it.
+    pub unsuccessful: Vec<(TaskId, Option<TaskId>)>,
+}
+
+impl Predecessors {
+    /// Looks up `tasks`, and adds their studies to `standings`.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read, or the master cannot be reached.
+    pub async fn find(
+        client: &Client,
+        tasks: &TaskSet,
+        standings: &mut Standings,
+        records: &mut RecordedTasks,
+    ) -> Result<Predecessors, CommandError> {
+        standings.load(client, tasks, History::Whole).await?;
+        let mut changed = find_unsuccessful(client, tasks).await?;
+        changed.extend(standings.superseded.intersection(tasks).ranges());
+        let (retries, mut found) = (client.find_retries(&changed).await?, Predecessors::default());
+        let mut latest_tasks = Vec::new();
+        for task in changed.tasks() {
+            let retry = retries.get(&task).copied();
+            let Some(successor) = standings.successor(task).filter(|successor| {
+                // The master knows a later try if another computer has retried the task.
+                successor.task.is_none_or(|latest| retry < Some(latest))
+            }) else {
+                latest_tasks.push((task, retry.unwrap_or(task)));
+                continue;
+            };
+            match (successor.state, successor.task) {
+                (KnownState::Done, _) if !successor.is_pending => drop(found.replaced.insert(task)),
+                (_, Some(latest)) if latest > task => {
+                    found.links.insert(task, latest);
+                    latest_tasks.push((task, latest));
+                }
+                (_, _) => found.unsuccessful.push((task, None)),
+            }
+        }
+        let latest = TaskSet::of(latest_tasks.iter().map(|(_, latest)| *latest));
+        let unsuccessful = find_unsuccessful(client, &latest).await?;
+        latest_tasks.retain(|(_, latest)| unsuccessful.contains(*latest));
+        found
+            .unsuccessful
+            .extend(latest_tasks.into_iter().map(|(task, latest)| (task, Some(latest))));
+        for task in tasks.difference(&changed).tasks() {
+            if records.find(client, task)?.is_some_and(|recorded| recorded.has_edited_output()) {
+                found.replaced.insert(task);
+            }
+        }
+        Ok(found)
+    }
+}
+
+async fn find_unsuccessful(client: &Client, tasks: &TaskSet) -> Result<TaskSet, CommandError> {
+    let mut states = client.task_states(tasks).await?;
+    states.retain(|entry| matches!(entry.state, KnownState::Failed | KnownState::Cancelled));
+    Ok(states.iter().map(|entry| entry.range).collect())
+}
 
 /// Replaces each task in `dependencies` with its latest retry. `retries` holds retries that the
 /// master does not know about yet. Tasks in `skipped` are not replaced.
@@ -28,13 +98,9 @@ pub async fn redirect(
             TaskDependency::Each(ranges) => to_look_up.extend(ranges.iter().copied()),
         }
     }
-    while !to_look_up.is_empty() {
-        for record in list_tasks(client, &std::mem::take(&mut to_look_up)).await?.values() {
-            if let Some(new) = record.retried_as.filter(|new| *new > record.task) {
-                retries.entry(record.task).or_insert(new);
-                to_look_up.insert(new);
-            }
-        }
+    to_look_up.extend(retries.values().map(|retry| (*retry, *retry)));
+    for (task, retry) in client.find_retries(&to_look_up).await? {
+        retries.entry(task).or_insert(retry);
     }
     let latest_retry = |mut task: TaskId| {
         while let Some(new) =

@@ -4,25 +4,28 @@
 //! the submit in its original directory, and selects the rows of those tasks. It then sends the
 //! master either complete new tasks, or only the input files (an *amendment*).
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::{Path, PathBuf};
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::task::TaskChanges;
 use muster_proto::task_set::tasks_of;
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
 
 use super::predecessors::redirect;
-use super::{NewNumbers, Retry, RetryCommand};
+use super::{EndedTask, NewNumbers, Retry, RetryCommand};
 use crate::FileError;
 use crate::describe::ensemble::{Ensemble, InputFiles};
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::ResultPlaces;
-use crate::records::recorded_tasks::RecordedRun;
+use crate::records::recorded_run::RecordedRun;
+use crate::records::recorded_tasks::RecordedTasks;
 use crate::records::remembered_submits::RememberedSubmit;
 use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
+use crate::records::updates::{EncodedChanges, RunUpdate};
 use crate::run::{Repeat, ResumeNotes, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
 /// What a retry reads again and sends to the master.
@@ -50,7 +53,7 @@ impl Retry<'_> {
     pub(super) fn read_submit(
         &self,
         submit: &RememberedSubmit,
-        tasks: &[&TaskRecord],
+        tasks: &[&EndedTask],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
         let (previous_dir, directory) = (env::current_dir(), local_path(&submit.directory));
@@ -64,20 +67,24 @@ impl Retry<'_> {
     fn read_in_current_dir(
         &self,
         submit: &RememberedSubmit,
-        tasks: &[&TaskRecord],
+        tasks: &[&EndedTask],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
         let Some(mut plan) = self.command.plan(submit, tasks[0].task, reading)? else {
             return Ok(NewNumbers::new());
         };
-        let (arguments_digest, ensemble) = (plan.start.table, plan.ensemble_mut());
         let mut records = self.records.borrow_mut();
+        let mut tasks = tasks.to_vec();
+        if let Reading::Tasks { changes, .. } = reading {
+            self.keep_same_tasks(&mut plan, submit, &mut tasks, changes, &mut records)?;
+        }
+        let (arguments_digest, ensemble) = (plan.start.table, plan.ensemble_mut());
         if let Reading::Tasks { replaced, .. } = reading {
             // Make the new tasks depend on the latest retries of their predecessors.
             let latest = redirect(
                 self.client,
                 ensemble.dependencies().to_vec(),
-                replaced.clone(),
+                self.links.borrow().iter().chain(replaced).map(|(old, new)| (*old, *new)).collect(),
                 &self.replaced_predecessors,
             );
             ensemble.set_dependencies(self.runtime.block_on(latest)?)?;
@@ -87,7 +94,7 @@ impl Retry<'_> {
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
-        let selected_tasks = select_rows(ensemble, submit, tasks, arguments_digest, self.command);
+        let selected_tasks = select_rows(ensemble, submit, &tasks, arguments_digest, self.command);
         if selected_tasks.is_empty() {
             return Ok(NewNumbers::new());
         }
@@ -110,6 +117,46 @@ impl Retry<'_> {
             records.submitted.note_retried(self.client, &selected_tasks)?;
         }
         Ok(sent)
+    }
+
+    /// Prepares `plan` to submit `tasks` as they were, with their updates and with `changes`.
+    ///
+    /// A `muster run` is planned with the current environment. This removes the tasks that have
+    /// another identity as a result, because they would be other work.
+    fn keep_same_tasks(
+        &self,
+        plan: &mut RunPlan,
+        submit: &RememberedSubmit,
+        tasks: &mut Vec<&EndedTask>,
+        changes: OptionChanges,
+        records: &mut RecordedTasks,
+    ) -> Result<(), CommandError> {
+        let (mut updates, mut same, mut other_run) = (BTreeMap::new(), Vec::new(), None);
+        for record in tasks.drain(..) {
+            let Some(found) = records.find(self.client, record.task)? else {
+                same.push(record);
+                continue;
+            };
+            let identity = found.planned.map(|planned| planned.identity);
+            if submit.is_run && identity != Some(plan.identities.of(&plan.ensemble, found.number)) {
+                other_run = Some(found.run.number);
+                continue;
+            }
+            if let Some(updated) = found.run.updates_of(Some(found.number)) {
+                let updated = updated.followed_by(TaskChanges::from(changes));
+                updates.insert(found.number, EncodedChanges::of(&updated));
+            }
+            same.push(record);
+        }
+        if let Some(run) = other_run {
+            self.command.note(&format!(
+                "run {run} has options that only `muster retry --run {run}` repeats, with the same \
+                 argument files and --env variables"
+            ));
+        }
+        *tasks = same;
+        plan.ensemble_mut().inherit_updates(RunUpdate::group(updates));
+        Ok(())
     }
 
     /// Submits the plan that repeats `tasks`, or uploads only their files if `is_amendment` is set.
@@ -158,16 +205,14 @@ fn warn_of_appended_outputs(ensemble: &Ensemble) -> Option<String> {
 fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Option<String> {
     let run = RecordedRun::read(state, part.run).ok()??;
     // No warning is needed if all tasks are retried. A resumed run does not qualify, because
-    // `planned` omits the tasks that it skipped.
-    if run.start.is_single || run.planned.len() <= retried_count && !run.start.is_resume {
+    // `tasks` omits the tasks that it skipped.
+    if run.start.is_single || run.start.tasks <= retried_count as u64 && !run.start.is_resume {
         return None;
     }
-    // `run.shared` holds the shared inputs of each retry, keyed by its time. The original submit
-    // has the key `None`.
-    let ((original, _), (current, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
+    let (original, current) = (run.shared_files(None)?, run.shared_files(part.read_at)?);
     let (_, changed) = original.inputs.iter().find(|(name, old)| {
         // Ignore directories, which the tasks' own results may have changed.
-        !run.directories.contains_key(&old.fingerprint)
+        !run.files.directories.contains_key(&old.fingerprint)
             && current.inputs.get(*name).is_some_and(|new| new.fingerprint != old.fingerprint)
     })?;
     Some(format!(
@@ -209,7 +254,7 @@ impl RunObserver for ReadableTasks<'_> {
 fn select_rows(
     ensemble: &mut Ensemble,
     submit: &RememberedSubmit,
-    tasks: &[&TaskRecord],
+    tasks: &[&EndedTask],
     arguments_digest: Option<u64>,
     command: &dyn RetryCommand,
 ) -> Vec<TaskId> {
@@ -234,7 +279,7 @@ fn select_rows(
             // If the argument file has changed, accept the row only if every value in the row
             // appears in the task's recorded command.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
-            record.has_command(&ensemble.command_of(*row))
+            record.to_record().has_command(&ensemble.command_of(*row))
                 && (!arguments_changed
                     || ensemble.fill(&values, *row).split_whitespace().all(is_in_command))
         };
@@ -267,7 +312,7 @@ fn select_rows(
 fn find_missing_input<'a>(
     ensemble: &Ensemble,
     row: u64,
-    record: &'a TaskRecord,
+    record: &'a EndedTask,
     files: &mut InputFiles,
 ) -> Option<&'a String> {
     let is_missing = |name: &&String| {

@@ -11,6 +11,7 @@ use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
+use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::RunPlan;
 use muster_frontend::run::retry::{Reading, RetryCommand};
 use muster_proto::TaskId;
@@ -55,11 +56,19 @@ impl<'a> RecordedCommands<'a> {
                 environment: spec.settings.environment.clone(),
                 predecessors: Vec::new(),
             }),
+            // A `muster run` does not record its environment, so it gets the current one.
+            (None, Reading::Tasks { .. }) if submit.is_run => {
+                let is_from_option = |dependency: &TaskDependency| matches!(dependency, TaskDependency::Common(common) if common.output().is_some());
+                let mut predecessors = submit.dependencies.clone();
+                predecessors.retain(|dependency| !is_from_option(dependency));
+                Some(SubmitContext { environment: spec.settings.environment.clone(), predecessors })
+            }
             // Releases before wire version 9 did not record the context. Recompute it from the
             // arguments, unless that could give a different answer now: `--env NAME` would copy
             // today's value, and `--after last` may select newer tasks.
             (None, Reading::Tasks { .. }) => {
-                Some(args.context(spec, self.address, self.master_name)?).filter(|context| {
+                let start = RunStart { master: self.master_name.to_owned(), ..RunStart::default() };
+                Some(args.context(spec, self.address, &start)?).filter(|context| {
                     !spec.options.reads_environment() && !has_newer_predecessor(context, task)
                 })
             }
@@ -74,13 +83,8 @@ impl RetryCommand for RecordedCommands<'_> {
         task: TaskId,
         reading: Reading<'_>,
     ) -> Result<Option<RunPlan>, CommandError> {
-        let args: SubmitArgs = match (submit.is_run, reading) {
-            (false, _) => parse_arguments(&submit.arguments)?,
-            (true, Reading::Files) => (self.parse_run)(&submit.arguments)?,
-            // A plain `muster retry` submits no new tasks for a `muster run`. That takes
-            // `retry --run` or `--resume`.
-            (true, Reading::Tasks { .. }) => return Ok(None),
-        };
+        let parse = if submit.is_run { self.parse_run } else { parse_arguments };
+        let args: SubmitArgs = parse(&submit.arguments)?;
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
         // `submit.map` is set if the tasks came from a library's `map` call, not a command line.
         let mut spec = match &submit.map {

@@ -1,25 +1,26 @@
 //! `muster retry --run`: finishes an earlier run, that is, one invocation of `muster run` or
-//! `muster submit`. This computer's record of the run shows which tasks have succeeded.
+//! `muster submit`. The rows of the run show which tasks have succeeded.
 //!
-//! For a `muster submit` whose tasks all reached the master, the unsuccessful tasks are retried by
-//! number, so that their dependents are retried too. In every other case, the recorded command is
-//! repeated for the unfinished tasks only.
+//! For a `muster submit` whose rows all have tasks at the master, the unsuccessful tasks are retried
+//! by number, so that their dependents are retried too. In every other case, the recorded command
+//! is repeated for the unfinished rows only.
 
 use std::collections::BTreeSet;
 use std::env;
 
 use clap::Args;
+use muster_frontend::FileError;
 use muster_frontend::describe::ensemble::TaskDependency;
 use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::records::dirs;
+use muster_frontend::records::recorded_run::Detail;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::submitted_tasks::SubmittedTasks;
-use muster_frontend::records::superseded::Superseded;
+use muster_frontend::records::run_record::RunRecord;
+use muster_frontend::records::study::{Row, Standings, Study, Try};
 use muster_frontend::run::UnfinishedRun;
-use muster_frontend::run::retry::{NewNumbers, redirect};
-use muster_frontend::{Client, FileError};
+use muster_frontend::run::retry::{Predecessors, redirect};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::task_set::{TaskSet, format_ranges};
+use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 
 use super::recorded_commands::parse_arguments;
@@ -35,87 +36,95 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     run_command: RunCommand<Run>,
     submit_command: SubmitCommand,
 ) -> Result<ExitCode, CommandError> {
-    let run = UnfinishedRun::read(name.open(&dirs::state()?)?)?;
-    print_command(&format!("run {}", run.number), &run.start.directory, &run.start.words);
-    if run.start.is_in_place && !run.start.master.is_empty() {
+    let record = name.open(&dirs::state()?)?;
+    let (number, start) = (record.number, &record.start);
+    print_command(&format!("run {number}"), &start.directory, &start.words);
+    if start.is_in_place && !start.master.is_empty() {
         // Ignore connection errors here. A complete run does not need the master, and an incomplete
         // run reports the error below.
-        warn_of_overlaps(args, &run).ok();
+        warn_of_overlaps(args, &record).ok();
     }
+    let mut study = Study::from_records(&start.directory, Detail::States)?;
+    let run = UnfinishedRun::of(&study, number, start.clone(), |_| true)?;
     if run.is_complete() {
         eprintln!(" no tasks to retry");
         return Ok(ExitCode::Success);
     }
     run.check_repeatable()?;
     // `locate` resolves a path against the run's directory, so `""` gives that directory itself.
-    let (directory, arguments) = (run.start.locate(""), &run.start.arguments());
+    let (directory, arguments) = (start.locate(""), &start.arguments());
     env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
-    if run.start.words[0] != "submit" {
+    if start.words[0] != "submit" {
+        drop(study);
         let master = parse_arguments::<Run>(arguments)?.into().master;
         return run_command(parse_arguments(arguments)?, prepare_replay(args, run, &master)?);
     }
-    let mut submit: SubmitArgs = parse_arguments(arguments)?;
-    // Use the recorded project, because the default project may have changed since the submit.
-    if submit.master.master.is_none() {
-        submit.master.project = Some(run.start.master.clone());
-    }
-    let Some(unsuccessful) =
-        submit.master.with_client(async |client| find_unsuccessful(client, &run).await)?
-    else {
+    let mut submit = as_submit::<Run>(&run)?;
+    submit.master.with_client(async |client| study.join(client).await)?;
+    let unsuccessful =
+        Vec::from_iter(last_tries(&study, number).filter(|one| one.is_unsuccessful()));
+    let is_at_master = |one: &&Try| one.task.is_some() && one.state != KnownState::Forgotten;
+    if study.unlisted_of(number) > 0 || !unsuccessful.iter().all(is_at_master) {
         submit.planning.replay = Some(prepare_replay(args, run, &submit.master)?);
         return submit_command(&submit);
-    };
-    let retry_exit = if unsuccessful.is_empty() {
+    }
+    let tasks = TaskSet::of(unsuccessful.iter().filter_map(|one| one.task));
+    drop(study);
+    let retry_exit = if tasks.is_empty() {
         eprintln!(" no tasks to retry");
         ExitCode::Success
     } else {
-        retry_tasks::<Run>(
-            args,
-            &submit.master,
-            &format_ranges(&Vec::from_iter(unsuccessful.ranges())),
-        )?
+        retry_tasks::<Run>(args, &submit.master, Some(tasks))?.exit
     };
     if !submit.wait || retry_exit != ExitCode::Success {
         return Ok(retry_exit);
     }
     submit.master.with_client(async |client| {
-        let tasks = latest_tasks(client, &run).await?.unwrap_or_default().ranges().collect();
+        let study = Study::read(client, &start.directory).await?;
+        let pending = last_tries(&study, number).filter(|one| one.is_pending && !one.is_on_done);
+        let tasks = TaskSet::of(pending.filter_map(|one| one.task)).ranges().collect();
+        drop(study);
         let waiter = Waiter::begin(client, &submit.receive, Some(People::Caller)).await?;
-        waiter.receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks)) }).await
+        waiter.receive(async { Ok(WaitSelection::submitted(tasks)) }).await
     })
 }
 
-/// Returns the newest task of each row that has not succeeded, or `None` if some rows were never
-/// submitted. A row is one combination of arguments, and gets a new task with each retry.
-async fn latest_tasks(
-    client: &Client,
-    run: &UnfinishedRun,
-) -> Result<Option<TaskSet>, CommandError> {
-    let submitted_tasks = SubmittedTasks::read(client.numbering().await?.master)?;
-    // `rows` maps `(run number, row number)` to a pair that begins with the row's newest task.
-    let rows = submitted_tasks.last_tasks(client, &BTreeSet::from([run.number]));
-    let unfinished = rows.iter().filter(|((_, row), _)| !run.has_succeeded(*row));
-    Ok((rows.len() as u64 >= run.start.tasks)
-        .then(|| unfinished.map(|(_, (task, _))| (*task, *task)).collect()))
+/// Submits rows that have no task at the master, without waiting for them.
+pub(super) fn submit_rest<Run: Args + Into<SubmitArgs>>(
+    args: &RetryArgs,
+    run: UnfinishedRun,
+    submit_command: SubmitCommand,
+) -> Result<ExitCode, CommandError> {
+    if run.start.master.is_empty() {
+        let number = run.number;
+        eprintln!(
+            " run {number}: not retried, because it ran locally; use `muster retry --run {number}`"
+        );
+        return Ok(ExitCode::Failed);
+    }
+    print_command(&format!("run {}", run.number), &run.start.directory, &run.start.words);
+    run.check_repeatable()?;
+    let mut submit = SubmitArgs { wait: false, ..as_submit::<Run>(&run)? };
+    submit.planning.replay = Some(prepare_replay(args, run, &submit.master)?);
+    submit_command(&submit)
 }
 
-/// Returns the failed and cancelled tasks, or `None` if the master does not know the whole run.
-async fn find_unsuccessful(
-    client: &Client,
-    run: &UnfinishedRun,
-) -> Result<Option<TaskSet>, CommandError> {
-    let Some(tasks) = latest_tasks(client, run).await? else {
-        return Ok(None);
+/// Parses the recorded command as a `muster submit`.
+fn as_submit<Run: Args + Into<SubmitArgs>>(run: &UnfinishedRun) -> Result<SubmitArgs, FileError> {
+    let arguments = &run.start.arguments();
+    let mut submit: SubmitArgs = match run.start.words[0].as_str() {
+        "submit" => parse_arguments(arguments)?,
+        _ => parse_arguments::<Run>(arguments)?.into(),
     };
-    let mut unsuccessful = TaskSet::default();
-    for entry in client.task_states(&tasks).await? {
-        match entry.state {
-            KnownState::Forgotten => return Ok(None),
-            KnownState::Failed | KnownState::Cancelled => unsuccessful.extend([entry.range]),
-            KnownState::Open | KnownState::Done => {}
-        }
-    }
-    Ok(Some(unsuccessful))
+    // Use the recorded project, because the default project may have changed since the submit.
+    submit.master = submit.master.named(&run.start.master);
+    Ok(submit)
+}
+
+/// Returns the last try of each row of a run, except for dismissed rows.
+fn last_tries(study: &Study, run: u64) -> impl Iterator<Item = &Try> {
+    let rows = Vec::from_iter(study.rows_of_runs(&BTreeSet::from([run])));
+    rows.into_iter().filter(|row| !row.is_dismissed()).map(Row::last)
 }
 
 /// Prepares to repeat the recorded command. If it had `--after 3` and task 3 has since been retried
@@ -130,10 +139,12 @@ fn prepare_replay(
     if !dependencies.is_empty() {
         dependencies = master.with_client(async |client| {
             let mut records = RecordedTasks::open(client.numbering().await?.master)?;
-            let predecessors =
+            let tasks =
                 dependencies.iter().flat_map(TaskDependency::required_predecessors).collect();
-            replaced = Superseded::find(client, &predecessors, &mut records).await?.replaced;
-            redirect(client, dependencies, NewNumbers::new(), &replaced).await
+            let found =
+                Predecessors::find(client, &tasks, &mut Standings::default(), &mut records).await?;
+            replaced = found.replaced;
+            redirect(client, dependencies, found.links, &replaced).await
         })?;
     }
     Ok(Replay { run, changes: args.changes(), dependencies, satisfied_predecessors: replaced })
@@ -141,16 +152,11 @@ fn prepare_replay(
 
 /// Warns of successful `--in-place` tasks whose files may be corrupt, because two attempts of the
 /// task wrote to the same directory at once. The master knows which tasks are affected.
-fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
-    let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
-    // The recorded name is either `ADDR:PORT` or a project name.
-    (master.master, master.project) =
-        if run.start.master.contains(':') { (name, None) } else { (None, name) };
-    master.with_client(async |client| {
-        let submitted_tasks = SubmittedTasks::read(client.numbering().await?.master)?;
-        let latest = submitted_tasks.last_tasks(client, &BTreeSet::from([run.number]));
-        let is_latest = |task| latest.values().any(|(other, _)| *other == task);
-        report_overlaps(client, ExitCode::Success, is_latest, print_note).await;
+fn warn_of_overlaps(args: &RetryArgs, record: &RunRecord) -> Result<(), CommandError> {
+    args.master.named(&record.start.master).with_client(async |client| {
+        let study = Study::read(client, &record.start.directory).await?;
+        let latest = TaskSet::of(last_tries(&study, record.number).filter_map(|one| one.task));
+        report_overlaps(client, ExitCode::Success, |task| latest.contains(task), print_note).await;
         Ok(())
     })
 }

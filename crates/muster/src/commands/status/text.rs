@@ -92,16 +92,15 @@ fn describe_totals(status: &StatusReply) -> String {
     )
 }
 
-/// Describes how many tasks `muster retry` would submit again. That command skips superseded
-/// failures, which were followed by a successful run.
+/// Describes how many failures no later task has repeated or replaced.
 fn describe_failed_count(live: &LiveProject) -> Option<String> {
     let status = &live.status;
-    let failed = status.failed.saturating_sub(live.superseded_failures);
+    let failed = live.open_failures.unwrap_or(status.failed);
     if failed == 0 && status.failed > 0 {
-        return Some(format!(
-            "{}, followed by successful runs; muster status --tasks failed lists them",
-            status.failed
-        ));
+        return Some(
+            "none open: all were repeated, repaired or dismissed; muster status --tasks failed lists them"
+                .to_owned(),
+        );
     }
     let qualifier = if failed == status.phases().failed { "" } else { " that can run again" };
     (failed > 0).then(|| {

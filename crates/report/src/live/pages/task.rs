@@ -60,7 +60,7 @@ fn preformatted(text: &str) -> Markup {
 fn details_table(record: &TaskRecord) -> Table {
     let has_ended = [Phase::Done, Phase::Failed].contains(&record.phase());
     let rows = [
-        ("phase", Some(record.phase().label().to_owned())),
+        ("phase", Some(record.shown_phase(Phase::label).to_owned())),
         ("where", Some(place_of(record))),
         ("why", record.failure.as_ref().map(describe_failure)),
         ("run time", Some(run_time_of(record))),

@@ -178,7 +178,7 @@ pub fn tasks(
         table.link(row, 0, address("task", &[("id", &id)]));
         table.push([
             id,
-            record.phase().label().to_owned(),
+            record.shown_phase(Phase::label).to_owned(),
             place_of(record),
             run_time_of(record),
             record.attempts.to_string(),

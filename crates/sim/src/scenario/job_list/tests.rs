@@ -74,7 +74,8 @@ fn errors_name_the_column_or_the_row() {
 #[test]
 fn a_damaged_row_is_skipped_and_counted() {
     let swf = |n| format!("{n} 0 5 60 4 -1 -1 4 7200 -1 1 3 1 7 1 1 -1 -1");
-    let formats: [(&str, &str, &dyn Fn(u32) -> String); 5] = [
+    type WriteRow<'a> = &'a dyn Fn(u32) -> String;
+    let formats: [(&str, &str, WriteRow<'_>); 5] = [
         (",", "id,run,cores", &|n| format!("{n},60,4")),
         (",", "JobID,Elapsed,AllocTRES", &|n| format!("{n},1:00,cpu=4")),
         ("|", "JobID|Elapsed|JobName|User|WorkDir", &|n| format!("{n}|1:00|fit|first|/work")),

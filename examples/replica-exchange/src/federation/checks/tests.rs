@@ -73,7 +73,7 @@ fn good_run() -> Evidence {
         scan: project(4, 20),
         energies: vec![-80.5, -70.25],
         undisturbed_energies: vec![-80.5, -70.25],
-        input: [(); 3].map(|()| Some(input.clone())),
+        input: [(); 3].map(|()| Some(input)),
         lookups: Some(Lookups {
             killed_leader: "catalog-1".to_owned(),
             new_leader: Some("catalog-2".to_owned()),

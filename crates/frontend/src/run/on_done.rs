@@ -1,0 +1,108 @@
+//! The task of `muster submit --on-done`, which runs a command once the other tasks have ended.
+//!
+//! The task is a row of its run, so a resume adopts it, and a retry repeats it.
+
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
+use muster_proto::text::shell::quote_line;
+use muster_proto::{Resources, TaskId, os_text};
+
+use super::RunPlan;
+use crate::describe::ensemble::short_digest;
+use crate::receive::result_places::FileTime;
+use crate::records::dirs;
+use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry};
+use crate::records::submitted_tasks::{RunPart, add_to_run};
+use crate::{Client, TaskRange};
+
+/// An `--on-done` task that is going to be submitted.
+#[derive(Clone, Debug)]
+pub struct OnDoneTask {
+    /// The shell command, encoded with [`os_text`].
+    pub(super) command: String,
+    pub(super) identity: u64,
+    pub(super) number: u64,
+    /// The run of the row's earlier try, to which the task is added.
+    pub(super) earlier_run: Option<u64>,
+    /// When the command that submits the task began.
+    pub(super) read_at: FileTime,
+}
+
+impl RunPlan {
+    /// Adds an `--on-done` task. Call this before a resume removes tasks from the plan.
+    pub fn add_on_done(&mut self, command: &str) {
+        let first_identity = self.identities.of(&self.ensemble, 1);
+        self.on_done = Some(OnDoneTask {
+            command: os_text::encode(command.as_bytes()).into_owned(),
+            identity: short_digest(&("on-done", first_identity)),
+            number: self.ensemble.task_count() + 1,
+            earlier_run: None,
+            read_at: self.start.file_time,
+        });
+    }
+}
+
+impl OnDoneTask {
+    /// Returns whether the task repeats an earlier one, and so runs even without other tasks.
+    pub fn is_repeat(&self) -> bool {
+        self.earlier_run.is_some()
+    }
+
+    /// Submits the task, which waits for the tasks in `after`. `run` is the number of their run.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached, the command is too long, or the record cannot be
+    /// written.
+    pub async fn submit(
+        &self,
+        client: &Client,
+        run: Option<u64>,
+        after: &[TaskRange],
+    ) -> Result<TaskId, CommandError> {
+        let words = ["/bin/sh", "-c", &self.command].map(str::to_owned);
+        let template = Template {
+            command: Command::Exec(Argv::new(&words).map_err(|_| LongCommand)?),
+            resources: Resources::cores(1),
+            category: CATEGORY.to_owned(),
+            prefers_bash: true,
+            ..Template::default()
+        };
+        let dependencies = after.iter().map(|&(first, last)| Dependency {
+            first,
+            last,
+            kind: DependencyKind::Ended,
+        });
+        let body = TaskBody { dependencies: dependencies.collect(), ..TaskBody::default() };
+        let (task, _) = client.submit(&template, vec![body]).await?[0];
+        if let Some(run) = self.earlier_run.or(run) {
+            let planned = PlannedTask {
+                number: self.number,
+                identity: self.identity,
+                command: quote_line(&words),
+                read_at: Some(self.read_at),
+                on_done: Some(self.command.clone()),
+                ..PlannedTask::default()
+            };
+            RecordWriter::reopen(&dirs::state()?, run)?.add(&[RunEntry::Planned(planned)])?;
+            add_to_run(
+                client,
+                RunPart { run, read_at: Some(self.read_at) },
+                [(task, self.number)],
+            )?;
+        }
+        Ok(task)
+    }
+}
+
+/// The `--on-done` command is too long.
+#[derive(Debug, thiserror::Error)]
+#[error("the --on-done command is too long; put it into a script")]
+struct LongCommand;
+
+impl Diagnostic for LongCommand {
+    fn code(&self) -> &'static str {
+        "MU0503"
+    }
+}
+
+pub(super) const CATEGORY: &str = "on-done";

@@ -1,0 +1,363 @@
+//! Tests the rules for the rows of a study that the random sequences in `study_model` do not reach,
+//! and the settings that belong to a whole submit.
+
+use std::fs;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, RunResult, Running, run_to_end};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn a_corrected_command_in_place_replaces_one_that_declares_no_outputs() {
+    for command in ["'sh sim PARAMETER > {}.out'", "sh named PARAMETER {}.out"] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        fixture.write("sim", "echo $1 >> ../ledger; [ -e mesh ] && echo $1");
+        fixture.write("named", "sh sim $1 > $2");
+        for parameter in ["old", "new"] {
+            let command = command.replace("PARAMETER", parameter);
+            run(&fixture, &format!("submit --in-place {command} ::: a"), 0);
+            run(&fixture, "wait .", 1);
+        }
+        fixture.write("mesh", "");
+
+        run(&fixture, "retry .", 0);
+
+        run(&fixture, "wait .", 0);
+        assert_eq!(
+            [fixture.read("a.out"), fixture.read("../ledger")],
+            ["new\n", "old\nnew\nnew\n"]
+        );
+    }
+}
+
+#[test]
+fn a_row_whose_outputs_overlap_partly_or_are_unknown_is_named_and_skipped() {
+    for (first, second) in [
+        ("--output a --output b 'touch a b; false'", "--output a 'touch a; exit 2'"),
+        ("--in-place 'false {}' ::: a", "--in-place 'false again {}' ::: a"),
+    ] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        run(&fixture, &format!("submit --wait {first}"), 1);
+        run(&fixture, &format!("submit --wait {second}"), 1);
+
+        let retry = run(&fixture, "retry .", 0);
+
+        assert!(retry.stderr.contains("to retry anyway: muster retry 1"), "{retry:?}");
+        assert!(retry.stderr.contains("retrying task 2 as task 3"), "{retry:?}");
+    }
+}
+
+#[test]
+fn a_shared_directory_or_log_replaces_nothing() {
+    for options in
+        ["--output out/ 'mkdir -p out; COMMAND > out/NAME'", "--in-place 'COMMAND > NAME 2>> log'"]
+    {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        for (command, name, status) in [("false", "a", 1), ("true", "b", 0)] {
+            let options = options.replace("COMMAND", command).replace("NAME", name);
+            run(&fixture, &format!("submit --wait {options}"), status);
+        }
+
+        run(&fixture, "wait .", 1);
+    }
+}
+
+#[test]
+fn a_discarded_row_stays_dismissed_until_it_is_submitted_again() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let submit = "submit test {} = good ::: good bad";
+    run(&fixture, submit, 0);
+    assert!(run(&fixture, "wait .", 1).stderr.contains("`muster wait --discard 2`"));
+
+    run(&fixture, "wait --discard 2", 0);
+
+    for line in ["wait .", "wait all", "retry .", "retry"] {
+        assert_eq!(run(&fixture, line, 0).stdout, "", "{line}");
+    }
+    assert!(run(&fixture, "status", 0).stdout.contains("failed none open"));
+    run(&fixture, "wait 2", 1);
+    run(&fixture, submit, 0);
+    run(&fixture, "wait .", 1);
+}
+
+#[test]
+fn deleted_outputs_are_named_but_not_restored() {
+    for options in ["", "--in-place"] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        run(&fixture, &format!("submit {options} --output {{}}.out touch {{}}.out ::: a b"), 0);
+        assert_eq!(run(&fixture, "wait .", 0).stderr, "");
+        fs::remove_file(fixture.work().join("b.out")).expect("an output");
+
+        let stderr = run(&fixture, "wait .", 0).stderr;
+
+        assert!(
+            stderr.contains("missing: b.out;") && stderr.contains("--resume-changed"),
+            "{stderr}"
+        );
+        assert!(!fixture.work().join("b.out").exists());
+    }
+}
+
+#[test]
+fn a_task_keeps_its_own_status_unless_its_retry_is_selected_too() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    fixture.write("job", "exit 1");
+    run(&fixture, "submit --wait sh job", 1);
+    fixture.write("job", "true");
+    run(&fixture, "submit --wait --resume-failed sh job", 0);
+
+    for (line, status) in [("wait 1", 1), ("wait 1-2", 0), ("wait .", 0), ("wait all", 0)] {
+        run(&fixture, line, status);
+    }
+}
+
+#[test]
+fn retry_finishes_a_run_that_was_stopped_before_it_had_submitted_everything() {
+    let fixture = Fixture::new();
+    // This master is so small that the run submits its tasks in parts.
+    let mut master =
+        Daemon::listening(&fixture, "master", "master --project p --max-open-tasks 30");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.write("job", "sleep 0.2; exit 1");
+    run(&fixture, "run --on p --max-fails 0 --array 1-31 --output-on-success {}.out sh job {}", 8);
+    let submitted = fixture.status("")["tasks"]["submitted"].as_u64().expect("a count");
+    assert!(submitted < 31, "{submitted}");
+    fixture.write("job", "echo $1 > $1.out");
+    // Keep the queue short: only the tasks that the master has never seen are left for `.`.
+    run(&fixture, &format!("retry 1-{submitted}"), 0);
+    assert!(run(&fixture, "wait .", 5).stderr.contains("never submitted"));
+    run(&fixture, "wait all", 5);
+
+    run(&fixture, "retry .", 0);
+
+    run(&fixture, "wait .", 0);
+    (1..=31).for_each(|task| assert_eq!(fixture.read(&format!("{task}.out")), format!("{task}\n")));
+}
+
+#[test]
+fn retry_runs_neither_an_abandoned_step_nor_one_whose_predecessor_stays_failed() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    fixture.write("first", "exit 1");
+    run(&fixture, "submit --in-place --output x sh first", 0);
+    for word in ["old", "new"] {
+        run(
+            &fixture,
+            &format!("submit --in-place --after 1 --output y 'echo {word} | tee y >> ledger'"),
+            0,
+        );
+    }
+    run(&fixture, "wait .", 1);
+    assert!(run(&fixture, "retry here", 1).stderr.contains("a predecessor has not succeeded"));
+    fixture.write("first", "touch x");
+
+    run(&fixture, "retry .", 0);
+
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("ledger"), "new\n");
+}
+
+#[test]
+fn a_step_follows_the_predecessor_that_a_resume_has_submitted_again() {
+    for waits in [false, true] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        let first = "submit --resume-failed --output-on-success x sh first";
+        fixture.write("first", "exit 1");
+        run(&fixture, first, 0);
+        run(&fixture, "submit --after . --output y cp x y", 0);
+        run(&fixture, "wait .", 1);
+        fixture.write("first", "echo made > x");
+        run(&fixture, first, 0);
+        if waits {
+            run(&fixture, "wait .", 1);
+        }
+
+        run(&fixture, "retry .", 0);
+
+        run(&fixture, "wait .", 0);
+        assert_eq!(fixture.read("y"), "made\n");
+    }
+}
+
+#[test]
+fn wait_all_in_a_study_leaves_the_results_of_another_study_there() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --wait true", 0);
+    fixture.write("other/notes", "");
+    let mut submit = fixture.muster("submit --output r touch r");
+    submit.current_dir(fixture.work().join("other"));
+    run_to_end(submit, SOON).ended_with(0);
+
+    run(&fixture, "wait", 0);
+
+    assert_eq!(["r", "other/r"].map(|name| fixture.work().join(name).exists()), [false, true]);
+}
+
+#[test]
+fn runs_counts_results_that_are_not_downloaded_and_the_rows_that_a_resume_has_kept() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --wait test {} = a ::: a b", 1);
+    run(&fixture, "submit --resume test {} = a ::: a b c", 1);
+    until_true("the tasks end", SOON, || fixture.status("")["tasks"]["accounted"] == 3);
+
+    let last = run(&fixture, "runs last --json", 0).json();
+
+    assert_eq!(
+        (&last["state"], &last["tasks"], &last["failed"]),
+        (&"ended".into(), &1.into(), &1.into())
+    );
+    assert_eq!([&last["rows"]["total"], &last["rows"]["failed"]], [3, 2]);
+    assert_eq!(run(&fixture, "retry --run last", 0).stdout, "4-5\n");
+}
+
+#[test]
+fn an_update_and_a_hold_reach_the_tasks_that_a_run_submits_later() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::listening(&fixture, "master", "master --project p --max-open-tasks 8");
+    let running =
+        Running::start(fixture.muster("run --on p --memory 20M --array 1-16 'echo $MEMORY # {}'"));
+    master.address();
+    until_true("a part is submitted", SOON, || fixture.status("")["tasks"]["submitted"] != 0);
+    run(&fixture, "update . --memory 30M --hold", 0);
+    master.kill_and_start();
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    // Let the first task run, which makes room for a later one.
+    let submitted = fixture.status("")["tasks"]["submitted"].clone();
+    run(&fixture, "update 1-2 --release", 0);
+    until_true("a later part is submitted", SOON, || {
+        let tasks = fixture.status("")["tasks"].clone();
+        tasks["submitted"] != submitted && tasks["accounted"] == 2
+    });
+
+    let listed = run(&fixture, "status --tasks held --json", 0).json_lines();
+    assert!(listed.iter().all(|task| task["phase"] == "held"), "{listed:?}");
+    assert!(
+        listed.last().is_some_and(|task| task["task"].as_u64() > submitted.as_u64()),
+        "{listed:?}"
+    );
+    run(&fixture, "update held --release", 0);
+
+    assert_eq!(running.finish(SOON).ended_with(0).stdout, "30\n".repeat(16));
+}
+
+#[test]
+fn resumes_and_retries_inherit_an_update_unless_they_change_that_option() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let task = "'echo $MEMORY; false'";
+    run(&fixture, &format!("submit --memory 20M {task}"), 0);
+    run(&fixture, "update . --memory 30M", 0);
+    run(&fixture, "cancel .", 0);
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+
+    let memory_after = |line: &str| {
+        run(&fixture, line, 0);
+        run(&fixture, "wait .", 1).stdout
+    };
+    let resume = |memory| memory_after(&format!("submit --resume-failed --memory {memory} {task}"));
+
+    assert_eq!(memory_after("retry ."), "30\n");
+    assert_eq!(["20M", "20M", "40M", "40M"].map(resume), ["30\n", "30\n", "40\n", "40\n"]);
+}
+
+#[test]
+fn the_on_done_command_runs_once_after_resumes_and_retries() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let ledger = fixture.work().join("ledger").display().to_string();
+    let submit = |samples| {
+        let line = format!(
+            "submit --resume --on-done 'echo done >> {ledger}' 'echo {{}} >> {ledger}' ::: {samples}"
+        );
+        run(&fixture, &line, 0).stderr.contains("--on-done command")
+    };
+    // Only a resume with new tasks replaces the task.
+    assert_eq!(["a", "a", "a a"].map(submit), [true, false, true]);
+    run(&fixture, "cancel .", 0);
+    run(&fixture, "retry .", 0);
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+
+    run(&fixture, "wait .", 0);
+
+    assert!(!submit("a a"));
+    assert_eq!(fixture.read("ledger"), "a\na\ndone\n");
+}
+
+#[test]
+fn the_failure_limit_is_named_after_a_restart_of_the_master() {
+    let fixture = Fixture::new();
+    let [_worker, mut master] = start_project(&fixture);
+    run(&fixture, "submit --max-fails 0 -j 1 --array 1-9 '[ {} -gt 1 ] && sleep 600'", 0);
+    until_true("the tasks end", SOON, || fixture.status("")["tasks"]["accounted"] == 9);
+
+    master.kill_and_start();
+
+    assert!(run(&fixture, "wait .", 1).stderr.contains("(--max-fails)"));
+}
+
+#[test]
+fn a_resume_says_that_a_task_with_a_checkpoint_starts_from_the_beginning() {
+    for waits in [false, true] {
+        let fixture = Fixture::new();
+        let _daemons = start_project(&fixture);
+        let began = fixture.path("began");
+        fixture.write(
+            "job",
+            format!(
+                "trap 'exit 85' TERM; date > state; touch {}; sleep 600 & wait",
+                began.display()
+            ),
+        );
+        let submit = "submit --resume --checkpoint state sh job";
+        assert!(!run(&fixture, submit, 0).stderr.contains("beginning"));
+        until_true("the task runs", SOON, || began.exists());
+        run(&fixture, "cancel .", 0);
+        if waits {
+            run(&fixture, "wait .", 5);
+        }
+
+        let stderr = run(&fixture, submit, 0).stderr;
+
+        assert!(
+            stderr.contains("from the beginning") && stderr.contains("retry --continue 1"),
+            "{stderr}"
+        );
+        run(&fixture, "cancel .", 0);
+        assert_eq!(run(&fixture, "retry --continue 1", 0).stdout, "3\n");
+    }
+}
+
+#[test]
+fn a_resume_that_keeps_the_older_results_settles_a_cancelled_repeat() {
+    let fixture = Fixture::new();
+    let [mut worker, _master] = start_project(&fixture);
+    run(&fixture, "submit --wait --output r touch r", 0);
+    worker.stop();
+    run(&fixture, "submit --output r touch r", 0);
+    run(&fixture, "cancel .", 0);
+    run(&fixture, "wait .", 5);
+
+    assert_eq!(run(&fixture, "submit --resume-changed --output r touch r", 0).stdout, "");
+
+    run(&fixture, "wait .", 0);
+    assert_eq!(run(&fixture, "retry .", 0).stdout, "");
+}
+
+/// Starts a worker, and the master of project `p`.
+fn start_project(fixture: &Fixture) -> [Daemon<'_>; 2] {
+    let mut master = Daemon::master(fixture, "p");
+    [Daemon::worker(fixture, "w", &master.address(), 2), master]
+}
+
+fn run(fixture: &Fixture, line: &str, status: i32) -> RunResult {
+    fixture.run(line, SOON).ended_with(status)
+}
