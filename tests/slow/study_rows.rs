@@ -66,6 +66,50 @@ fn a_shared_directory_or_log_replaces_nothing() {
 }
 
 #[test]
+fn a_log_that_no_command_names_does_not_replace_a_single_task() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    fixture.write("sim", "echo $1 > run.log; test $1 = 2");
+    for seed in [1, 2] {
+        run(&fixture, &format!("submit --output . sh sim {seed}"), 0);
+    }
+
+    run(&fixture, "wait .", 1);
+}
+
+#[test]
+fn further_arguments_and_a_summary_are_no_correction_and_the_summary_is_named() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --in-place test {} = b -o -e ok ::: a", 0);
+    run(&fixture, "submit --in-place --after-end here true", 0);
+    run(&fixture, "submit --in-place test {} = b -o -e ok ::: b", 0);
+    run(&fixture, "wait .", 1);
+    fixture.write("ok", "");
+
+    let retry = run(&fixture, "retry .", 0);
+
+    assert!(retry.stderr.contains("task 2: ran after the unsuccessful tasks"), "{retry:?}");
+    run(&fixture, "wait .", 0);
+}
+
+#[test]
+fn each_retry_has_one_failure_limit() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    // Only the first task of each round can end, and only once the whole round is submitted.
+    let task = "'while ! rmdir go; do sleep 0.02; done; false {}'";
+    run(&fixture, &format!("submit --in-place --max-fails 0 --array 1-4 {task}"), 0);
+    for _ in 0..3 {
+        std::fs::create_dir(fixture.work().join("go")).unwrap();
+
+        run(&fixture, "wait .", 1);
+
+        run(&fixture, "retry .", 0);
+    }
+}
+
+#[test]
 fn a_discarded_row_stays_dismissed_until_it_is_submitted_again() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

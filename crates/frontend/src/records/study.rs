@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::task::DependencyKind;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 
@@ -26,8 +27,9 @@ use super::dirs;
 use super::killed_submits::complete_index;
 use super::recorded_run::{Detail, EntryReader, RecordedRun};
 use super::run_index::RunIndex;
-use super::run_record::{RecordWriter, RunEntry, RunRecord, Settlement};
+use super::run_record::{RecordWriter, RunEntry, RunRecord, RunStart, Settlement};
 use super::submitted_tasks::SubmittedTasks;
+use crate::describe::ensemble::TaskDependency;
 use crate::{Client, FileError};
 
 pub use standings::{Standings, Successor};
@@ -297,6 +299,29 @@ impl Study {
         TaskSet::of(tries.filter(|one| is_selected(one)).filter_map(|one| one.task))
     }
 
+    /// Returns the successful `--after-end` and `--on-done` tasks that ran after a row which is
+    /// unsuccessful. A retry of that row does not repeat them.
+    pub fn steps_after_failures(&self) -> TaskSet {
+        let unsuccessful =
+            Vec::from_iter(self.wanted_rows().filter(|row| row.task_to_retry().is_some()));
+        let failed_runs = BTreeSet::from_iter(unsuccessful.iter().map(|row| row.last().run));
+        let follows_failure = Vec::from_iter(self.runs.iter().map(|run| {
+            !run.start.dependencies.is_empty()
+                && unsuccessful
+                    .iter()
+                    .any(|row| row.is_awaited_by(&run.start, Some(DependencyKind::Ended)))
+        }));
+        let steps = self.wanted_rows().map(Row::current).filter(|one| {
+            one.state == KnownState::Done
+                && if one.is_on_done {
+                    failed_runs.contains(&one.run)
+                } else {
+                    follows_failure[one.run]
+                }
+        });
+        TaskSet::of(steps.filter_map(|one| one.task))
+    }
+
     /// Returns the outputs of successful rows that no longer exist.
     ///
     /// # Errors
@@ -382,6 +407,18 @@ impl Row {
         last_at_master
             .task
             .filter(|_| last_at_master.is_unsuccessful() && self.current().is_unsuccessful())
+    }
+
+    /// Returns whether all tasks of the run `later` depend on a try of this row, with `kind` if given.
+    fn is_awaited_by(&self, later: &RunStart, kind: Option<DependencyKind>) -> bool {
+        later.dependencies.iter().any(|dependency| match dependency {
+            TaskDependency::Common(common) => {
+                let mut tasks = self.tries.iter().filter_map(|one| one.task);
+                kind.as_ref().is_none_or(|kind| *kind == common.kind)
+                    && tasks.any(|task| (common.first..=common.last).contains(&task))
+            }
+            TaskDependency::Each(_) => false,
+        })
     }
 
     pub fn is_replaced(&self) -> bool {

@@ -96,6 +96,8 @@ pub trait RetryCommand {
         task: TaskId,
         reading: Reading<'_>,
     ) -> Result<Option<RunPlan>, CommandError>;
+    /// Returns whether the command of `submit` has `--max-fails`.
+    fn has_failure_limit(&self, submit: &RememberedSubmit) -> bool;
     /// Shows an informational message to the user.
     fn note(&self, text: &str);
     /// Shows a warning to the user.
@@ -139,11 +141,13 @@ impl Retry<'_> {
     /// # Errors
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
+        let limited = self.find_limited(tasks);
         let master_can_retry = |record: &&EndedTask| {
             self.client.stores_submits()
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_replaced_predecessor(record)
+                && (record.has_checkpoints || !limited.contains(record.task))
         };
         let all_tasks = TaskSet::of(tasks.keys().copied());
         let (on_done, tasks) = self.split_off_on_done(tasks)?;
@@ -182,6 +186,19 @@ impl Retry<'_> {
             retried.insert(task, self.runtime.block_on(repeat.submit(self.client, None, &others))?);
         }
         Ok(retried)
+    }
+
+    /// Returns the tasks of the submits that have a failure limit and cancelled tasks. This host
+    /// submits them together, because those that the master retries would keep a separate count.
+    fn find_limited(&self, tasks: &Records) -> TaskSet {
+        let mut limited = TaskSet::default();
+        for submit in self.submits.iter().filter(|submit| self.command.has_failure_limit(submit)) {
+            let own = tasks.values().filter(|record| submit.row(record.task).is_some());
+            if own.clone().any(|record| record.state == TaskState::Cancelled) {
+                limited.extend(own.map(|record| (record.task, record.task)));
+            }
+        }
+        limited
     }
 
     /// Separates the recorded `--on-done` tasks, which are submitted after the others.

@@ -8,12 +8,14 @@ use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_frontend::{Client, ClientError, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::text::escape::escape_control;
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 use tokio::time::timeout;
 
 use crate::args::{
-    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued, read_study,
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued, current_directory,
+    read_study,
 };
 use crate::output::run_on_done;
 use crate::receive::{
@@ -160,6 +162,11 @@ async fn discard(
         discarded.extend(unsuccessful.map(|entry| entry.range));
         let runs = index.runs_of(client, &discarded);
         for study in Study::of_runs(client, &runs, History::Recent).await? {
+            let directory = study.runs.first().map(|run| &run.start.directory);
+            if let Some(directory) = directory.filter(|found| **found != current_directory()) {
+                let tasks = study.tasks_where(|_| true).intersection(&discarded).describe();
+                eprintln!(" {tasks}: dismissed from the study in {}", escape_control(directory));
+            }
             study.dismiss(|row| {
                 row.task_to_retry()
                     .or(row.current().task)

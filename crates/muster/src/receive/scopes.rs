@@ -11,7 +11,7 @@ use muster_frontend::receive::notes::format_list;
 use muster_frontend::records::dirs;
 use muster_frontend::records::last_wait::{LastWaits, WaitScope};
 use muster_frontend::records::run_index::RunIndex;
-use muster_frontend::records::study::{RowStates, Study};
+use muster_frontend::records::study::{Row, RowStates, Study};
 use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
@@ -149,6 +149,17 @@ impl Waiter<'_> {
                 "warning: {}: unfinished, although later tasks write the same outputs; `muster cancel {}` stops them",
                 abandoned.describe(),
                 abandoned.to_selector()
+            ));
+        }
+        let replaced = study.rows.iter().filter(|row| row.is_replaced()).map(Row::current);
+        let replaced = replaced.filter(|one| one.state == KnownState::Failed);
+        let replaced =
+            TaskSet::of(replaced.filter_map(|one| one.task)).intersection(self.run.received());
+        if !replaced.is_empty() {
+            self.closing_notes.push(format!(
+                "{}: failed, but replaced by later tasks that write the same files; `muster retry {}` runs them anyway",
+                replaced.describe(),
+                replaced.to_selector()
             ));
         }
         let collected = study.tasks_where(|one| {

@@ -8,7 +8,8 @@
 //! the files to which it redirects its output in place, and the files that the record shows it
 //! wrote. The first two are known from the submit on, so they do not depend on what has been
 //! downloaded. Directories, files that several rows of one run write, and the rows of other steps
-//! in the same pipeline do not count.
+//! in the same pipeline do not count. A written file that the command does not name may be a log of
+//! the program, so it counts only between rows with the same arguments.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -20,7 +21,7 @@ use muster_proto::wire::KnownState;
 
 use super::{Replacement, Row, Study, Try};
 use crate::FileError;
-use crate::describe::ensemble::{TaskDependency, short_digest};
+use crate::describe::ensemble::short_digest;
 use crate::describe::sandbox_path::is_pattern;
 use crate::records::dirs;
 use crate::records::fingerprint::{self, MISSING, Touch, UNCOMPARED};
@@ -97,6 +98,8 @@ struct Output {
     /// The digest of the absolute path.
     file: u64,
     source: Source,
+    /// Whether the task's command or its declaration has the file's name.
+    is_named: bool,
     row: usize,
 }
 
@@ -205,8 +208,11 @@ impl<'a> Search<'a> {
                 }
             }
         }
-        let to_output =
-            |(path, source): (PathBuf, _)| Output { file: hash(&path), source, row: index };
+        let to_output = |(path, source): (PathBuf, _)| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let is_named = source < Source::Written || planned.command.contains(&*name);
+            Output { file: hash(&path), source, is_named, row: index }
+        };
         self.outputs.extend(files.into_iter().map(to_output));
         Ok(())
     }
@@ -283,6 +289,11 @@ impl<'a> Search<'a> {
             let is_uncertain = is_in_place && output.source >= Source::Written;
             let writer =
                 writer.filter(|later| !is_uncertain || rows[*later].tries[0].order > order);
+            let has_same_arguments = |later: &usize| {
+                !self.start_of(row).is_single
+                    && self.signatures[*later].arguments == self.signatures[index].arguments
+            };
+            let writer = writer.filter(|later| output.is_named || has_same_arguments(later));
             covered += usize::from(writer.is_some() || succeeded_elsewhere > order.newest_run);
             last_writer =
                 last_writer.into_iter().chain(writer).max_by_key(|at| rows[*at].last().order);
@@ -335,8 +346,7 @@ impl<'a> Search<'a> {
         let runs = self.runs_with_new_success.iter().rev().map(|run| &study.runs[*run]);
         let mut later_runs = runs.take_while(|run| run.number > row.last().order.newest_run);
         let is_unrelated = |later: &RecordedRun| {
-            let is_resume = later.start.is_resume && later.start.command == start.command;
-            !is_resume && !later.start.depends_on(start) && !start.depends_on(&later.start)
+            later.start.command != start.command && !are_steps(row, start, &later.start)
         };
         has_same_arguments || is_undeclared && later_runs.any(is_unrelated)
     }
@@ -358,23 +368,19 @@ impl<'a> Search<'a> {
 
     /// Returns whether two rows are parts of one run, or steps of one pipeline.
     fn are_related(&self, row: &Row, later: &Row) -> bool {
-        let (start, later_start) = (self.start_of(row), self.start_of(later));
-        let waits_for_row = |dependency: &TaskDependency| match dependency {
-            TaskDependency::Common(common) => {
-                let mut tasks = row.tries.iter().filter_map(|one| one.task);
-                tasks.any(|task| (common.first..=common.last).contains(&task))
-            }
-            TaskDependency::Each(_) => false,
-        };
         row.last().run == later.last().run
-            || later_start.depends_on(start)
-            || start.depends_on(later_start)
-            || later_start.dependencies.iter().any(waits_for_row)
+            || are_steps(row, self.start_of(row), self.start_of(later))
     }
 
     fn start_of(&self, row: &Row) -> &'a RunStart {
         &self.study.runs[row.last().run].start
     }
+}
+
+/// Returns whether `row`, which belongs to the run `start`, and the run `later` are steps of one
+/// pipeline.
+fn are_steps(row: &Row, start: &RunStart, later: &RunStart) -> bool {
+    later.depends_on(start) || start.depends_on(later) || row.is_awaited_by(later, None)
 }
 
 fn has_succeeded(row: &Row) -> bool {

@@ -116,6 +116,11 @@ impl RetryCommand for RecordedCommands<'_> {
         Ok(Some(plan))
     }
 
+    fn has_failure_limit(&self, submit: &RememberedSubmit) -> bool {
+        let parse = if submit.is_run { self.parse_run } else { parse_arguments };
+        submit.map.is_none() && parse(&submit.arguments).is_ok_and(|args| args.max_fails.is_some())
+    }
+
     fn note(&self, text: &str) {
         eprintln!(" {text}");
     }

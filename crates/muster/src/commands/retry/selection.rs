@@ -57,6 +57,10 @@ impl RetrySelection {
         study: &Study,
     ) -> Result<(TaskSet, Vec<UnfinishedRun>), CommandError> {
         self.standings.add(study);
+        print_task_note(
+            &study.steps_after_failures(),
+            "ran after the unsuccessful tasks, and will not see their new results; retry by number once those have ended",
+        );
         let is_without_task = |row: &Row| {
             row.is_in_project
                 && !row.is_replaced()
