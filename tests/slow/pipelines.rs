@@ -165,7 +165,7 @@ fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
 
     succeed(&fixture, "wait");
 
-    assert_eq!([fixture.read("a.mid"), fixture.read("a.mid.t2")], ["own\n", "other\n"]);
+    assert_eq!([fixture.read("a.mid"), fixture.read("other/a.mid")], ["own\n", "other\n"]);
 }
 
 #[test]

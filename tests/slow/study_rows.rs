@@ -89,8 +89,50 @@ fn further_arguments_and_a_summary_are_no_correction_and_the_summary_is_named() 
 
     let retry = run(&fixture, "retry .", 0);
 
-    assert!(retry.stderr.contains("task 2: ran after the unsuccessful tasks"), "{retry:?}");
+    assert!(retry.stderr.contains("task 2: will miss results"), "{retry:?}");
     run(&fixture, "wait .", 0);
+}
+
+#[test]
+fn a_merge_follows_a_dropped_sample_and_a_retry_names_a_merge_that_misses_a_new_one() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let copy = |samples| {
+        let line =
+            format!("submit --resume-changed --output {{}}.o 'grep . {{}} > {{}}.o' ::: {samples}");
+        run(&fixture, &line, 0);
+    };
+    let merge = |status| {
+        run(&fixture, "submit --resume-changed --after here --output all 'cat *.o > all'", 0);
+        run(&fixture, "wait .", status);
+    };
+    for (name, text) in [("a", "1"), ("b", "2"), ("c", ""), ("d", "4")] {
+        fixture.write(name, text);
+    }
+    copy("a b");
+    merge(0);
+    std::fs::remove_file(fixture.work().join("b.o")).unwrap();
+
+    copy("a");
+    merge(0);
+
+    assert_eq!(fixture.read("all"), "1\n");
+    copy("a c");
+    merge(1);
+    fixture.write("c", "3");
+    copy("a c d");
+    let retry = run(&fixture, "retry .", 0);
+    assert!(retry.stderr.contains("will miss results"), "{retry:?}");
+}
+
+#[test]
+fn results_that_a_wait_has_saved_elsewhere_are_named() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --output o touch o", 0);
+    run(&fixture, "wait 1 --output-dir other", 0);
+
+    assert!(run(&fixture, "wait .", 0).stderr.contains("collected elsewhere"));
 }
 
 #[test]

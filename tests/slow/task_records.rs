@@ -90,8 +90,8 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         $MUSTER wait last --master $MASTER; echo $?
         $MUSTER wait --master $MASTER; echo $?";
     // The submit prints `1-4`. Tasks 2 and 4 fail, so `wait last` exits with status 1 both times. A
-    // plain `wait` covers only results that nobody has collected yet, so it exits with status 0.
-    assert_eq!(run(&fixture, &address, text).stdout, "1-4\n1\n1\n0\n");
+    // plain `wait` finds nothing to download, so it judges the run of the previous wait.
+    assert_eq!(run(&fixture, &address, text).stdout, "1-4\n1\n1\n1\n");
     // Replace the worker, so that the test need not wait for it to notice the master's restart.
     drop(worker);
     master.kill_and_start();

@@ -292,11 +292,11 @@ fn cancellations_are_not_losses_and_retries_count_as_submitted() {
 
     assert_eq!(owner.status("p").unwrap()["losses"], json!({}));
     assert!(!owner.output("events p").contains("attempt_repeated"));
-    // The report counts the 22 original tasks and their 22 retries.
+    // The report counts the 22 original tasks and 20 retries, because two pairs are the same work.
     let page = owner.home.join("report.html");
     until_true("the report has all tasks", SOON, || {
         owner.output(format!("report p -o {}", page.display()));
-        fs::read_to_string(&page).unwrap().contains("44 of 44 tasks have ended")
+        fs::read_to_string(&page).unwrap().contains("42 of 42 tasks have ended")
     });
 }
 

@@ -12,6 +12,7 @@
 //! `standings` answers the same questions for tasks that are given by their ids.
 
 mod replaced;
+mod stale_steps;
 mod standings;
 mod tries;
 
@@ -299,29 +300,6 @@ impl Study {
         TaskSet::of(tries.filter(|one| is_selected(one)).filter_map(|one| one.task))
     }
 
-    /// Returns the successful `--after-end` and `--on-done` tasks that ran after a row which is
-    /// unsuccessful. A retry of that row does not repeat them.
-    pub fn steps_after_failures(&self) -> TaskSet {
-        let unsuccessful =
-            Vec::from_iter(self.wanted_rows().filter(|row| row.task_to_retry().is_some()));
-        let failed_runs = BTreeSet::from_iter(unsuccessful.iter().map(|row| row.last().run));
-        let follows_failure = Vec::from_iter(self.runs.iter().map(|run| {
-            !run.start.dependencies.is_empty()
-                && unsuccessful
-                    .iter()
-                    .any(|row| row.is_awaited_by(&run.start, Some(DependencyKind::Ended)))
-        }));
-        let steps = self.wanted_rows().map(Row::current).filter(|one| {
-            one.state == KnownState::Done
-                && if one.is_on_done {
-                    failed_runs.contains(&one.run)
-                } else {
-                    follows_failure[one.run]
-                }
-        });
-        TaskSet::of(steps.filter_map(|one| one.task))
-    }
-
     /// Returns the outputs of successful rows that no longer exist.
     ///
     /// # Errors
@@ -432,7 +410,14 @@ impl Row {
 
 impl RowStates {
     fn add(&mut self, study: &Study, row: &Row) {
-        let current = row.current();
+        let mut current = row.current();
+        // Only another project knows how its try has ended, so this project's last try counts.
+        if current.state == KnownState::Forgotten
+            && !study.is_run_in_project[current.run]
+            && !study.run_of(current).start.master.is_empty()
+        {
+            current = row.tries.iter().rfind(|one| one.task.is_some()).unwrap_or(current);
+        }
         match current.task {
             Some(task) => {
                 self.tasks.entry(current.state).or_default().insert(task);

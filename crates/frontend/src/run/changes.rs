@@ -19,9 +19,11 @@ use std::rc::Rc;
 
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
+use muster_proto::task_set::TaskSet;
 
 use super::{ResumeNotes, RunPlan};
 use crate::describe::command_files::with_directories;
+use crate::describe::ensemble::TaskDependency;
 use crate::describe::ensemble::{Ensemble, Fingerprinter};
 use crate::receive::result_places::{FileTime, is_after};
 use crate::records::earlier_runs::{EarlierRuns, Submitted, Write};
@@ -164,6 +166,7 @@ impl<'a> Comparison<'a> {
                     position,
                     outcome,
                 )
+                || self.has_fewer_predecessors(task)
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
@@ -178,6 +181,17 @@ impl<'a> Comparison<'a> {
             state = EarlierTask::OlderInput;
         }
         (state, edited)
+    }
+
+    /// Returns whether a merge now waits for fewer tasks than when it ran. The files that it got
+    /// from its predecessors have no fingerprints, so nothing else shows that a sample was dropped.
+    fn has_fewer_predecessors(&self, task: ComparedTask<'_>) -> bool {
+        let count = |dependencies: &[TaskDependency]| {
+            let common = dependencies.iter().filter(|one| matches!(one, TaskDependency::Common(_)));
+            TaskSet::from_iter(common.flat_map(TaskDependency::required_predecessors)).len()
+        };
+        let earlier = count(&self.earlier.runs[task.submitted.run].start.dependencies);
+        (1..earlier).contains(&count(self.ensemble.dependencies()))
     }
 
     /// Returns whether the inputs of an unfinished task have changed since it was submitted. Inputs

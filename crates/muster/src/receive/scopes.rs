@@ -163,7 +163,9 @@ impl Waiter<'_> {
             ));
         }
         let collected = study.tasks_where(|one| {
-            one.state == KnownState::Done && one.end.is_none() && !one.is_pending
+            one.state == KnownState::Done
+                && (one.end.is_none() || one.is_elsewhere)
+                && !one.is_pending
         });
         let collected = collected.intersection(&current).difference(self.run.received());
         if !collected.is_empty() {

@@ -58,8 +58,8 @@ impl RetrySelection {
     ) -> Result<(TaskSet, Vec<UnfinishedRun>), CommandError> {
         self.standings.add(study);
         print_task_note(
-            &study.steps_after_failures(),
-            "ran after the unsuccessful tasks, and will not see their new results; retry by number once those have ended",
+            &study.stale_steps(),
+            "will miss results of earlier steps that arrive later; after `muster wait .`, submit this step again",
         );
         let is_without_task = |row: &Row| {
             row.is_in_project
