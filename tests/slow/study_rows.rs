@@ -159,6 +159,8 @@ fn a_discarded_row_stays_dismissed_until_it_is_submitted_again() {
     run(&fixture, submit, 0);
     assert!(run(&fixture, "wait .", 1).stderr.contains("`muster wait --discard 2`"));
 
+    run(&fixture, "wait --discard failed", 0);
+    run(&fixture, "wait .", 1);
     run(&fixture, "wait --discard 2", 0);
 
     for line in ["wait .", "wait all", "retry .", "retry"] {

@@ -14,8 +14,8 @@ use muster_proto::{Role, TaskId};
 use tokio::time::timeout;
 
 use crate::args::{
-    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued, current_directory,
-    read_study,
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskSelector, check_not_reissued,
+    current_directory, read_study,
 };
 use crate::output::run_on_done;
 use crate::receive::{
@@ -37,8 +37,8 @@ pub struct WaitArgs {
     master: MasterAddressArgs,
     #[command(flatten)]
     receive: ReceiveArgs,
-    /// Discard the results of the selected tasks that have ended, instead of waiting. Their
-    /// failures no longer count for `wait .`, `retry` and `status`
+    /// Discard the results of the selected tasks that have ended, instead of waiting. If you
+    /// give numbers or `.`, their failures no longer count for `wait .`, `retry` and `status`
     #[arg(long, requires = "selector", conflicts_with_all = ["json", "timeout"])]
     discard: bool,
     /// Also collect the results of other people's tasks; those people will then not receive them
@@ -155,7 +155,7 @@ async fn discard(
         let study = read_study(client, master_name).await?;
         study.dismiss(|row| row.is_in_project && !row.is_replaced())?;
         study.dismiss_unlisted()?;
-    } else {
+    } else if matches!(TaskSelector::parse(selector), Ok(TaskSelector::Ranges(_))) {
         let ended = states.iter().filter(|entry| people.include(entry));
         let unsuccessful =
             ended.filter(|entry| ![KnownState::Open, KnownState::Done].contains(&entry.state));
