@@ -17,7 +17,8 @@ use crate::wait::{SOON, until_true};
 
 #[test]
 fn u2_commands_agree_on_a_study_and_waiting_changes_nothing() {
-    for seed in seeds(8) {
+    // In the last two, a resume follows retries whose results nobody has downloaded.
+    for seed in seeds(6).chain([80, 85]) {
         let [without_waits, with_waits] =
             [None, Some(Rng::new(!seed))].map(|waits| play(seed, waits));
         assert_eq!(without_waits, with_waits, "seed {seed}");

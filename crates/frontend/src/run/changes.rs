@@ -48,6 +48,8 @@ pub(super) struct Comparison<'a> {
     /// The earliest submit time among the tasks without a recorded outcome. These tasks may have
     /// written any file that is newer.
     unfinished_since: Option<FileTime>,
+    /// The declared outputs of the in-place tasks without a recorded outcome, by their paths.
+    unrecorded_outputs: HashMap<String, &'a Submitted>,
     /// Reads the current fingerprints of the tasks' files.
     fingerprinter: Fingerprinter,
     /// Checks records of release 0.4, which have one digest for all inputs and no fingerprints.
@@ -101,7 +103,21 @@ impl<'a> Comparison<'a> {
         let command_runs =
             (0..earlier.runs.len()).filter(|run| earlier.runs[*run].start.command == start.command);
         let starts = earlier.runs.iter().map(|run| &run.start).chain([start]);
+        let unrecorded = earlier.tasks.values().filter_map(|task| task.open.as_ref());
+        let unrecorded = unrecorded.filter(|open| {
+            let other = &earlier.runs[open.run].start;
+            other.is_in_place && other.command != start.command
+        });
+        let unrecorded_outputs = unrecorded.flat_map(|open| {
+            let paths = open
+                .planned
+                .outputs
+                .iter()
+                .map(|name| fingerprint::join(&open.planned.place, name));
+            paths.map(move |path| (start.recorded_text(&path), open))
+        });
         Comparison {
+            unrecorded_outputs: unrecorded_outputs.collect(),
             findings: ResumeNotes::default(),
             related_runs: histories()
                 .flat_map(|task| task.runs.iter().copied())
@@ -346,6 +362,7 @@ impl<'a> Comparison<'a> {
         if self.is_result(task, path)
             && (task.outcome.is_some() || input.is_in_place || !writes.is_empty())
             || is_redirected
+            || input.is_in_place && self.is_from_unrecorded_predecessor(task, path)
             || matching_writes.clone().any(|write| self.is_predecessor(task, write))
             || task.outcome.is_some_and(|outcome| outcome.logs.contains(path))
         {
@@ -380,6 +397,17 @@ impl<'a> Comparison<'a> {
             || matching_writes.any(|write| is_changed_by_command(&write)) && !is_input;
         self.findings.unclear.extend(is_unclear.then(|| path.clone()));
         !is_unclear
+    }
+
+    /// Returns whether `task` waited for an in-place task that writes `path`, and whose result has
+    /// not been downloaded.
+    fn is_from_unrecorded_predecessor(&self, task: ComparedTask<'_>, path: &str) -> bool {
+        let (earlier, start) = (self.earlier, &self.earlier.runs[task.submitted.run].start);
+        self.unrecorded_outputs.get(path).is_some_and(|writer| {
+            start.depends_on(&earlier.runs[writer.run].start)
+                && writer.run < task.submitted.run
+                && earlier.time_of(writer) <= earlier.time_of(task.submitted)
+        })
     }
 
     /// Returns whether `task` depended on the task that made `write`. If so, `task` read the file

@@ -263,9 +263,17 @@ impl RetrySelection {
             let is_replaced = |task: &TaskId| {
                 self.standings.successor(*task).is_some_and(|later| later.is_other_row)
             };
+            let replaced = TaskSet::of(obsolete.tasks().filter(is_replaced));
+            let numbers = if replaced.range_count() == 1 {
+                replaced.to_selector()
+            } else {
+                "NUMBERS".to_owned()
+            };
             print_task_note(
-                &TaskSet::of(obsolete.tasks().filter(is_replaced)),
-                "skipped, because a later run writes the same outputs; select tasks by number to retry them anyway",
+                &replaced,
+                &format!(
+                    "skipped, because a later run writes the same outputs; to retry anyway: muster retry {numbers}"
+                ),
             );
             print_task_note(
                 &obsolete.intersection(&self.standings.dismissed),
