@@ -142,6 +142,13 @@ impl<'a> Decision<'a> {
         // An interrupted run was going to repeat the task, so an outdated result is not kept.
         let was_due_to_rerun = history.is_some_and(|history| history.unfinished_in_run.is_some());
         let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
+        // A cancelled try stands for the row, and not an earlier failure.
+        let is_cancelled = |last: &Try| last.task.is_some() && last.state == KnownState::Cancelled;
+        if state == EarlierTask::Failed
+            && self.row_at(position).map(Row::last).is_some_and(is_cancelled)
+        {
+            state = EarlierTask::Absent;
+        }
         if runs_again(state, resume.mode) || was_due_to_rerun && is_outdated {
             self.comparison.findings.overwritten.extend(edited);
             history.inspect(|history| self.prepare_rerun(position, history));
