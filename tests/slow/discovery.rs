@@ -284,6 +284,41 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     });
 }
 
+/// A worker that has fallen back to one master comes back to its restarted foreman, although that
+/// master still has waiting tasks. Otherwise the site's other project would starve.
+#[test]
+fn a_busy_worker_returns_to_its_restarted_foreman() {
+    let fixture = Fixture::new();
+    let mut catalog = Daemon::catalog(&fixture, "c", &[]);
+    let address = catalog.address();
+    let projects = ["p1", "p2"];
+    let _masters = projects.map(|project| master(&fixture, project, &address));
+    let mut site = foreman(&fixture, "a", &address, "p[12]");
+    site.address();
+    let _worker = worker(&fixture, "w", "a", &address);
+    let through_site = || {
+        let has_slot =
+            |project| slots_by_peer(&fixture, project, &address) == [("a".to_owned(), 1)];
+        projects.into_iter().all(has_slot)
+    };
+    until_true("both projects have the site", SOON, through_site);
+    for project in projects {
+        let options = format!("--project {project} --catalog {address}");
+        fixture
+            .run(format!("submit {options} --array 1-9000 -- sleep 0.3 0.0{{}}"), SOON)
+            .ended_with(0);
+    }
+
+    site.kill();
+    until_true("the worker connects to a master", LONG, || {
+        let peers = projects.map(|project| slots_by_peer(&fixture, project, &address));
+        peers.concat().contains(&("w".to_owned(), 1))
+    });
+    site.start();
+
+    until_true("the worker serves both projects again", LONG, through_site);
+}
+
 /// The HTTP gateway of the catalog serves the list of projects, and refuses other requests.
 #[test]
 fn the_list_of_projects_is_served_over_http() {

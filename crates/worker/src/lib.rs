@@ -143,6 +143,8 @@ pub struct Worker {
     accepted_count: u64,
     outbox: Outbox,
     is_draining: bool,
+    /// Whether the worker finishes its attempts and takes no others, in order to change its parent.
+    is_changing_parent: bool,
     is_stalled: bool,
     /// The tasks that were given back to the parent during the current disk stall.
     returned_in_stall: BTreeSet<TaskKey>,
@@ -195,6 +197,7 @@ impl Worker {
             accepted_count: 0,
             outbox: Outbox::default(),
             is_draining: false,
+            is_changing_parent: false,
             is_stalled: false,
             returned_in_stall: BTreeSet::new(),
             direct_masters: replaced_project::DirectMasters::default(),
@@ -420,10 +423,11 @@ impl Worker {
         }
     }
 
-    /// Sends the worker's resources to the parent. A draining worker offers none.
+    /// Sends the worker's resources to the parent. A worker that is leaving offers none.
     fn send_offer(&self, link: LinkId, out: &mut Vec<Effect>) {
+        let is_leaving = self.is_draining || self.is_changing_parent;
         // Foremen send offers too, so an entry has a number of workers. Here it is always 1.
-        let shapes = if self.is_draining { Vec::new() } else { vec![(self.config.shape, 1)] };
+        let shapes = if is_leaving { Vec::new() } else { vec![(self.config.shape, 1)] };
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
         // An offer lists workers with features, and workers with counted resources, separately.
@@ -432,10 +436,10 @@ impl Worker {
             shape: self.config.shape,
             counted: self.devices.counted.clone(),
         };
-        let has_features = !self.is_draining && !featured.features.is_empty();
+        let has_features = !is_leaving && !featured.features.is_empty();
         let counted =
             CountedWorker { shape: self.config.shape, counted: self.devices.counted.clone() };
-        let has_counted = !self.is_draining && !counted.counted.is_empty();
+        let has_counted = !is_leaving && !counted.counted.is_empty();
         let offer = Offer {
             counted: Vec::from_iter(has_counted.then_some((counted, 1))),
             featured: within_offer(has_features.then_some(&featured)).cloned().collect(),
@@ -554,6 +558,10 @@ impl Machine for Worker {
             }
             Input::Local(RunnerEvent::CopiesKept { slot, bytes }) => {
                 self.set_copies(slot, bytes, out);
+            }
+            Input::Local(RunnerEvent::ChangingParent(is_changing)) => {
+                self.is_changing_parent = is_changing;
+                self.link().into_iter().for_each(|link| self.send_offer(link, out));
             }
             Input::Local(RunnerEvent::OutputRead(read, result)) => {
                 return self.answer_read(&read, result, out);

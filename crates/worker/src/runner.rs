@@ -36,7 +36,7 @@ pub enum RunnerCommand {
     ReadOutput(Box<OutputRead>),
 }
 
-/// An event from the task runner.
+/// An event from the task runner or the daemon.
 #[derive(Debug)]
 pub enum RunnerEvent {
     /// A run has ended, and all its processes are gone.
@@ -56,6 +56,8 @@ pub enum RunnerEvent {
     },
     /// The data that was read from a run's slot. Another run may have taken the slot by now.
     OutputRead(Box<OutputRead>, Result<OutputChunk, OutputUnavailable>),
+    /// Whether the daemon wants to move the worker to another parent as soon as it is idle.
+    ChangingParent(bool),
 }
 
 /// An attempt for the task runner to start.

@@ -6,13 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::catalog::{Item, Key, KeyKind, Value};
+use muster_proto::catalog::{Item, Key, KeyKind, Revision, Value};
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::runtime::next_tick;
 use muster_transport::tasks::Tasks;
-use tokio::sync::watch;
+use muster_worker::RunnerEvent;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Discovery, state};
@@ -127,6 +128,7 @@ impl CatalogSession {
         projects: NamePattern,
         site: String,
         idle: watch::Receiver<bool>,
+        worker_inputs: mpsc::Sender<RunnerEvent>,
     ) -> Parents {
         let (selected_parents, parents) = watch::channel(Vec::new());
         let linked = watch::Sender::new(BTreeSet::new());
@@ -138,6 +140,9 @@ impl CatalogSession {
             weights: self.watch_kind(client, KeyKind::Weight),
             linked: linked.subscribe(),
             idle,
+            worker_inputs,
+            is_changing: false,
+            was_linked: false,
             clock: Clock::start(),
             disconnected_since: None,
             avoided: None,
@@ -175,6 +180,11 @@ struct ParentSearch {
     /// The parents to which the worker is connected.
     linked: watch::Receiver<BTreeSet<Peer>>,
     idle: watch::Receiver<bool>,
+    worker_inputs: mpsc::Sender<RunnerEvent>,
+    /// Whether the worker was told to take no further task from its master.
+    is_changing: bool,
+    /// Whether the worker has been connected to the chosen parent.
+    was_linked: bool,
     clock: Clock,
     /// When the chosen parent was first seen to be disconnected.
     disconnected_since: Option<Time>,
@@ -188,6 +198,10 @@ struct AvoidedParent {
     since: Time,
     /// The addresses that failed.
     addresses: Vec<String>,
+    /// Whether the worker had been connected to the parent, so that its network is not the cause.
+    was_linked: bool,
+    /// The revision of the parent's entry in the catalog, if it still had one.
+    revision: Option<Revision>,
 }
 
 impl ParentSearch {
@@ -197,11 +211,20 @@ impl ParentSearch {
         loop {
             let chosen = selected_parents.borrow().first().cloned();
             self.give_up_unreachable(chosen.as_ref());
+            let foreman = self.foreman_instead_of(chosen.as_ref());
+            let should_switch = foreman.is_some() && *self.idle.borrow();
+            // A master with a long queue never lets its worker become idle, and the other projects
+            // of a shared site would starve.
+            let is_changing = !should_switch && foreman.as_ref().is_some_and(is_shared);
+            if is_changing != std::mem::replace(&mut self.is_changing, is_changing) {
+                self.worker_inputs.send(RunnerEvent::ChangingParent(is_changing)).await.ok();
+            }
             match chosen {
-                Some(chosen) if self.is_available(&chosen) && !self.should_switch(&chosen) => {
+                Some(chosen) if self.is_available(&chosen) && !should_switch => {
                     self.refresh_addresses(&selected_parents).await;
                 }
                 Some(_) | None => {
+                    self.was_linked = false;
                     let choice = self.choose_foreman().or_else(|| self.choose_master());
                     let parent = match choice {
                         Some(item) => resolve_parent(&item).await,
@@ -226,10 +249,10 @@ impl ParentSearch {
         }
     }
 
-    /// Returns whether an idle worker is linked to a master although its site has a foreman.
-    fn should_switch(&self, chosen: &Parent) -> bool {
-        let is_master = chosen.roles == [Role::Master];
-        is_master && *self.idle.borrow() && self.choose_foreman().is_some()
+    /// Returns a foreman of the worker's site if the chosen parent is a master.
+    fn foreman_instead_of(&self, chosen: Option<&Parent>) -> Option<Item> {
+        let is_master = chosen.is_some_and(|chosen| chosen.roles == [Role::Master]);
+        if is_master { self.choose_foreman() } else { None }
     }
 
     /// Updates the chosen parent's addresses from the catalog.
@@ -250,6 +273,7 @@ impl ParentSearch {
         let now = self.clock.now();
         let chosen = chosen.and_then(|chosen| chosen.peer.as_ref());
         let unlinked_peer = chosen.filter(|peer| !self.linked.borrow().contains(peer));
+        self.was_linked |= chosen.is_some() && unlinked_peer.is_none();
         // Start or keep the timer while the parent is disconnected, and clear it otherwise.
         self.disconnected_since = unlinked_peer.and(self.disconnected_since.or(Some(now)));
         if let (Some(peer), Some(since)) = (unlinked_peer, self.disconnected_since)
@@ -259,6 +283,8 @@ impl ParentSearch {
                 peer: peer.clone(),
                 since: now,
                 addresses: self.addresses_of(peer),
+                was_linked: self.was_linked,
+                revision: self.find_entry(peer).map(|item| item.changed),
             });
             self.disconnected_since = None;
         }
@@ -266,12 +292,15 @@ impl ParentSearch {
     }
 
     fn is_avoided(&self, peer: &Peer) -> bool {
-        let avoided = self.avoided.as_ref();
+        let Some(avoided) = self.avoided.as_ref().filter(|avoided| avoided.peer == *peer) else {
+            return false;
+        };
+        // A parent that had died registers again when it is back.
+        let has_returned = avoided.was_linked
+            && self.find_entry(peer).map(|item| item.changed) != avoided.revision;
         // Compare the addresses too, because a standby that takes over has the same identity and
         // should not be avoided.
-        avoided.is_some_and(|avoided| {
-            avoided.peer == *peer && avoided.addresses == self.addresses_of(peer)
-        })
+        !has_returned && avoided.addresses == self.addresses_of(peer)
     }
 
     fn addresses_of(&self, peer: &Peer) -> Vec<String> {
@@ -350,6 +379,11 @@ impl ParentSearch {
             (weight(name) * (demand + 1), item)
         }))
     }
+}
+
+/// Returns whether a foreman serves several projects.
+fn is_shared(foreman: &Item) -> bool {
+    matches!(&foreman.value, Value::Foreman(site) if site.projects > 1)
 }
 
 /// Chooses one item at random, in proportion to its weight, so that workers spread over equal choices.

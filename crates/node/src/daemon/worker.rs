@@ -23,8 +23,7 @@ use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
 use muster_transport::runtime::stalls;
-use muster_worker::Topology;
-use muster_worker::{Worker, WorkerConfig};
+use muster_worker::{RunnerEvent, Topology, Worker, WorkerConfig};
 use tokio::sync::{mpsc, watch};
 
 use super::discovery::{self, CatalogSession};
@@ -136,6 +135,7 @@ impl ParentSource {
         self,
         session: &mut CatalogSession,
         credentials: &Arc<Credentials>,
+        worker_inputs: mpsc::Sender<RunnerEvent>,
     ) -> (Parents, Option<Observer<Worker>>) {
         let (addresses, roles) = (self.given_addresses(), [Role::Foreman, Role::Master]);
         match self {
@@ -161,7 +161,7 @@ impl ParentSource {
                 let (sender, idle) = watch::channel(true);
                 let observer =
                     Observer::publishing(REGISTRATION_UPDATE_INTERVAL, sender, Worker::is_idle);
-                let parents = session.find_parent(&client, projects, site, idle);
+                let parents = session.find_parent(&client, projects, site, idle, worker_inputs);
                 (parents, Some(observer))
             }
         }
@@ -341,7 +341,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         let credentials = Arc::new(credentials);
         let mut session = CatalogSession::default();
         let parent = options.parent.clone();
-        let (parents, observer) = parent.connect(&mut session, &credentials).await;
+        let (parents, observer) = parent.connect(&mut session, &credentials, results.clone()).await;
         let store = options.source.open_store(store, &credentials)?;
         let setup = DriverConfig {
             clock: options.clock,
