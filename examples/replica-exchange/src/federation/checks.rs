@@ -70,12 +70,15 @@ fn transfers(evidence: &Evidence) -> Result<String, String> {
 }
 
 /// Compares the projects' use of each site at the times when both had tasks waiting for that site.
+/// The scan competes for a site only from its first start there, because until then its tasks wait
+/// for their input and not for a worker.
 fn shares(evidence: &Evidence) -> Result<String, String> {
     let (mut contended_s, mut exchange_use, mut total_use) = (0.0, 0, 0);
     let times = (0..).map(|n| f64::from(n) * SAMPLE_S).take_while(|time| *time < evidence.end);
+    let first_starts = SITES.map(|site| (site, evidence.scan.first_start_at(site)));
     for time in times.filter(|time| !evidence.outage.contains(time)) {
         let mut is_contended = false;
-        for site in SITES {
+        for (site, _) in first_starts.iter().filter(|(_, start)| *start <= time) {
             let [exchange, scan] = [&evidence.exchange, &evidence.scan]
                 .map(|project| project.running_while_waiting(site, time));
             if let Some((exchange, scan)) = exchange.zip(scan) {

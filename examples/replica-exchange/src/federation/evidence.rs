@@ -85,6 +85,12 @@ impl Project {
         is_waiting.then(|| tasks().filter(|task| task.running.contains(&time)).count())
     }
 
+    /// Returns when the first task started at a site, or infinity if none did.
+    pub fn first_start_at(&self, site: &str) -> f64 {
+        let tasks = self.tasks.iter().filter(|task| task.site == site);
+        tasks.map(|task| task.running.start).fold(f64::INFINITY, f64::min)
+    }
+
     /// Returns the number of tasks that succeeded at a site.
     pub fn count_at(&self, site: &str) -> usize {
         self.tasks.iter().filter(|task| task.site == site).count()

@@ -57,6 +57,15 @@ fn a_project_may_use_the_workers_that_the_other_does_not_want() {
     );
 }
 
+#[test]
+fn the_wait_for_the_input_is_not_unfair() {
+    let mut evidence = Evidence { exchange: project(4, 40), end: 40.0, ..good_run() };
+    for task in &mut evidence.scan.tasks {
+        task.running = task.running.start + 15.0..task.running.end + 15.0;
+    }
+    assert_eq!(failed_claims(&evidence), [""; 0]);
+}
+
 fn failed_claims(evidence: &Evidence) -> Vec<&'static str> {
     let results = all(evidence).into_iter().zip(CHECKS);
     results
