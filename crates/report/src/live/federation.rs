@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::reason::{Note, Sentence};
+use muster_proto::reason::{Note, Problem, Sentence};
 use muster_proto::wire::{Load, SiteActivity};
 
 use super::LiveProject;
@@ -126,20 +126,36 @@ impl<'a> Federation<'a> {
     }
 
     /// Returns the notices of the reachable projects, each with the projects that report it.
-    /// Several masters report the same note about a site that they share.
+    /// Several masters report the same note about a site that they share. They may notice a broken
+    /// link at different times, so only the note that gives the site its state is kept.
     fn project_notes(&self) -> Vec<(Sentence<Note>, Vec<&'a str>)> {
         let mut notes: Vec<(Sentence<Note>, Vec<&str>)> = Vec::new();
         for project in self.projects.iter().filter(|project| project.last_error.is_none()) {
             for note in project.notices() {
                 let mut about_sites = notes.iter_mut().filter(|_| note.site().is_some());
-                match about_sites.find(|(known, _)| known.is_like(&note)) {
-                    Some((_, projects)) => projects.push(&project.name),
+                let is_same = |known: &Sentence<Note>| {
+                    known.is_like(&note)
+                        || known.site() == note.site()
+                            && link_state(known).and(link_state(&note)).is_some()
+                };
+                match about_sites.find(|(known, _)| is_same(known)) {
+                    Some((known, projects)) => {
+                        if link_state(&note) > link_state(known) {
+                            *known = note;
+                        }
+                        projects.push(&project.name);
+                    }
                     None => notes.push((note, vec![&project.name])),
                 }
             }
         }
         notes
     }
+}
+
+/// Returns the state of the site that `note` is about, if the note reports a broken link.
+fn link_state(note: &Sentence<Note>) -> Option<SiteState> {
+    note.problem().filter(Problem::is_about_link).map(SiteState::of_problem)
 }
 
 impl CatalogView {

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use muster_proto::reason::{Note, NoteKind, Sentence};
+use muster_proto::reason::{Note, NoteKind, Problem, Sentence};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{ReserveState, ReserveStatus, SiteActivity};
 
@@ -49,6 +49,15 @@ pub struct SiteState {
     pub label: String,
 }
 
+impl SiteState {
+    pub(super) fn of_problem(problem: Problem<'_>) -> SiteState {
+        SiteState {
+            severity: Severity::of(problem.note),
+            label: problem.kind.name.replace('_', " "),
+        }
+    }
+}
+
 impl LiveProject {
     /// Returns the state of one of the project's sites.
     pub fn site_state(&self, site: &SiteActivity) -> SiteState {
@@ -57,10 +66,7 @@ impl LiveProject {
         let worst = problems
             .min_by_key(|problem| Reverse((problem.is_about_link(), problem.kind.is_fault)));
         match worst {
-            Some(problem) => SiteState {
-                severity: Severity::of(problem.note),
-                label: problem.kind.name.replace('_', " "),
-            },
+            Some(problem) => SiteState::of_problem(problem),
             // The note names another site, such as this site's parent, or the master is restarting.
             None if site.is_silent => {
                 SiteState { severity: Severity::Information, label: "not linked".to_owned() }

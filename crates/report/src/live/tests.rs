@@ -277,6 +277,22 @@ fn a_site_that_is_cut_off_has_one_state_and_one_remedy() {
 }
 
 #[test]
+fn masters_that_notice_a_dead_site_at_different_times_give_one_remedy() {
+    let silent = NoteKind::ChildSilent { child: foreman_of_a(), tasks: 1, wait: Span::secs(9) };
+    let [early, late] = [NoteKind::SiteLost { site: "a".to_owned() }, silent].map(|note| {
+        project_with(vec![SiteActivity { is_silent: true, ..site("a", "") }], vec![note])
+    });
+
+    for projects in [vec![&early, &late], vec![&late, &early]] {
+        let page = pages::federation(&Federation::new(None, projects));
+
+        let page = page.as_str();
+        assert_eq!(page.matches("<p class=\"alert\">").count(), 1, "{page}");
+        assert!(page.contains(">site lost</td>") && page.contains("site forget"), "{page}");
+    }
+}
+
+#[test]
 fn the_federation_names_a_replica_that_does_not_answer() {
     let project = project_with(vec![site("a", "")], Vec::new());
     let catalog = CatalogView { replicas: vec![("r1".to_owned(), None)], ..CatalogView::default() };
