@@ -50,6 +50,35 @@ fn a_row_whose_outputs_overlap_partly_or_are_unknown_is_named_and_skipped() {
 }
 
 #[test]
+fn a_resume_that_keeps_a_success_replaces_a_cancelled_mistake() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let right = "--output {}.out 'echo right > {}.out' ::: a";
+    run(&fixture, &format!("submit --wait {right}"), 0);
+    run(&fixture, "submit --cores 99 --output {}.out 'echo wrong > {}.out' ::: a", 0);
+    run(&fixture, "cancel .", 0);
+    run(&fixture, &format!("submit --resume-changed {right}"), 0);
+
+    let retry = run(&fixture, "retry .", 0);
+
+    assert!(!retry.stderr.contains("retrying"), "{retry:?}");
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("a.out"), "right\n");
+}
+
+#[test]
+fn the_on_done_task_of_an_in_place_submit_runs_in_place() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let on_done = "--on-done 'cat a.out b.out > all'";
+
+    run(&fixture, &format!("submit --in-place {on_done} 'echo {{}} > {{}}.out' ::: a b"), 0);
+
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("all"), "a\nb\n");
+}
+
+#[test]
 fn a_shared_directory_or_log_replaces_nothing() {
     for options in
         ["--output out/ 'mkdir -p out; COMMAND > out/NAME'", "--in-place 'COMMAND > NAME 2>> log'"]

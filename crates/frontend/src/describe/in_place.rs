@@ -40,7 +40,19 @@ impl DirectoryMarker {
     /// # Errors
     /// Fails if no directory on the same file system can hold the marker.
     pub fn create(lifetime: MarkerLifetime) -> io::Result<(DirectoryMarker, InPlace)> {
-        let directory = env::current_dir()?;
+        DirectoryMarker::create_for(&env::current_dir()?, lifetime)
+    }
+
+    /// Like [`DirectoryMarker::create`], for the absolute path `directory`.
+    ///
+    /// # Errors
+    /// Fails like [`DirectoryMarker::create`].
+    pub fn create_for(
+        directory: &Path,
+        lifetime: MarkerLifetime,
+    ) -> io::Result<(DirectoryMarker, InPlace)> {
+        // The name of the marker must not depend on a trailing slash.
+        let directory = PathBuf::from_iter(directory.components());
         let metadata = fs::metadata(&directory)?;
         let hash = blake3::hash(directory.as_os_str().as_encoded_bytes()).to_hex();
         let name = match lifetime {

@@ -35,7 +35,7 @@ use crate::{Client, FileError};
 
 pub use standings::{Standings, Successor};
 pub use tries::Try;
-use tries::{MasterTasks, TryFinder};
+use tries::{MasterTasks, Order, TryFinder};
 
 /// The rows of one directory.
 #[derive(Debug, Default)]
@@ -58,6 +58,10 @@ pub struct Row {
     pub identity: u64,
     /// The tries in the order of their submission. Never empty.
     pub tries: Vec<Try>,
+    /// The index of the try that gives the row its state; see [`Study::choose_current`].
+    current: usize,
+    /// When a command last asked for the row, by submitting it or by keeping it in a resume.
+    requested: Order,
     pub replacement: Replacement,
     /// Whether the row has a try at the master, or has replaced a row that has. Other rows belong
     /// to local runs or to other projects.
@@ -134,8 +138,10 @@ impl Study {
         let mut first_runs = BTreeMap::new();
         for &run in runs {
             if let Some(record) = RunRecord::open(&state, run)? {
-                let needs_all = history == History::Whole || record.start.is_resume;
-                let needed = if needs_all { 0 } else { run.min(first_retried.unwrap_or(run)) };
+                let needed = match history {
+                    History::Whole => 0,
+                    History::Recent => run.min(first_retried.unwrap_or(run)),
+                };
                 let first = first_runs.entry(record.start.directory).or_insert(needed);
                 *first = needed.min(*first);
             }
@@ -193,15 +199,52 @@ impl Study {
         for row in &mut study.rows {
             row.tries.sort_by_key(|one| one.order);
             row.is_in_project = row.tries.iter().any(|one| study.is_run_in_project[one.run]);
+            row.requested = row.last().order;
         }
-        Study { runs, ..study }
+        for run in &runs {
+            let kept = run.inherited.iter().filter_map(|row| study.row_by_identity.get(row));
+            for &index in kept {
+                let requested = &mut study.rows[index].requested;
+                *requested = Order::of_run(run.number).max(*requested);
+            }
+        }
+        study.runs = runs;
+        for index in 0..study.rows.len() {
+            study.rows[index].current = study.choose_current(&study.rows[index]);
+        }
+        study
+    }
+
+    /// Returns the index of the try that gives a row its state. That is the last try, unless it
+    /// says nothing about the row.
+    fn choose_current(&self, row: &Row) -> usize {
+        let last = row.last();
+        let is_at_other_master = !self.is_run_in_project[last.run]
+            && !self.run_of(last).start.master.is_empty()
+            && self.is_in_project();
+        let earlier = if last.settlement == Some(Settlement::EarlierKept) {
+            // The try never started, and a resume has kept an earlier success.
+            row.outcome_index()
+        } else if last.state == KnownState::Forgotten && is_at_other_master {
+            // Only another project knows how the try has ended.
+            row.tries.iter().rposition(|one| one.task.is_some())
+        } else {
+            None
+        };
+        earlier.unwrap_or(row.tries.len() - 1)
     }
 
     fn add_row(&mut self, identity: u64) -> &mut Row {
         let index = *self.row_by_identity.entry(identity).or_insert(self.rows.len());
         if index == self.rows.len() {
-            let replacement = Replacement::None;
-            self.rows.push(Row { identity, tries: Vec::new(), replacement, is_in_project: false });
+            self.rows.push(Row {
+                identity,
+                tries: Vec::new(),
+                current: 0,
+                requested: Order::default(),
+                replacement: Replacement::None,
+                is_in_project: false,
+            });
         }
         &mut self.rows[index]
     }
@@ -355,20 +398,23 @@ impl Row {
         &self.tries[self.tries.len() - 1]
     }
 
-    /// Returns the try that gives the row its state. That is the last try, unless it never started
-    /// and a resume has kept an earlier success.
+    /// Returns the try that gives the row its state.
     pub fn current(&self) -> &Try {
-        let is_void = self.last().settlement == Some(Settlement::EarlierKept);
-        self.outcome().filter(|_| is_void).unwrap_or(self.last())
+        &self.tries[self.current]
     }
 
     /// Returns the last try whose outcome is in the directory, if its files are still valid. Only a
     /// try that has started can have overwritten the files of an earlier try.
     pub fn outcome(&self) -> Option<&Try> {
+        self.outcome_index().map(|index| &self.tries[index])
+    }
+
+    fn outcome_index(&self) -> Option<usize> {
         let is_relevant =
-            |one: &&Try| one.may_have_started || one.end.is_some() && !one.is_elsewhere;
-        let last = self.tries.iter().rfind(is_relevant)?;
-        (last.end.is_some() && last.state != KnownState::Cancelled).then_some(last)
+            |one: &Try| one.may_have_started || one.end.is_some() && !one.is_elsewhere;
+        let index = self.tries.iter().rposition(is_relevant)?;
+        let last = &self.tries[index];
+        (last.end.is_some() && last.state != KnownState::Cancelled).then_some(index)
     }
 
     /// Returns the index of the run that has yet to finish the row, if any.
@@ -410,14 +456,7 @@ impl Row {
 
 impl RowStates {
     fn add(&mut self, study: &Study, row: &Row) {
-        let mut current = row.current();
-        // Only another project knows how its try has ended, so this project's last try counts.
-        if current.state == KnownState::Forgotten
-            && !study.is_run_in_project[current.run]
-            && !study.run_of(current).start.master.is_empty()
-        {
-            current = row.tries.iter().rfind(|one| one.task.is_some()).unwrap_or(current);
-        }
+        let current = row.current();
         match current.task {
             Some(task) => {
                 self.tasks.entry(current.state).or_default().insert(task);
@@ -474,7 +513,7 @@ impl Settlements {
 
 fn read_runs(
     directory: &str,
-    first_run: u64,
+    mut first_run: u64,
     detail: Detail,
 ) -> Result<Vec<RecordedRun>, CommandError> {
     let (index, mut runs) = (RunIndex::open(&dirs::state()?), Vec::new());
@@ -482,6 +521,10 @@ fn read_runs(
         let record = record?;
         if record.number < first_run {
             break;
+        }
+        // A resume may have kept rows of any earlier run.
+        if record.start.is_resume {
+            first_run = 0;
         }
         runs.push(RecordedRun::replay(record, detail)?);
     }

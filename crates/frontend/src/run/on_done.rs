@@ -2,18 +2,21 @@
 //!
 //! The task is a row of its run, so a resume adopts it, and a retry repeats it.
 
+use std::path::{Path, PathBuf};
+
 use muster_proto::diagnostic::{CommandError, Diagnostic};
-use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
+use muster_proto::task::{Argv, Command, Dependency, DependencyKind, InPlace, TaskBody, Template};
 use muster_proto::text::shell::quote_line;
 use muster_proto::{Resources, TaskId, os_text};
 
 use super::RunPlan;
 use crate::describe::ensemble::short_digest;
+use crate::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use crate::receive::result_places::FileTime;
 use crate::records::dirs;
 use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry};
 use crate::records::submitted_tasks::{RunPart, add_to_run};
-use crate::{Client, TaskRange};
+use crate::{Client, FileError, TaskRange};
 
 /// An `--on-done` task that is going to be submitted.
 #[derive(Clone, Debug)]
@@ -26,6 +29,8 @@ pub struct OnDoneTask {
     pub(super) earlier_run: Option<u64>,
     /// When the command that submits the task began.
     pub(super) read_at: FileTime,
+    /// The directory of the other tasks, if they run in place.
+    pub(super) in_place_dir: Option<PathBuf>,
 }
 
 impl RunPlan {
@@ -38,6 +43,7 @@ impl RunPlan {
             number: self.ensemble.task_count() + 1,
             earlier_run: None,
             read_at: self.start.file_time,
+            in_place_dir: self.start.is_in_place.then(|| self.start.locate("")),
         });
     }
 }
@@ -65,6 +71,7 @@ impl OnDoneTask {
             resources: Resources::cores(1),
             category: CATEGORY.to_owned(),
             prefers_bash: true,
+            in_place: self.in_place_dir.as_deref().map(in_place_settings).transpose()?,
             ..Template::default()
         };
         let dependencies = after.iter().map(|&(first, last)| Dependency {
@@ -92,6 +99,11 @@ impl OnDoneTask {
         }
         Ok(task)
     }
+}
+
+fn in_place_settings(directory: &Path) -> Result<InPlace, FileError> {
+    let marked = DirectoryMarker::create_for(directory, MarkerLifetime::Queue);
+    marked.map(|(_, settings)| settings).map_err(|error| FileError::new(directory, error))
 }
 
 /// The `--on-done` command is too long.

@@ -217,6 +217,7 @@ impl Retry<'_> {
                     number: found.number,
                     earlier_run: Some(found.run.number),
                     read_at: self.start.file_time,
+                    in_place_dir: found.run.start.is_in_place.then(|| found.run.start.locate("")),
                 })
             });
             match repeat {

@@ -140,7 +140,10 @@ class Study:
     # Mishaps
 
     def run_any(self):
-        self.run_all(self.rng.choice(["", "--resume", "--resume-failed"]), must_succeed=False)
+        resume = self.rng.choice(["", "--resume", "--resume-failed"])
+        # These resumes keep a task whose result was deleted, so a later step could lack its input.
+        is_complete = all((self.path / f"a.{step}").exists() for step in self.steps[:-1])
+        self.run_all(resume, self.steps if is_complete or not resume else self.steps[:1])
 
     def cancel(self):
         """Submits all steps after an edit, and cancels them while the first step runs."""
@@ -223,13 +226,12 @@ class Study:
 
     # Commands
 
-    def run_all(self, resume, must_succeed=True):
+    def run_all(self, resume, steps=None):
         """Runs or submits each step, and waits. Returns the messages of each command."""
-        status = 0 if must_succeed else None
         front_end = self.rng.choice(self.waiting_front_ends() + ["submit", "submit"] * (not self.is_local))
-        messages = {step: self.muster(self.line(front_end, step, resume), status) for step in self.steps}
+        messages = {step: self.muster(self.line(front_end, step, resume)) for step in steps or self.steps}
         if front_end == "submit":
-            messages["wait"] = self.muster("wait all", status)
+            messages["wait"] = self.muster("wait all")
         return messages
 
     def fail_first_step(self, resume, command=None):
@@ -270,23 +272,23 @@ class Study:
         )
 
     def muster(self, line, status=0, directory=None):
-        """Runs a command, and returns its messages. With no `status`, tasks may fail or be cancelled, but Muster may not crash."""
+        """Runs a command, and returns its messages."""
         command = self.start(line, directory)
         output, message = command.communicate(timeout=300)
         print(output + message, end="")
-        assert command.returncode in ([0, 1, CANCELLED] if status is None else [status])
+        assert command.returncode == status
         return message
 
 
 class PythonStudy(Study):
     """A study whose steps are calls of `map`. Cancellations and interrupts still come from the command line."""
 
-    def run_all(self, resume, must_succeed=True):
+    def run_all(self, resume, steps=None):
         messages, after = {}, None
         with self.queue() as queue:
-            for step in self.steps:
+            for step in steps or self.steps:
                 after, messages[step] = self.map(queue, step, resume, after)
-                assert all([result.ok for result in after.results()]) or not must_succeed
+                assert all([result.ok for result in after.results()])
         return messages
 
     def fail_first_step(self, resume, command=None):

@@ -104,7 +104,7 @@ fn describe_failed_count(live: &LiveProject) -> Option<String> {
     }
     let qualifier = if failed == status.phases().failed { "" } else { " that can run again" };
     (failed > 0).then(|| {
-        format!("{failed}{qualifier}; muster status --tasks failed lists them, muster retry submits them again")
+        format!("{failed}{qualifier}; muster status --tasks failed lists them, `muster retry .` in their directory submits them again")
     })
 }
 
