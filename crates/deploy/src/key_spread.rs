@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::user_credentials;
-use muster_node::catalog::CatalogClient;
-use muster_node::catalog::addresses::resolve;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Peer, Role};
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::trust_exchange::push_trust_list;
 use muster_transport::identity::{Authority, Credentials, JoinedMember};
 use muster_transport::tasks::Tasks;

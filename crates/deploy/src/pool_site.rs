@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::SiteKeys;
-use muster_node::catalog::addresses::wildcard_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
 };
@@ -16,6 +15,7 @@ use muster_pool::{BatchSystem, Definition, Desired, Job, JobRequest};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::DirLock;
+use muster_transport::catalog::addresses::wildcard_address;
 
 use crate::defaults::FOREMAN_PORT;
 use crate::notice::{Notice, notify};

@@ -189,7 +189,7 @@ pub fn register_hidden(path: &Path) {
     }
     // Prefix links with the host name, and prune only this host's dangling links. Hosts may share a
     // home directory, and a valid link to another host's local disk looks dangling from here.
-    let host_prefix = format!("{}-", muster_node::daemon::host_name());
+    let host_prefix = format!("{}-", muster_transport::host::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
         if link.file_name().as_encoded_bytes().starts_with(host_prefix.as_bytes())
             && !link.path().exists()
@@ -213,7 +213,7 @@ fn ssh_pools_dir() -> Option<PathBuf> {
 /// gets a separate directory.
 pub fn batch_job_state_dir(base: &Path) -> PathBuf {
     dirs::user_subdirectory(base)
-        .with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
+        .with_extension(format!("jobs-{}", muster_transport::host::host_name()))
 }
 
 fn registry_dir() -> Option<PathBuf> {

@@ -31,16 +31,16 @@ use muster_proto::task::{
 };
 use muster_proto::{Digest, RelPath, os_text};
 use muster_store::content::ContentStore;
+use muster_store::glob::{ExcludedPaths, PathPattern, SEARCH_STEPS_MAX, SearchError};
+use muster_store::open_within::open_within;
+use muster_store::{glob, remove_tree};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use super::checkpoint::SavedFiles;
 use super::direct_files::move_output;
-use super::glob::{self, ExcludedPaths, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
-use super::open_within::open_within;
 use super::pack::OutputPack;
-use super::remove_tree;
 use super::staged_files::StagedFiles;
 
 /// The sandbox to collect outputs from, and the store that receives them.

@@ -14,13 +14,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
+use muster_store::remove_tree;
+use muster_transport::clock::Clock;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-use muster_transport::clock::Clock;
-
 use super::message::{ExitReason, RunSpec};
-use super::remove_tree;
 use super::sandbox::Sandbox;
 
 /// The disk limits of one run.

@@ -15,19 +15,17 @@ use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::wire::OutputSource;
-
+use muster_store::remove_tree;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
     AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
 };
 
-use super::control_group;
 use super::fork_server_main::StartSupervisor;
-use super::live_output;
 use super::message::{Confinement, Decoder, FromSupervisor};
 use super::process_starter::{ProcessStarter, ServerProcess};
-use super::remove_tree;
 use super::short_link::ShortLink;
+use super::{control_group, live_output};
 
 /// The directories and the confinement of a fork server.
 #[derive(Clone, Debug)]

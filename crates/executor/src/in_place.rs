@@ -14,12 +14,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use muster_proto::os_text;
 use muster_proto::outcome::{LowerLimit, ProcessLimit};
 use muster_proto::task::{InPlace, OutputFile, OutputNeed, ReturnWhen};
+use muster_store::{glob, remove_tree};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::staged_files::FileStamp;
-use super::{glob, remove_tree};
 
 /// The user's directory, and the marker that proves its identity.
 pub(super) struct UserDirectory {

@@ -21,13 +21,13 @@ use muster_proto::RelPath;
 use muster_proto::limits::DISK_BLOCK_BYTES;
 use muster_proto::task::{InputFile, InputKind};
 use muster_store::content::{COPIED_BYTES_MAX, ContentStore};
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, Mode};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::input_tree::{InputTree, total_bytes};
 use super::message::RunSpec;
-use super::remove_tree;
 use super::sandbox::{SANDBOX_DIR, WORK_DIR, open_directory};
 use super::staged_files::LowerTree;
 

@@ -48,7 +48,6 @@ pub mod file_access;
 mod fork_server;
 mod fork_server_main;
 mod function_server;
-pub mod glob;
 mod in_place;
 mod input_tree;
 mod io_counter;
@@ -59,7 +58,6 @@ mod layer;
 mod line_shell;
 mod live_output;
 mod message;
-mod open_within;
 mod orphan_guard;
 mod pack;
 mod pipelines;
@@ -68,7 +66,6 @@ mod place_overlays;
 mod private_copies;
 mod process_starter;
 mod process_tree;
-mod remove_tree;
 mod result_log;
 mod running_program;
 mod sandbox;
@@ -98,6 +95,5 @@ pub use message::{
     MalformedFrame, MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec,
     ToSupervisor, encode,
 };
-pub use remove_tree::remove_tree;
 pub use result_log::read_results;
 pub use shared_trees::TREES_DIR;

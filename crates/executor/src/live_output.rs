@@ -10,9 +10,9 @@ use std::path::Path;
 
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::wire::OutputSource;
+use muster_store::open_within::open_within;
 use rustix::fs::{CWD, FileType, OFlags, ResolveFlags};
 
-use super::open_within::open_within;
 use super::sandbox::{SANDBOX_DIR, open_directory};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 

@@ -8,11 +8,11 @@ use muster_proto::Digest;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_store::archive::ArchiveWriter;
 use muster_store::content::ContentStore;
+use muster_store::remove_tree;
 use muster_store::sparse::{HOLE_BYTES_MIN, SparseWriter};
 use rustix::fs::{AtFlags, Mode, OFlags};
 
 use super::collect_outputs;
-use super::remove_tree;
 
 /// A pack that is being written in a slot's directory.
 pub(super) struct OutputPack<'a> {

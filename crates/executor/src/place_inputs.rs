@@ -19,6 +19,7 @@ use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
     mtime_only_timestamps,
 };
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
 
@@ -27,7 +28,6 @@ use super::layer::OverlayInputs;
 use super::message::{ExitReason, RunSpec};
 use super::place_overlays::{StagedOverlay, place_overlays};
 use super::private_copies::PrivateCopies;
-use super::remove_tree;
 use super::sandbox::Sandbox;
 use super::slot_trees::TreeDirectories;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
@@ -138,7 +138,7 @@ impl Sandbox {
         unpacked.extend(self.place_made_inputs(store, run, umask)?);
         let outputs = run.outputs.iter();
         for output in outputs.filter(|output| output.name.levels_up() == 0) {
-            self.create_parents(&super::glob::name_to_prepare(output))
+            self.create_parents(&muster_store::glob::name_to_prepare(output))
                 .map_err(|error| staging_failure(&output.name, &error))?;
         }
         let names = inputs.map(|input| &input.name);

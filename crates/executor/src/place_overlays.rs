@@ -15,11 +15,11 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use muster_proto::task::Overlay;
 use muster_proto::text::escape::escape_control;
 use muster_proto::{RelPath, TaskId};
+use muster_store::remove_tree::remove_at;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::place_inputs::create_directory;
-use super::remove_tree::remove_at;
 use super::sandbox::open_directory;
 
 /// One earlier task's files in their staging directory.

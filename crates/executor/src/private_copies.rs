@@ -13,17 +13,17 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use muster_proto::Digest;
 use muster_proto::task::{FileAttributes, InputFile, InputKind};
-use muster_store::content::cannot_link;
-use muster_store::content::{CheckoutMode, ContentError, ContentStore, FileUse};
+use muster_store::content::{
+    CheckoutMode, ContentError, ContentStore, FileUse, cannot_link, mtime_only_timestamps,
+};
+use muster_store::remove_tree;
+use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, Mode, Stat, Timespec, Timestamps};
 use rustix::io::Errno;
 
-use muster_transport::clock::wall_ms;
-
 use super::place_inputs::path_of;
+use super::sandbox;
 use super::sandbox::open_directory;
-use super::{remove_tree, sandbox};
-use muster_store::content::mtime_only_timestamps;
 
 /// The private copies of one slot.
 pub(super) struct PrivateCopies {

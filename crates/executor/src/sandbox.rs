@@ -25,6 +25,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use muster_proto::RelPath;
 use muster_store::content::ContentStore;
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, StatVfs};
 use rustix::io::Errno;
 use rustix::path::Arg;
@@ -35,7 +36,6 @@ use super::layer::{self, Mounts, OverlayInputs};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::{StoreLinks, staging_failure};
 use super::private_copies::{COPIES_DIR, PrivateCopies};
-use super::remove_tree;
 use super::shared_trees::SharedTrees;
 use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreeDirectories};
 use super::staged_files::{LowerTree, StagedFiles};

@@ -19,12 +19,12 @@ use std::time::SystemTime;
 
 use muster_proto::RelPath;
 use muster_store::content::ContentStore;
+use muster_store::remove_tree::{remove_contents, remove_tree};
 use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, flock};
 
 use super::input_tree::{InputTree, LargeFiles};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::staging_failure;
-use super::remove_tree::{remove_contents, remove_tree};
 
 /// Name of the cache directory within a worker's state directory.
 pub const TREES_DIR: &str = "trees";

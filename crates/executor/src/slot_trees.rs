@@ -14,13 +14,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use muster_proto::{Digest, RelPath};
 use muster_store::content::ContentStore;
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, Mode};
 use rustix::io::Errno;
 
 use super::input_tree::{InputTree, LargeFiles};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::{create_parents, staging_failure};
-use super::remove_tree;
 use super::sandbox::{free_bytes, open_directory};
 use super::staged_files::{FileStamp, StagedFiles};
 

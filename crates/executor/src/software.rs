@@ -30,6 +30,7 @@ use std::time::SystemTime;
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::ContentStore;
+use muster_store::remove_tree::remove_tree;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -37,7 +38,6 @@ use rustix::process::Pid;
 use super::file_access::{Access, FileAccess, Restriction};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::{staging_failure, unpacking_failure};
-use super::remove_tree::remove_tree;
 use super::unpack::Unpacker;
 
 /// One slot's handle to the worker's `software/` directory.

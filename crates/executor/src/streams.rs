@@ -14,11 +14,11 @@ use muster_proto::outcome::CapturedStream;
 use muster_proto::task::{Checkpoint, InputFile};
 use muster_proto::{Digest, RelPath};
 use muster_store::content::ContentStore;
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 
 use super::collect_outputs;
 use super::message::{ExitReason, RunSpec};
-use super::remove_tree;
 use super::sandbox::free_bytes;
 use super::sys::{self, StandardStream};
 

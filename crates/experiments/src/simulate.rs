@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, mpsc};
 
-use muster_node::host;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::{count, seconds};
@@ -56,8 +55,8 @@ pub fn simulate_all(
         .max()
         .unwrap_or(0);
     // Use one thread per core, or fewer if the simulations would exceed half of the memory.
-    let threads =
-        (host::memory_bytes() / 2 / bytes_max.max(1)).clamp(1, host::cores().max(1).into());
+    let threads = (muster_transport::host::memory_bytes() / 2 / bytes_max.max(1))
+        .clamp(1, muster_transport::host::cores().max(1).into());
     std::thread::scope(|scope| {
         let (sender, receiver) = mpsc::channel();
         for sender in vec![sender; threads as usize] {

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
 use muster_proto::wire::SiteActivity;
 use muster_report::live::federation::CatalogView;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::identity::Credentials;
 
 use crate::poll::Poll;

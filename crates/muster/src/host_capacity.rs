@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::local::embedded::FederationPlan;
-use muster_node::host;
 use muster_node::task_runner::Gpus;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;
+use muster_transport::host::Grant;
 use serde::{Deserialize, Serialize};
 
 /// The resources that this host has for workers.
@@ -21,11 +21,11 @@ pub struct HostCapacity {
 
 impl HostCapacity {
     pub fn of_this_host() -> HostCapacity {
-        HostCapacity::of(host::Grant::current())
+        HostCapacity::of(Grant::current())
     }
 
     /// Returns the capacity within `grant`, the resources that a batch system has allocated.
-    pub fn of(grant: &host::Grant) -> HostCapacity {
+    pub fn of(grant: &Grant) -> HostCapacity {
         HostCapacity {
             cores: grant.usable_cores(),
             gpus: Gpus::count_usable(grant),

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::runtime::runtime;
 use muster_frontend::connect::{find_master, joined};
 use muster_frontend::user_credentials;
-use muster_node::catalog::CatalogClient;
 use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::diagnostic::CommandError;
+use muster_transport::catalog::CatalogClient;
 
 use crate::args::MasterAddressArgs;
+use crate::runtime::runtime;
 
 /// Returns the names of the projects in the catalog and on this host. If there are none, returns
 /// the projects that `muster join` saved.

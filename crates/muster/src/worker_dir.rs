@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use muster_deploy::task_protection::batch_job_state_dir;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
-use muster_node::{daemon, host};
+use muster_node::host;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_store::{DirLock, FileError, claim_private};
+use muster_transport::host::host_name;
 
 /// The temporary directory of a worker in a batch job. The directory is deleted on drop. If the
 /// worker is killed, the next worker on the host deletes the directory.
@@ -82,7 +83,7 @@ impl Drop for SharedParent {
 /// work across hosts.
 pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     let workers = dirs::data()?.join("workers");
-    let host = daemon::host_name();
+    let host = host_name();
     for n in 1..=WORKERS_PER_HOST_MAX {
         let dir = workers.join(format!("{host}-{n}"));
         migrate_legacy_dir(&workers.join(n.to_string()), &dir);

@@ -38,7 +38,7 @@ use muster_transport::runtime::{Runtime, limits, log_queue};
 
 use crate::driver::{Acceptor, DriverError};
 
-pub use crate::driver::{GivenAddress, ProjectRules};
+pub use crate::driver::ProjectRules;
 pub use catalog::CATALOG_PORT;
 pub use muster_master::ReservePolicy;
 pub use muster_sched::SiteGrace;
@@ -54,7 +54,6 @@ pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use read_journal::StoppedMaster;
 pub use standby_driver::backup;
-pub use state::host_name;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::{read_task_log, task_log_files};
 pub use worker::{

@@ -31,6 +31,7 @@ use muster_foreman::ServedProjects;
 use muster_proto::machine::{Input, Machine, Never, Output, Record, Relation};
 use muster_proto::{Lsn, Peer, Role};
 use muster_transfer::StoreHandle;
+use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkRate, Listener};
 use muster_transport::identity::Credentials;
@@ -62,7 +63,6 @@ pub use journal_writer::{JournalBackend, JournalLost};
 pub use mirror_feed::{MirrorFeed, SuccessorNotice};
 pub use shutdown_signals::listen_for_shutdown;
 pub(crate) use shutdown_signals::{SHUTDOWN_SIGNALS, exit_after, listen_for_prompt_shutdown};
-pub use store_tasks::CLEAN_REQUEST_FILE;
 
 /// Everything that a driver needs to run the state machine `M`. `H` performs its role-specific
 /// effects, whose results have the type `L`.
@@ -178,15 +178,6 @@ impl Parents {
             addresses: AddressBook::default(),
         }
     }
-}
-
-/// An address as the user gave it, and what it resolved to at startup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GivenAddress {
-    /// `HOST:PORT`.
-    pub text: String,
-    /// The first address that `text` resolved to.
-    pub address: SocketAddr,
 }
 
 /// A parent to dial.

@@ -1,41 +1,31 @@
-//! Detects the resources that this process may use: the allocation of its batch job, or the whole
-//! host outside a job.
+//! Detects what a worker needs to know about its host and its batch job: CPUs, features, disks and
+//! the remaining time. Its cores and memory come from [`muster_transport::host`].
 
 mod batch_program;
 mod cpus;
 mod features;
 mod gpu_features;
-mod grant;
 mod node_disk;
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::mpsc;
 use std::time::Duration;
-use std::{env, fs};
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_span;
 use muster_transport::clock::wall_ms;
-use muster_transport::runtime::limits::spawn_thread;
-use rustix::process::{Resource, getrlimit};
+use muster_transport::host::{first_number, read_output, variable};
 
 pub use batch_program::{SLURM_COMMANDS, real_program};
 pub use cpus::detect_topology;
 pub use features::host_features;
 pub use gpu_features::gpu_features;
-pub use grant::Grant;
 pub use muster_worker::Pinning;
 pub use node_disk::{job_scratch_dirs, temporary_dirs};
-
-/// Returns the number of cores that this process may use.
-pub fn cores() -> u32 {
-    Grant::current().usable_cores()
-}
 
 /// Returns the remaining time of this process's Slurm job, if known. Recent Slurm releases set
 /// `SLURM_JOB_END_TIME`; otherwise `squeue` is queried.
@@ -48,14 +38,6 @@ pub fn job_time_left() -> Option<Span> {
     let mut command = Command::new(real_program("squeue", None).ok()?);
     command.args(["--noheader", "--format=%L", "--jobs", &job]);
     parse_span(read_output(command, SQUEUE_TIMEOUT)?.trim()).ok()
-}
-
-/// Runs a command and returns its standard output, or `None` if it cannot start or takes longer
-/// than `timeout`.
-pub(crate) fn read_output(mut command: Command, timeout: Duration) -> Option<String> {
-    let (sender, answer) = mpsc::sync_channel(1);
-    spawn_thread(move || sender.send(command.output().ok()?.stdout).ok());
-    Some(String::from_utf8_lossy(&answer.recv_timeout(timeout).ok()?).into_owned())
 }
 
 /// Returns the id of this process's batch job, as the batch system displays it.
@@ -105,25 +87,6 @@ fn job_scratch_dir(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf
     dir.map(PathBuf::from).filter(|dir| dir.is_absolute())
 }
 
-/// Returns the memory in bytes that this process may use.
-pub fn memory_bytes() -> u64 {
-    Grant::current().usable_memory_bytes()
-}
-
-/// Returns the memory that the host, the cgroups and the resource limits allow.
-fn memory_limit_bytes() -> u64 {
-    let info = rustix::system::sysinfo();
-    let host = info.totalram.saturating_mul(u64::from(info.mem_unit));
-    let limits = [
-        cgroup_memory_bytes(
-            Path::new("/sys/fs/cgroup"),
-            &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
-        ),
-        getrlimit(Resource::As).current,
-    ];
-    limits.into_iter().flatten().fold(host, u64::min)
-}
-
 /// Returns the current time in the zone given by `TZ`, or else in the host's zone.
 pub fn local_now() -> ZonedDateTime {
     let now = Timestamp::from_millisecond(wall_ms().cast_signed());
@@ -138,65 +101,18 @@ pub(crate) fn claim_name(name: &str) -> bool {
     socket.map(std::mem::forget).is_ok()
 }
 
-pub(crate) fn variable(name: &str) -> Option<String> {
-    env::var(name).ok()
-}
-
 /// How long a worker waits for Slurm before it continues without an answer.
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Returns the number at the start of a text such as `4(x2)`.
-fn first_number(text: &str) -> Option<u64> {
-    let end = text.find(|digit: char| !digit.is_ascii_digit());
-    text[..end.unwrap_or(text.len())].parse().ok()
-}
-
-/// Returns the lowest memory limit among a process's cgroups and their ancestors. `groups` is the
-/// text of `/proc/PID/cgroup`, whose lines are `ID:CONTROLLERS:/PATH`.
-fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
-    let limit = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            // cgroup v1 has a separate hierarchy for each set of controllers.
-            list if list.split(',').any(|name| name == "memory") => "memory.limit_in_bytes",
-            _ => return None,
-        };
-        let group = root.join(controllers).join(group);
-        let dirs = group.ancestors().take_while(|dir| dir.starts_with(root));
-        dirs.filter_map(|dir| first_number(&fs::read_to_string(dir.join(file)).ok()?)).min()
-    };
-    groups.lines().filter_map(limit).min()
-}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    pub(super) fn fake_env(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
+    fn fake_env(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
         |name| {
             let found = variables.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| (*value).to_owned())
         }
-    }
-
-    #[test]
-    fn the_memory_limit_is_read_from_cgroups_of_both_versions() {
-        let root = tempfile::tempdir().expect("a directory");
-        for (dir, file, limit) in [
-            ("job", "memory.max", "7\n"),
-            ("job/step", "memory.max", "max\n"),
-            ("memory/job", "memory.limit_in_bytes", "9\n"),
-        ] {
-            fs::create_dir_all(root.path().join(dir)).expect("a directory");
-            fs::write(root.path().join(dir).join(file), limit).expect("a file");
-        }
-
-        assert_eq!(cgroup_memory_bytes(root.path(), "0::/job/step"), Some(7));
-        assert_eq!(
-            cgroup_memory_bytes(root.path(), "5:cpu:/job\n4:memory:/job/step\n0::/"),
-            Some(9)
-        );
     }
 
     #[test]

@@ -21,7 +21,6 @@
 //! - Claiming a project's name: `daemon/project_name.rs`.
 //! - The catalog service and its clients: `catalog.rs`.
 
-pub mod active_environment;
 pub mod catalog;
 pub mod copy_request;
 pub mod daemon;

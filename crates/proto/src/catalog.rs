@@ -592,3 +592,12 @@ pub enum Response {
     #[serde(rename = "Fault")]
     Error(RequestError),
 }
+
+/// The catalog's record, with its version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionedRecord {
+    /// The version that a swap must expect in order to replace this record.
+    pub version: u64,
+    /// The current primary, and its standby if that is in sync.
+    pub record: PrimaryRecord,
+}

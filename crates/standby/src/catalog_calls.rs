@@ -2,7 +2,7 @@
 //! catalog. The record says which process is the primary. Only one call is in flight at a time.
 
 use muster_proto::Time;
-use muster_proto::catalog::PrimaryRecord;
+use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 
 /// A call to the catalog. The driver answers each one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,15 +25,6 @@ pub enum CatalogAnswer {
     Found(Option<VersionedRecord>),
     /// The call was refused or not answered. A swap may still take effect, at any later time.
     Failed,
-}
-
-/// The catalog's record, with its version.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VersionedRecord {
-    /// The version that a swap must expect in order to replace this record.
-    pub version: u64,
-    /// The current primary, and its standby if that is in sync.
-    pub record: PrimaryRecord,
 }
 
 /// When the next `CatalogCall::Read` is due.

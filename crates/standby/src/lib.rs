@@ -30,7 +30,7 @@ mod primary;
 mod standby;
 
 pub use backlog::{Backlog, Cursor, Step};
-pub use catalog_calls::{CatalogAnswer, CatalogCall, VersionedRecord};
+pub use catalog_calls::{CatalogAnswer, CatalogCall};
 pub use primary::{Primary, PrimaryConfig, PrimaryInput, PrimaryOutput};
 pub use standby::{LocalCopy, Standby, StandbyInput, StandbyOutput};
 

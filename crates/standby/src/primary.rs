@@ -11,14 +11,14 @@
 //! Every change to the record is a compare-and-swap, or *swap* for short. A swap that has timed out
 //! can still be applied later. See the crate documentation for the full rules.
 
-use muster_proto::catalog::PrimaryRecord;
+use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::{Deadline, Machine};
 use muster_proto::rng::Rng;
 use muster_proto::wire::StandbyState;
 use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
 
-use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, VersionedRecord};
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall};
 use crate::mirror::Mirror;
 
 /// The settings of a primary.

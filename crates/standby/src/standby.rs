@@ -6,12 +6,12 @@
 //! The catalog, a replicated key-value store, has a record that names the primary. The process
 //! polls that record, and takes over by replacing it with a compare-and-swap.
 
-use muster_proto::catalog::PrimaryRecord;
+use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::{Deadline, Machine};
 use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
 
 use crate::PRIMARY_TIMEOUT;
-use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, VersionedRecord};
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall};
 
 /// The copy of a master's state on this process's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,14 +6,13 @@
 //! over, so the primary may acknowledge work only up to the journal position (LSN) that the standby
 //! has stored. This position is `ack_limit`.
 
-use muster_proto::catalog::PrimaryRecord;
+use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::Machine;
 use muster_proto::wire::StandbyState;
 use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{CopyId, Epoch, LinkId, Lsn, MirrorId, Span, Time};
 use muster_standby::{
     CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
-    VersionedRecord,
 };
 
 #[test]

@@ -5,12 +5,11 @@
 //! primary has process id 1 and state directory `CopyId(1)`, and the standby has id 2 for both. The
 //! record names the standby by its replication stream, `MirrorId(9)`.
 
-use muster_proto::catalog::PrimaryRecord;
+use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::Machine;
 use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
 use muster_standby::{
     CatalogAnswer, CatalogCall, LocalCopy, PRIMARY_TIMEOUT, Standby, StandbyInput, StandbyOutput,
-    VersionedRecord,
 };
 
 #[test]

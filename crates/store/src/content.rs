@@ -648,5 +648,9 @@ pub const BUFFER_BYTES: usize = 64 << 10;
 /// The minimum size of a read buffer.
 const SMALL_READ_BYTES: usize = 4 << 10;
 
+/// The marker file that `muster disk --clean` creates in a store. The daemon removes it and cleans
+/// the store.
+pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
+
 #[cfg(test)]
 mod tests;

@@ -22,12 +22,15 @@ mod disk;
 mod disk_hash_cache;
 mod file_error;
 mod file_system;
+pub mod glob;
 pub mod helper_threads;
 mod host_share;
 pub mod journal;
 pub mod lock;
+pub mod open_within;
 mod private_dir;
 pub mod publish;
+pub mod remove_tree;
 pub mod sparse;
 
 pub use content::{
@@ -44,3 +47,4 @@ pub use journal::{
 pub use lock::{DirLock, LockError, LockHolder, LockWatch};
 pub use private_dir::{claim_private, create_private};
 pub use publish::Durability;
+pub use remove_tree::remove_tree;

@@ -18,10 +18,12 @@
 //! - The fallback to TCP where UDP is blocked: `endpoint/dial.rs` and `endpoint/tunnel.rs`.
 
 pub mod backoff;
+pub mod catalog;
 pub mod certificates;
 pub mod clock;
 pub mod endpoint;
 pub mod frames;
+pub mod host;
 pub mod identity;
 pub mod keys;
 pub mod memory;

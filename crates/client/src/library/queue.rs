@@ -10,15 +10,14 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use muster_frontend::describe::task_options::OptionValue;
-use muster_node::host;
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::local::program::{check_program, find_program};
+use muster_frontend::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
 use muster_proto::Resources;
 
 use super::outcome::into_outcome;
 use super::threads::unblock;
 use super::{ConnectOptions, Error, LocalOptions, Outcome, Task, TaskNumber};
-use muster_frontend::local::local_sites::StopMode;
-use muster_frontend::local::program::{check_program, find_program};
-use muster_frontend::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
 
 /// A queue of tasks. Each submitted task has exactly one [`Outcome`].
 ///
@@ -55,10 +54,12 @@ impl Queue {
 
     /// Creates a queue as [`local`](Self::local) does, with options.
     pub async fn local_with(options: LocalOptions) -> Result<Queue, Error> {
-        let cores = options.cores.unwrap_or_else(host::cores);
+        let cores = options.cores.unwrap_or_else(muster_transport::host::cores);
         let handle = unblock(move || start_local(options, cores)).await??;
-        let worker_resources =
-            Resources { memory_bytes: host::memory_bytes(), ..Resources::cores(cores) };
+        let worker_resources = Resources {
+            memory_bytes: muster_transport::host::memory_bytes(),
+            ..Resources::cores(cores)
+        };
         Ok(Queue::new(handle, Some(worker_resources)))
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use muster_frontend::connect::find_master::MasterLocation;
 use muster_frontend::connect::{find_master, joined};
 use muster_frontend::user_credentials;
-use muster_node::catalog::CatalogClient;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
+use muster_transport::catalog::CatalogClient;
 
 /// Returns the catalog replicas given on the command line, or else the replicas saved for this
 /// account.
@@ -54,7 +54,7 @@ fn externally_reachable_replicas(location: &MasterLocation) -> Result<Vec<String
     for address in members.into_iter().flat_map(|member| member.addresses) {
         replicas.extend((!replicas.contains(&address)).then_some(address));
     }
-    replicas = muster_node::catalog::addresses::for_other_hosts(replicas);
+    replicas = muster_transport::catalog::addresses::for_other_hosts(replicas);
     replicas.truncate(muster_proto::limits::ADDRESSES_MAX);
     Ok(replicas)
 }

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use muster_frontend::connect::find_master::state_dir_here;
 use muster_frontend::connect::joined;
 use muster_frontend::records::{dirs, site_keys};
-use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::CATALOG_PORT;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_store::{DirLock, LockError, LockHolder};
+use muster_transport::catalog::addresses::wildcard_address;
 use muster_transport::identity::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 

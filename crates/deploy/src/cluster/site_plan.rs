@@ -325,7 +325,7 @@ pub fn has_custom_options(foreman: &Daemon, kind: SiteKind) -> bool {
         ) => {
             // A generated command line ends with `--projects .*`, or with a loopback parent.
             rest != ["--projects", ".*"]
-                && !(rest.is_empty() && muster_node::catalog::addresses::is_loopback(parent))
+                && !(rest.is_empty() && muster_transport::catalog::addresses::is_loopback(parent))
         }
         _ => true,
     }

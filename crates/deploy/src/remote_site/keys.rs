@@ -6,9 +6,9 @@
 
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::{self, SiteDescription, SiteKeys};
-use muster_node::daemon::host_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
+use muster_transport::host::host_name;
 use muster_transport::route;
 
 use super::protocol::Wanted;

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use muster_node::catalog::addresses::{advertised_addresses, wildcard_address};
+use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 

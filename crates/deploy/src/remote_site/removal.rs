@@ -12,7 +12,6 @@ use std::{fs, thread};
 
 use muster_frontend::FileError;
 use muster_frontend::records::{dirs, site_keys};
-use muster_node::catalog::addresses::same_host_address;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
 use muster_node::runtime::runtime;
@@ -22,6 +21,7 @@ use muster_proto::reason::NoteKind;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Role, Span};
+use muster_transport::catalog::addresses::same_host_address;
 use muster_transport::clock::Clock;
 
 use super::SiteError;

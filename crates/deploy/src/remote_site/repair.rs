@@ -8,11 +8,11 @@ use muster_frontend::connect::find_master::MasterLocation;
 use muster_frontend::connect::joined;
 use muster_frontend::records::site_keys;
 use muster_frontend::user_credentials;
-use muster_node::catalog::addresses::is_loopback;
 use muster_node::site_rules::StopOrder;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
+use muster_transport::catalog::addresses::is_loopback;
 use muster_transport::clock::Clock;
 use muster_transport::runtime::limits::spawn_thread;
 

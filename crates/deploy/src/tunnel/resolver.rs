@@ -12,11 +12,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_node::catalog::CatalogClient;
-use muster_node::catalog::addresses::resolve;
 use muster_node::catalog::watch::{KnownItems, watch_items};
 use muster_proto::catalog::{KeyKind, Value};
 use muster_proto::{Peer, Role, Span, Time};
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::addresses::resolve;
 use muster_transport::certificates::peer_at;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;

@@ -10,14 +10,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use muster_proto::RelPath;
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_store::content::mtime_only_timestamps;
+use muster_store::glob::PathPattern;
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, Stat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::collect_outputs::resolve_name;
-use crate::glob::PathPattern;
 use crate::message::RunSpec;
-use crate::remove_tree;
 use crate::sandbox::open_directory;
 use crate::staged_files::StagedFiles;
 

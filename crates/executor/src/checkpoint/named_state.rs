@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::{OutputFile, ReturnWhen};
+use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, is_pattern};
 
-use crate::glob::{PathPattern, SEARCH_STEPS_MAX, is_pattern};
 use crate::message::RunSpec;
 
 /// The length and content hash of each checkpoint file before an attempt starts. The hash is `None`

@@ -11,13 +11,13 @@ use std::os::fd::{AsFd, OwnedFd};
 use muster_proto::task::{Checkpoint, InputFile, InputKind};
 use muster_proto::{HERE, RelPath};
 use muster_store::content::{CheckoutMode, ContentStore, FileUse};
+use muster_store::glob::PathPattern;
+use muster_store::remove_tree;
 use rustix::fs::Mode;
 
 use super::{Layout, checkpoint_outputs};
-use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 use crate::place_inputs::{path_of, set_attributes, staging_failure, usage_of};
-use crate::remove_tree;
 use crate::sandbox::{Sandbox, open_directory};
 
 impl Sandbox {

@@ -15,10 +15,10 @@ use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::{FileRef, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen};
 use muster_proto::{RelPath, os_text};
+use muster_store::glob::PathPattern;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
 use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, split_name, store_failure};
-use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {

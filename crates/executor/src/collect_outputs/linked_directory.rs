@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use muster_proto::RelPath;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::DroppedFile;
+use muster_store::open_within::open_within;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     store_failure,
 };
 use crate::message::ExitReason;
-use crate::open_within::open_within;
 
 impl Collector<'_> {
     /// Returns whether a symbolic link must be replaced by a copy, because it points to a directory

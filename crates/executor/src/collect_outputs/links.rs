@@ -8,12 +8,12 @@ use muster_proto::RelPath;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::DroppedFile;
 use muster_proto::task::FileRef;
+use muster_store::open_within::open_within;
 use rustix::fs::{AtFlags, FileType, OFlags, ResolveFlags};
 
 use super::link_chains::LinkChains;
 use super::{Collector, FoundLink, resolve_name, store_failure};
 use crate::message::{ExitReason, MissingReason};
-use crate::open_within::open_within;
 
 impl Collector<'_> {
     /// Collects the symbolic links that were found. A link is kept as a link if the user gets or

@@ -8,12 +8,12 @@ use std::os::fd::AsFd as _;
 use muster_proto::outcome::{DropReason, DroppedFile};
 use muster_proto::task::OutputFile;
 use muster_proto::{RelPath, os_text};
+use muster_store::glob::{ExcludedPaths, PathPattern};
+use muster_store::remove_tree;
 use rustix::fs::{AtFlags, FileType};
 
 use super::{Collector, DIRECTORY_ENTRIES_MAX, UNDECLARED_REPORTED_MAX, UNDECLARED_SCANNED_MAX};
-use crate::glob::{ExcludedPaths, PathPattern};
 use crate::message::RunSpec;
-use crate::remove_tree;
 
 impl Collector<'_> {
     /// Finds some of the undeclared files that the task has written. Hidden files and Python's

@@ -82,7 +82,7 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
             "cleanup also removes a directory with mode 0"
         );
         world.close();
-        super::super::remove_tree::remove_tree(&root).expect("removed");
+        muster_store::remove_tree::remove_tree(&root).expect("removed");
     }
 }
 
@@ -234,7 +234,7 @@ fn worker_death_kills_task_in_any_kill_order() {
         worker.wait().expect("the worker is reaped");
         wait_until(kill_order, || find_marked_processes(&marker).is_empty());
         wait_until("the server is dead", || is_dead(fork_server));
-        super::super::remove_tree::remove_tree(&root).expect("removed");
+        muster_store::remove_tree::remove_tree(&root).expect("removed");
     }
 }
 

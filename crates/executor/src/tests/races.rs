@@ -7,13 +7,12 @@ use std::os::unix::fs::symlink;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_store::content::ContentError;
-
+use muster_store::remove_tree;
 use muster_testkit::{ProtectedTree, assert_listed};
 use rustix::fs::Mode;
 
 use super::*;
 use crate::collect_outputs::{self, OutputSources};
-use crate::remove_tree;
 use crate::staged_files::StagedFiles;
 
 /// A modification that runs in a loop. Its arguments are the sandbox and the protected tree.

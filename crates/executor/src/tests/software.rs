@@ -6,7 +6,7 @@ use super::*;
 /// file in its `bin` directory.
 fn pack_environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let root = world.root.join("packed");
-    crate::remove_tree::remove_tree(&root).expect("removed");
+    muster_store::remove_tree::remove_tree(&root).expect("removed");
     fs::create_dir_all(root.join("bin")).expect("a directory");
     for (name, script) in scripts {
         let path = root.join("bin").join(name);

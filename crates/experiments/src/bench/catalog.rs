@@ -9,13 +9,13 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::local::embedded::EmbeddedCatalog;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
-use muster_node::catalog::CatalogClient;
 use muster_node::runtime::runtime;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,
 };
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Epoch, Peer, Role, Span};
+use muster_transport::catalog::CatalogClient;
 use muster_transport::clock::Clock;
 use muster_transport::tasks::Tasks;
 use serde::Serialize;

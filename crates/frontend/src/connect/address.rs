@@ -2,8 +2,8 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use muster_node::daemon::GivenAddress;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::endpoint::remember_host_name;
 use muster_transport::route;
 

@@ -18,12 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_node::catalog::{self, CatalogError, addresses};
-use muster_node::daemon::{StoppedMaster, host_name};
+use muster_node::daemon::StoppedMaster;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_proto::text::quantity::counted;
+use muster_transport::catalog;
+use muster_transport::catalog::{CatalogError, addresses};
+use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
 use muster_transport::tasks::BoxFuture;

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_node::catalog::{self, CatalogError, addresses};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
+use muster_transport::catalog;
+use muster_transport::catalog::{CatalogError, addresses};
 use muster_transport::certificates::peer_at;
 use muster_transport::endpoint::{LinkKind, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};

@@ -36,19 +36,18 @@ mod step_overlays;
 mod task_identities;
 mod task_versions;
 
-use muster_proto::task_set::TaskSet;
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use muster_executor::glob::{ExcludedPaths, declared_need};
 use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
     TaskBody, Template,
 };
+use muster_proto::task_set::TaskSet;
 use muster_proto::{Digest, Resources, SourceUrl, os_text};
-
+use muster_store::glob::{ExcludedPaths, declared_need};
 use rustix::fs::Access;
 
 use crate::describe::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};

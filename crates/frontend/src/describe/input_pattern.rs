@@ -4,9 +4,9 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
+use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 

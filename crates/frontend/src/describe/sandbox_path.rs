@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use muster_proto::{InvalidPath, RelPath, os_text};
 
-pub use muster_executor::glob::is_pattern;
+pub use muster_store::glob::is_pattern;
 
 /// Parses a name in the sandbox. Empty and `.` components are dropped; absolute paths and `..` are
 /// errors.

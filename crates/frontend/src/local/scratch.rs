@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use muster_proto::diagnostic::CommandError;
 use muster_store::DirLock;
-
 use muster_transport::clock::wall_ms;
 
 use crate::FileError;
@@ -106,7 +105,7 @@ impl Drop for Scratch {
                 // Close the lock file first, because NFS keeps a deleted file under another name
                 // while it is open, which would prevent removing the directory.
                 drop(self.lock.take());
-                let remove = |_| match muster_executor::remove_tree(&self.path) {
+                let remove = |_| match muster_store::remove_tree(&self.path) {
                     Ok(()) => true,
                     Err(error) => error.kind() == io::ErrorKind::NotFound,
                 };
@@ -133,7 +132,7 @@ pub fn remove_abandoned(base: &Path) {
         };
         if may_be_abandoned && DirLock::acquire(&entry.path()).is_ok() {
             // Ignore errors, because another process may be removing it too.
-            drop(muster_executor::remove_tree(&entry.path()));
+            drop(muster_store::remove_tree(&entry.path()));
         }
     }
 }

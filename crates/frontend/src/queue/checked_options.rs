@@ -5,11 +5,11 @@ use std::io;
 use std::path::{self, PathBuf};
 use std::sync::Arc;
 
-use muster_executor::glob::{ExcludedPaths, PathPattern};
-use muster_proto::os_text;
 use muster_proto::task::{
     Command, FileRef, InputKind, OutputLocation, OutputNeed, Template, WHOLE_DIRECTORY,
 };
+use muster_proto::{RelPath, os_text};
+use muster_store::glob::{ExcludedPaths, PathPattern};
 
 use super::{
     CallError, InputSource, NewInput, NewOutput, NewTask, check_template, default_template,
@@ -25,7 +25,6 @@ use crate::describe::sandbox_name::sandbox_name_of;
 use crate::describe::sandbox_path::{is_current_dir, is_pattern, local_path};
 use crate::describe::task_options::{TaskHosts, TaskOptions, default_category};
 use crate::describe::url_inputs::parse_url;
-use muster_proto::RelPath;
 
 /// Validated task options, and the template built from them.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_executor::glob::PathPattern;
 use muster_proto::TaskId;
 use muster_proto::outcome::{DropReason, Outcome, OutcomeKind, RunResult};
+use muster_store::glob::PathPattern;
 use muster_transfer::store_handle::blocking;
 
 use super::QueueState;

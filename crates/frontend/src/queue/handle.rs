@@ -11,11 +11,11 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_proto::{Role, TaskId};
+use muster_store::glob::ExcludedPaths;
 
 use super::new_task::parse_outputs;
 use super::task_inputs::{TaskInputs, buffers};

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use muster_executor::glob::declared_need;
 use muster_proto::limits::{
     BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX,
     PREFERRED_MAX, TEXT_BYTES_MAX,
@@ -12,6 +11,7 @@ use muster_proto::task::{
     Template,
 };
 use muster_proto::{RelPath, Resources};
+use muster_store::glob::declared_need;
 
 use super::{CallError, OutputDestination};
 use crate::describe::sandbox_path::{is_pattern, parse_sandbox_path};

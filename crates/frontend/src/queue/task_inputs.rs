@@ -9,10 +9,10 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
 use muster_proto::{Digest, HERE, RelPath};
+use muster_store::glob::ExcludedPaths;
 
 use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
 use crate::FileError;

@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::task::OutputLocation;
 use muster_proto::{RelPath, os_text};
+use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 

@@ -10,9 +10,9 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use muster_executor::glob::is_tool_directory;
 use muster_proto::{Digest, os_text};
 use muster_store::content::{Stamp, hash_open_file};
+use muster_store::glob::is_tool_directory;
 use serde::{Deserialize, Serialize};
 
 use super::run_record::truncate_digest;

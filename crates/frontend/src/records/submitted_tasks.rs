@@ -20,12 +20,12 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_executor::glob::is_pattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::RowRun;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId};
+use muster_store::glob::is_pattern;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
-use muster_node::daemon::host_name;
 use muster_node::runtime::SystemError;
+use muster_transport::host::host_name;
 
 /// The access token, and the host names that the server accepts.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::connect::joined;
 use muster_frontend::user_credentials;
-use muster_node::catalog::CatalogClient;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_transport::catalog::CatalogClient;
 
 use crate::runtime::runtime;
 

@@ -3,7 +3,6 @@
 use clap::Args;
 use muster_engine::{Place, Unsupported, Workers};
 use muster_frontend::describe::task_options::host_list::ExcludedNames;
-use muster_node::host;
 
 use super::ManagerListenArgs;
 
@@ -69,7 +68,7 @@ impl PlaceArgs {
             other => return Err(Unsupported(format!("-T {other}"))),
         };
         let max_local = self.max_local.or(self.local_cores);
-        let max_local = max_local.unwrap_or_else(|| host::cores() as usize);
+        let max_local = max_local.unwrap_or_else(|| muster_transport::host::cores() as usize);
         let workers = self.on.clone().map_or(workers, Workers::Project);
         let excluded = Vec::from_iter(self.exclude.iter().flat_map(|names| names.0.clone()));
         if !excluded.is_empty() && matches!(workers, Workers::None | Workers::Local) {

@@ -5,12 +5,12 @@ use muster_deploy::defaults::{FOREMAN_PORT, cache_bytes};
 use muster_frontend::connect::address::given_address;
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
-use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, pools_of};
 use muster_node::site_rules::{RulesWatch, Weight};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
+use muster_transport::catalog::addresses::wildcard_address;
 
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoCatalog, NoParent};

@@ -17,11 +17,11 @@ use muster_deploy::defaults::MASTER_PORT;
 use muster_frontend::FileError;
 use muster_frontend::describe::task_options::values::parse_resource;
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::wildcard_address;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
+use muster_transport::catalog::addresses::wildcard_address;
 use muster_transport::runtime::limits::spawn_thread;
 
 use crate::args::values::{parse_memory, parse_name};
@@ -159,7 +159,9 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
             tasks: args.max_open_tasks,
             // Default to a quarter of the memory, because journal compaction holds two more copies
             // of the tasks.
-            bytes: args.max_open_memory.unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
+            bytes: args
+                .max_open_memory
+                .unwrap_or_else(|| muster_transport::host::memory_bytes() / 4),
         },
         address_file: registration_file,
         discovery,

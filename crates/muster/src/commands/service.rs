@@ -11,11 +11,11 @@ use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
 use muster_deploy::services::{self, Manager, ensure_running};
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::SiteKeys;
-use muster_node::catalog::addresses::same_host_address;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
+use muster_transport::catalog::addresses::same_host_address;
 use tokio::time::{sleep, timeout};
 
 use crate::output::{describe_steps, print, shell_quote};

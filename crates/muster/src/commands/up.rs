@@ -15,11 +15,11 @@ use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
 use muster_deploy::{replace_host, tunnel};
 use muster_frontend::connect::joined;
-use muster_node::catalog::addresses::same_host_address;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
 use muster_store::FileSystem;
+use muster_transport::catalog::addresses::same_host_address;
 
 use crate::args::values::parse_name;
 use crate::output::{print, print_steps, wait_for};

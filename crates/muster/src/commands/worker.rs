@@ -30,7 +30,7 @@ use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,
     WorkerOptions,
 };
-use muster_node::host::{self, Grant, Pinning, gpu_features, host_features};
+use muster_node::host::{self, Pinning, gpu_features, host_features};
 use muster_node::task_runner::{EnvSource, Gpus, TaskProtection};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
@@ -39,6 +39,7 @@ use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Span, Time};
 use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
+use muster_transport::host::Grant;
 use muster_transport::identity::{Credentials, IdentityError, Token};
 use muster_transport::keys::block_on;
 

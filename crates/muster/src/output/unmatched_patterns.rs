@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::records::submitted_tasks::OutputPatterns;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_report::escape::escape_control;
+use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
 
 /// The output patterns of tasks that were submitted together, as long as no file has matched them.
 ///

@@ -13,11 +13,10 @@ use muster_proto::catalog::{
 };
 use muster_proto::legacy::LAST_VERSION;
 use muster_proto::wire::CloseCode;
+use muster_transport::catalog::connection::connect_to;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::identity::Credentials;
 use tokio::time::{sleep, timeout};
-
-use super::connection::connect_to;
-use super::{CatalogClient, CatalogError};
 
 /// Tries to raise the command version until the catalog supports claims. Runs as a background task
 /// of the replica that listens at `address`.
@@ -84,7 +83,7 @@ async fn try_to_raise(
 
 /// Returns a replica's wire protocol version, or `None` if it does not answer.
 pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) -> Option<u16> {
-    for address in super::tunnelled::resolve_member(member, credentials).await {
+    for address in muster_transport::catalog::tunnelled::resolve_member(member, credentials).await {
         if let Ok(Ok((link, (_, frames)))) =
             timeout(DIAL_TIMEOUT, connect_to(address, credentials)).await
         {

@@ -218,7 +218,9 @@ impl ReplicaLinks {
         let measure =
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
                 node: *node,
-                round_trip: super::connection::to_span(link.link.statistics().rtt),
+                round_trip: muster_transport::catalog::connection::to_span(
+                    link.link.statistics().rtt,
+                ),
                 takes_forwarded: link.outbox.version() >= TENTH_VERSION,
             };
         self.links.iter().map(measure).collect()
@@ -273,7 +275,9 @@ impl ReplicaLinks {
 async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     let node = member.node;
     let mut connection = None;
-    for address in super::tunnelled::resolve_member(&member, &context.credentials).await {
+    for address in
+        muster_transport::catalog::tunnelled::resolve_member(&member, &context.credentials).await
+    {
         let roles = [Role::Catalog];
         let dialled = backoff.dial(address, &context.credentials, LinkKind::Control, &roles);
         match dialled.await {

@@ -7,12 +7,14 @@ use std::time::Duration;
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{CatalogCommand, Member, NodeId, Refusal};
 use muster_proto::wire::TENTH_VERSION;
+use muster_transport::catalog::addresses::{
+    advertised_addresses, is_own_address, resolve, same_host_address,
+};
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::identity::Credentials;
 use tokio::time::sleep;
 
-use super::addresses::{advertised_addresses, is_own_address, resolve, same_host_address};
 use super::command_version::wire_version_of;
-use super::{CatalogClient, CatalogError};
 
 /// A replica's node id and configured addresses.
 #[derive(Debug)]
@@ -103,7 +105,9 @@ async fn new_addresses(
     let mut addresses = advertised_addresses(replica.listen_address, &resolve(&remotes).await);
     // Keep the registered addresses while the host has no network.
     let is_offline = replica.listen_address.ip().is_unspecified()
-        && addresses.iter().all(|address| super::addresses::is_loopback(address));
+        && addresses
+            .iter()
+            .all(|address| muster_transport::catalog::addresses::is_loopback(address));
     if is_offline {
         return None;
     }

@@ -4,10 +4,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use muster_proto::limits::ADDRESSES_MAX;
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::addresses::{advertised_addresses, is_own_address, resolve};
 use tokio::sync::watch;
-
-use super::CatalogClient;
-use super::addresses::{advertised_addresses, is_own_address, resolve};
 
 /// The sources of a daemon's addresses.
 #[derive(Clone, Debug)]

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use muster_proto::catalog::{CatalogCommand, Freshness, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::runtime::next_tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::own_addresses::OwnAddresses;
-use super::{CatalogClient, CatalogError};
 
 /// A project's claim to its name in the catalog.
 #[derive(Clone, Debug)]

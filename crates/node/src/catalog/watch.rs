@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_proto::catalog::{Filter, Freshness, Item, KeyKind, Pattern};
+use muster_transport::Backoff;
+use muster_transport::catalog::{CatalogClient, CatalogError};
+use muster_transport::clock::Clock;
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-use super::{CatalogClient, CatalogError};
-use muster_transport::Backoff;
-use muster_transport::clock::Clock;
 
 /// The registered items by name, or `None` until the catalog first answers.
 pub type KnownItems = Option<BTreeMap<String, Item>>;

@@ -9,6 +9,10 @@ use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NodeId, Pattern, Value,
 };
 use muster_proto::{Lsn, Role};
+use muster_transport::catalog::addresses::{
+    advertised_addresses, is_own_address, resolve, wildcard_address,
+};
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
@@ -18,11 +22,10 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
-use crate::catalog::addresses::{advertised_addresses, is_own_address, resolve, wildcard_address};
 use crate::catalog::command_version::raise_when_upgraded;
+use crate::catalog::gateway;
 use crate::catalog::moved_replica::{ReplicaAddresses, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
-use crate::catalog::{CatalogClient, CatalogError, gateway};
 use crate::driver::listen_for_prompt_shutdown;
 
 #[derive(Clone, Debug)]

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use muster_proto::catalog::{Item, Key, KeyKind, Revision, Value};
 use muster_proto::{Peer, Role, Span, Time};
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::addresses::resolve;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::runtime::next_tick;
@@ -17,11 +19,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Discovery, state};
-use crate::catalog::addresses::resolve;
+use crate::catalog::NamePattern;
 use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::{Claim, keep_registered};
 use crate::catalog::watch::{KnownItems, watch_items};
-use crate::catalog::{CatalogClient, NamePattern};
 use crate::driver::{AddressBook, ExpectedSites, Parent, Parents};
 
 /// The background tasks that maintain a daemon's registration and watch the catalog.

@@ -10,6 +10,7 @@ use muster_proto::Role;
 use muster_proto::catalog::Value;
 use muster_proto::machine::Relation;
 use muster_transfer::StoreHandle;
+use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
@@ -18,17 +19,14 @@ use tokio::sync::{mpsc, watch};
 use super::compacting_journal::{JournalHistory, open_state};
 use super::foreman_discovery::{CatalogChannels, ForemanDiscovery};
 use super::offered_data::{ForemanEffects, OfferedData};
-use super::task_log::TaskLog;
-use super::task_log::{read_task_log, task_log_files};
+use super::task_log::{TaskLog, read_task_log, task_log_files};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, runtime,
     state, store_dir,
 };
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
-use crate::driver::{
-    self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_prompt_shutdown,
-};
+use crate::driver::{self, DriverConfig, Parents, ProjectRules, listen_for_prompt_shutdown};
 use crate::pools::{OwnPools, PoolParent};
 use crate::storage::{DataOffer, SiteStorage};
 

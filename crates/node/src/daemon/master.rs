@@ -18,7 +18,9 @@ use muster_proto::{Lsn, MasterId, Role};
 use muster_standby::PrimaryConfig;
 use muster_store::ContentStore;
 use muster_transfer::StoreHandle;
+use muster_transport::catalog::addresses::advertised_addresses;
 use muster_transport::clock::{Clock, wall_ms};
+use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::runtime::spawn_blocking;
 use muster_transport::runtime::stalls::Disk;
@@ -35,7 +37,6 @@ use super::standby_driver::primary::{PrimarySetup, PrimaryTasks};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };
-use crate::catalog::addresses::advertised_addresses;
 use crate::driver::{
     self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
 };
@@ -117,7 +118,7 @@ impl AddressFile {
         options: &MasterOptions,
         address: Option<SocketAddr>,
     ) -> Result<AddressFile, DaemonError> {
-        let (host, state_dir) = (state::host_name(), &options.common.state_dir);
+        let (host, state_dir) = (host_name(), &options.common.state_dir);
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
         let advertised = options.advertise.join(",");
         // The lines are:
@@ -158,7 +159,7 @@ pub(super) fn remove_stale_address(options: &MasterOptions) {
     if let Some(path) = &options.address_file
         && let (Ok(text), Ok(dir)) =
             (fs::read_to_string(path), std::path::absolute(&options.common.state_dir))
-        && text.lines().skip(1).take(2).eq([state::host_name(), dir.display().to_string()])
+        && text.lines().skip(1).take(2).eq([host_name(), dir.display().to_string()])
     {
         // Ignore errors, because a stale file only makes commands take longer to find the primary.
         fs::remove_file(path).ok();

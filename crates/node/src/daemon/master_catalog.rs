@@ -11,6 +11,8 @@ use muster_master::Master;
 use muster_proto::catalog::{Project, ProjectClaim, Value};
 use muster_proto::{Epoch, MasterId};
 use muster_standby::PrimaryConfig;
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::find_project::{find_primary, has_standby};
 use muster_transport::identity::Credentials;
 
 use super::discovery::{self, CatalogSession};
@@ -19,8 +21,6 @@ use super::master_roles::MasterKind;
 use super::project_name::{self, ANSWER_TIMEOUT, NameLookup};
 use super::standby_driver::primary::PrimaryTasks;
 use super::{DaemonError, REGISTRATION_UPDATE_INTERVAL};
-use crate::catalog::CatalogClient;
-use crate::catalog::find_project::{find_primary, has_standby};
 use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::Claim;
 use crate::driver::{AddressBook, Observer, SuccessorNotice};

@@ -5,14 +5,14 @@ use std::time::Duration;
 use muster_proto::Role;
 use muster_proto::catalog::{Freshness, Key, KeyKind, Project, Refusal, Value};
 use muster_proto::wire::CloseCode;
+use muster_transport::catalog::addresses::resolve;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::endpoint::{LinkKind, dial};
 use muster_transport::identity::Credentials;
 use tokio::time::timeout;
 
 use super::DaemonError;
-use crate::catalog::addresses::resolve;
 use crate::catalog::register::Claim;
-use crate::catalog::{CatalogClient, CatalogError};
 
 /// The result of looking up a project's name in the catalog.
 #[derive(Debug, Default)]

@@ -4,12 +4,9 @@ use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
-
-use rustix::fs::StatVfsMountFlags;
 
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::{InvalidRecord, Record};
@@ -18,10 +15,12 @@ use muster_proto::served_people::OWNER;
 use muster_proto::{Lsn, Peer, Role};
 use muster_store::publish::{Durability, write_file};
 use muster_store::{Journal, Limits};
-
-use super::{DaemonError, DaemonOptions};
+use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
+use rustix::fs::StatVfsMountFlags;
+
+use super::{DaemonError, DaemonOptions};
 
 /// Name of the journal's subdirectory.
 pub(super) const JOURNAL_DIR: &str = "journal";
@@ -174,14 +173,6 @@ pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonErro
 /// Writes a small file atomically, and syncs it so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     write_file(&dir.join(name), Durability::Synced, |file| file.write_all(text.as_bytes()))
-}
-
-/// Returns this host's name, shortened to a valid Muster name.
-pub fn host_name() -> String {
-    let uname = rustix::system::uname();
-    let name = uname.nodename().to_string_lossy().into_owned();
-    let short: String = name.chars().take(48).collect();
-    if muster_proto::peer::is_name(&short) { short } else { "host".to_owned() }
 }
 
 /// Returns a random number, using the standard library's randomly seeded hasher.

@@ -19,7 +19,9 @@ use muster_proto::{Resources, Role, Time};
 use muster_store::content::SmallFiles;
 use muster_store::{ContentStore, DirLock};
 use muster_transfer::{SitePeers, StoreHandle};
+use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::clock::Clock;
+use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
 use muster_transport::runtime::stalls;
@@ -33,7 +35,7 @@ use super::{
 };
 use crate::catalog::NamePattern;
 use crate::driver::{
-    self, DriverConfig, DriverError, GivenAddress, Observer, Parent, Parents, listen_for_shutdown,
+    self, DriverConfig, DriverError, Observer, Parent, Parents, listen_for_shutdown,
 };
 use crate::task_runner::{
     BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
@@ -378,7 +380,7 @@ fn new_worker(
 ) -> Worker {
     let config = WorkerConfig {
         name: credentials.peer().name.clone(),
-        host: state::host_name(),
+        host: host_name(),
         shape: options.shape,
         cache_bytes_max: options.cache_bytes_max,
         ends: options.exits_at,

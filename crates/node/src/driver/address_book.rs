@@ -5,13 +5,12 @@ use std::net::IpAddr;
 use muster_proto::limits::ADDRESSES_MAX;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{Addresses, Frame, TENTH_VERSION};
+use muster_transport::catalog::addresses::for_other_hosts;
 use muster_transport::endpoint::Link;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
 use muster_transport::outbox::LinkOutbox;
 use tokio::sync::watch;
-
-use crate::catalog::addresses::for_other_hosts;
 
 /// The addresses that a daemon knows. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +72,8 @@ impl AddressBook {
             let mut replicas = catalog.borrow_and_update().clone();
             if !ip.is_loopback() {
                 replicas = for_other_hosts(replicas);
-                replicas.retain(|replica| !crate::catalog::addresses::is_loopback(replica));
+                replicas
+                    .retain(|replica| !muster_transport::catalog::addresses::is_loopback(replica));
             }
             replicas.truncate(ADDRESSES_MAX);
             let addresses = Addresses {

@@ -14,6 +14,8 @@ use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Peer, Role};
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
+use muster_transport::catalog::addresses::resolve;
+use muster_transport::catalog::find_project::find_project;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
 use muster_transport::frames::LinkSide;
@@ -22,11 +24,8 @@ use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::link_log;
 use super::link_task::LinkContext;
-use super::{Parent, Parents, ProjectRules};
-use crate::catalog::addresses::resolve;
-use crate::catalog::find_project::find_project;
+use super::{Parent, Parents, ProjectRules, link_log};
 use crate::copy_request::{AcceptedRequest, send_request};
 
 /// Maintains links to all listed parents until the process shuts down.
@@ -183,7 +182,8 @@ impl LinkRules {
     ) {
         let replicas = self.catalog.borrow().clone();
         if !replicas.is_empty() {
-            let client = crate::catalog::CatalogClient::new(replicas, Arc::clone(credentials));
+            let client =
+                muster_transport::catalog::CatalogClient::new(replicas, Arc::clone(credentials));
             let mut found =
                 find_project(&client, project, CATALOG_TIMEOUT).await.unwrap_or_default();
             client.close().await;

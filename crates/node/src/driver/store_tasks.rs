@@ -11,15 +11,11 @@ use muster_proto::reason::NoteKind;
 use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, Span, Time};
-use muster_store::content::CompactionNeed;
+use muster_store::content::{CLEAN_REQUEST_FILE, CompactionNeed};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{housekeeping, next_tick};
-
-/// The marker file that `muster disk --clean` creates in a store. The daemon removes it and cleans
-/// the store.
-pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
 
 /// The latest disk space measurement, kept for warnings in status replies.
 #[derive(Debug, Default)]

@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use muster_transport::host::{first_number, variable};
 use muster_worker::{Cpu, Pinning, Topology, binding};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
-use super::{claim_name, first_number, variable};
+use super::claim_name;
 use crate::task_runner::Gpus;
 
 /// Returns the CPUs that a worker with `cores` cores may pin tasks to, and the NUMA nodes of its
@@ -50,16 +51,6 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
         pinning,
         inherits_binding: binding::is_requested(&binding_variables) == Some(true),
     }
-}
-
-/// Returns the number of the host's online CPUs, whether or not this process may use them.
-pub(super) fn online_count() -> u32 {
-    let list = fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
-    let count = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(first_number(last)?.checked_sub(first_number(first)?)? as u32 + 1)
-    };
-    list.split(',').filter_map(count).sum()
 }
 
 fn read_cpu_topology(number: u32) -> Cpu {

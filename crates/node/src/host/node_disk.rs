@@ -4,9 +4,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use muster_store::{FileSystem, FileSystemKind, measure_space};
+use muster_transport::host::variable;
 use rustix::fs::StatVfsMountFlags;
 
-use super::{job_scratch_dir, variable};
+use super::job_scratch_dir;
 
 /// Lists candidate directories for caches and sandboxes, best first.
 ///

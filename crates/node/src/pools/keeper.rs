@@ -22,6 +22,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
 use muster_store::{DirLock, FileError, create_private};
+use muster_transport::catalog::addresses::{addresses_for_nodes, same_host_address};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
 
@@ -30,7 +31,6 @@ use super::job_watch::JobWatch;
 use super::pace::Pace;
 use super::site_state::SiteLoad;
 use super::{PoolDir, Ran, SiteAnswer, Submitter, excluded_nodes, run_command, trial};
-use crate::catalog::addresses::{addresses_for_nodes, same_host_address};
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
 

@@ -6,17 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_foreman::SiteAnswer;
-use muster_pool::BatchSystem;
-use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
+use muster_pool::{BatchSystem, Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::reason::{IdlePool, NoteKind};
-use muster_proto::wire::PendingJobs;
-use muster_proto::wire::{PoolLimit, PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
+use muster_proto::wire::{
+    PendingJobs, PoolLimit, PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks,
+};
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
-
-use crate::daemon::host_name;
+use muster_transport::host::host_name;
 
 #[derive(Debug, Default)]
 pub struct SiteLoad {

@@ -9,7 +9,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::host::{Grant, claim_name, is_batch_job, read_output, variable};
+use muster_transport::host::{Grant, read_output, variable};
+
+use crate::host::{claim_name, is_batch_job};
 
 /// Workers with the same value of this variable divide the host's GPUs among themselves, without a
 /// batch system.

@@ -8,9 +8,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use muster_proto::text::shell::quote;
+use muster_transport::host::variable;
 use tempfile::TempDir;
 
-use crate::host::{is_batch_job, real_program, variable};
+use crate::host::{is_batch_job, real_program};
 
 /// Thread-count variables that override or replace `OMP_NUM_THREADS`. HTCondor and Slurm set most
 /// of them to the cores of the whole job.

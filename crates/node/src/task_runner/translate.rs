@@ -19,8 +19,7 @@ use muster_executor::{
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ResourceUsage, RunResult};
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
-use muster_worker::StartRun;
-use muster_worker::binding;
+use muster_worker::{StartRun, binding};
 use rustix::io::Errno;
 
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
@@ -325,7 +324,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         lower_limits: finished.lower_limits.into(),
         interruption: finished.interruption,
         ran_in_bash: finished.ran_in_bash,
-        environment: *crate::active_environment::CHECKSUMS,
+        environment: *muster_transport::host::active_environment::CHECKSUMS,
         killed_processes: finished.killed_processes.into(),
         ..RunResult::without_run(String::new(), result)
     })))

@@ -5,11 +5,11 @@
 //! called a mirror. The catalog records which disk is the primary's, and which mirror is in sync.
 
 use muster_catalog::{Directory, Proposal};
-use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value};
+use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value, VersionedRecord};
 use muster_proto::rng::Rng;
 use muster_proto::wire::StandbyState;
 use muster_proto::{CopyId, LinkId, MasterId, Peer, Role as PeerRole, Span, Time};
-use muster_standby::{CatalogAnswer, CatalogCall, PrimaryInput, VersionedRecord};
+use muster_standby::{CatalogAnswer, CatalogCall, PrimaryInput};
 
 use super::disk::{Disk, Role};
 use super::faults::{DIRECTIONS, FAULT_TIME_MAX, FAULTS_END, Fault, FaultPlan, Target};

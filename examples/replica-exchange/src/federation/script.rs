@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use muster_frontend::ClientError;
 use muster_frontend::local::embedded::ChildProcess;
-use muster_node::catalog::find_project::find_project;
-use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::bytes;
+use muster_transport::catalog::find_project::find_project;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use tokio::time::{sleep, timeout};
 
 use super::evidence::Lookups;

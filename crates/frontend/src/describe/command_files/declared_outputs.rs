@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use muster_executor::glob::PathPattern;
+use muster_store::glob::PathPattern;
 
 use super::sent_files::{normalize, with_directories};
 use crate::describe::sandbox_path::is_pattern;

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use muster_executor::glob::PathPattern;
 use muster_proto::os_text;
+use muster_store::glob::PathPattern;
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 

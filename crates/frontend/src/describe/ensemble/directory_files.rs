@@ -7,10 +7,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX, SANDBOX_FILES_MAX};
 use muster_proto::os_text;
 use muster_proto::task::FileAttributes;
+use muster_store::glob::ExcludedPaths;
 
 /// The contents of an input directory. Names are raw bytes, relative to the directory.
 #[derive(Debug, Default)]

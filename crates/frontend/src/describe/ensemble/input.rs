@@ -7,20 +7,18 @@
 //! A value may contain placeholders such as `{}`. They are filled from a *row*, the arguments of
 //! one task.
 
-use crate::describe::arguments::CommandWord;
-use crate::describe::command_files::normalize;
-use muster_executor::glob::PathPattern;
-use muster_proto::task::Dependency;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_proto::task::{FileRef, InputFile, InputKind};
+use muster_proto::task::{Dependency, FileRef, InputFile, InputKind};
+use muster_store::glob::PathPattern;
 
 use super::directory_files::list_current_dir;
 use super::generated_files::parse_piece;
 use super::sandbox_files::SandboxFiles;
 use super::{EnsembleError, InputFiles, PlannedInput, escape_pattern};
-use crate::describe::arguments::{ArgumentSources, PlaceholderText, Row};
+use crate::describe::arguments::{ArgumentSources, CommandWord, PlaceholderText, Row};
+use crate::describe::command_files::normalize;
 use crate::describe::input_pattern::{is_input_pattern, matching_paths};
 use crate::describe::sandbox_name::{SandboxName, outside_relative_name, parse_name};
 use crate::describe::sandbox_path::local_path;

@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileAttributes, FileRef, InputKind};
 use muster_proto::{Digest, SourceUrl};
+use muster_store::glob::ExcludedPaths;
 use muster_store::{DiskHashCache, Stamp};
 
 use super::EnsembleError;

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_executor::glob::PathPattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
+use muster_store::glob::PathPattern;
 
 use super::step_overlays::StepGraph;
 use super::{Ensemble, EnsembleError, TaskDependency};

@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileRef, InputFile, InputKind};
 use muster_proto::{HERE, RelPath, os_text};
+use muster_store::glob::ExcludedPaths;
 
 use super::direct_inputs::is_within;
 use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};

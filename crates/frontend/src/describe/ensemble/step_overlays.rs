@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_executor::glob::PathPattern;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{HERE, RelPath, TaskId};
+use muster_store::glob::PathPattern;
 
 use super::passed_files::relative_prefix;
 use super::{Ensemble, EnsembleError};

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 
-use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::OutputLocation;
+use muster_store::glob::ExcludedPaths;
 
 use super::task_identities::short_digest;
 use super::{Ensemble, PlannedInput};
@@ -26,8 +26,7 @@ use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::parallel_files;
 use crate::receive::notes::Syntax;
 use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listing};
-use crate::records::run_record::truncate_digest;
-use crate::records::run_record::{RunStart, text_of};
+use crate::records::run_record::{RunStart, text_of, truncate_digest};
 
 /// Fingerprints the inputs of a run's tasks, reading each file once.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Warns if tasks ran without the virtualenv, conda environment or environment modules that were
 //! active when they were submitted.
 
-use muster_node::active_environment::{VARIABLES, checksum, values};
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
+use muster_transport::host::active_environment::{VARIABLES, checksum, values};
 use serde::{Deserialize, Serialize};
 
 use super::{Syntax, printable};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_executor::glob::{ExcludedPaths, is_tool_directory};
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
 use muster_proto::text::quantity::counted;
+use muster_store::glob::{ExcludedPaths, is_tool_directory};
 
 use super::{Syntax, format_list, printable};
 use crate::describe::command_files::{DeclaredOutputs, SentFiles};

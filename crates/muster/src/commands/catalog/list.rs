@@ -1,15 +1,14 @@
 //! `muster catalog list`: lists settings and registered items.
 
 use clap::Args;
-use muster_node::catalog::CatalogClient;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
+use muster_transport::catalog::CatalogClient;
 use serde_json::{Map, Value as Json, json};
 
 use super::item::{ItemKind, format_value, item_filter};
 use crate::args::CatalogReadArgs;
-use crate::output::item_json;
-use crate::output::print;
+use crate::output::{item_json, print};
 
 /// List settings or registered items
 #[derive(Args, Debug)]

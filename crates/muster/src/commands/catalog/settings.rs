@@ -7,18 +7,17 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_node::site_rules::Weight;
 use muster_proto::catalog::{
     CatalogCommand, CommandReply, Key, KeyKind, Precondition, Refusal, Value,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use serde_json::{Map, Value as Json, json};
 
 use crate::args::{CatalogClientArgs, CatalogReadArgs};
-use crate::output::item_json;
-use crate::output::{print, stdout_error};
+use crate::output::{item_json, print, stdout_error};
 
 /// Print a setting
 #[derive(Args, Debug)]

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_frontend::user_credentials;
-use muster_node::catalog::CatalogClient;
 use muster_proto::catalog::{Member, ReplicaStatus};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_transport::catalog::CatalogClient;
 use serde_json::{Value as Json, json};
 
 use super::members::{REPLICA_TIMEOUT, format_id, list_members, member_json};

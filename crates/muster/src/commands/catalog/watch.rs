@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{Change, Freshness, Revision};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
+use muster_transport::catalog::{CatalogClient, CatalogError};
 use serde_json::{Map, Value as Json, json};
 
 use super::item::{ItemKind, format_value, item_filter};
 use crate::args::CatalogClientArgs;
-use crate::output::item_json;
-use crate::output::print;
+use crate::output::{item_json, print};
 
 /// Print changes as they happen
 #[derive(Args, Debug)]

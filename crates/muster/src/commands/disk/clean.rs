@@ -2,16 +2,15 @@
 //! because only the daemon knows which files its tasks need.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
-use muster_executor::{remove_expired, remove_tree};
+use muster_executor::remove_expired;
 use muster_frontend::local::scratch::remove_abandoned;
 use muster_node::daemon::{STORE_DIR, clean_stopped_foreman};
-use muster_node::driver::CLEAN_REQUEST_FILE;
-use muster_store::{DirLock, FileError, LockError};
+use muster_store::content::CLEAN_REQUEST_FILE;
+use muster_store::{DirLock, FileError, LockError, remove_tree};
 
 use super::places::{DiskPlace, DiskPurpose, entries};
 

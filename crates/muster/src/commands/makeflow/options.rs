@@ -6,7 +6,6 @@ use clap::{Args, ValueEnum};
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
 use muster_frontend::describe::arguments::Shell;
-use muster_node::host;
 use muster_proto::text::shell::quote_line;
 use muster_workflow::makeflow::Collection;
 
@@ -192,8 +191,13 @@ impl MakeflowArgs {
                 .next()
                 .is_some_and(|path| Path::new(&path).ends_with("makeflow")),
             refuses_empty_outputs: self.zero_length_error,
-            local_cores: self.place.local_cores.map_or(host::cores().into(), |cores| cores as u64),
-            local_memory: self.local_memory.unwrap_or_else(|| host::memory_bytes() >> 20),
+            local_cores: self
+                .place
+                .local_cores
+                .map_or(muster_transport::host::cores().into(), |cores| cores as u64),
+            local_memory: self
+                .local_memory
+                .unwrap_or_else(|| muster_transport::host::memory_bytes() >> 20),
         })
     }
 

@@ -5,25 +5,24 @@
 //! accounted to the job.
 
 use std::cell::RefCell;
-use std::env;
 use std::fs::{self, File};
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
+use std::{env, io};
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan, site_name};
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
-use muster_node::catalog::addresses::{addresses_for_nodes, wildcard_address};
 use muster_node::daemon::DaemonError;
 use muster_node::host::Pinning;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_transport::catalog::addresses::{addresses_for_nodes, wildcard_address};
 use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{sleep, timeout};

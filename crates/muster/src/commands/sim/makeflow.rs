@@ -10,7 +10,6 @@ use muster_engine::makeflow::{Language, default_log, read_workflow};
 use muster_experiments::SimError;
 use muster_experiments::makeflow_work::jobs_of;
 use muster_frontend::FileError;
-use muster_node::host;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::amounts;
@@ -48,7 +47,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         read_workflow(&args.file, &Language::default(), &default_log(&args.file))?;
     let times = rule_run_times(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
-    let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
+    let jobs = args.jobs.unwrap_or(muster_transport::host::cores() as usize).max(1);
     let makespan = forecast.duration_us(jobs);
     let (critical_path, critical_path_time) = forecast.critical_path();
     let best_jobs = forecast.best_jobs();

@@ -14,13 +14,13 @@ use muster_engine::OPTIONS_RESOURCE;
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_node::pools::{PoolDir, PoolParent, keep_pools};
 use muster_node::runtime::SystemError;
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
+use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
 
@@ -158,7 +158,7 @@ fn add_local_settings(
         return pool;
     }
     if args.sizes.cores == 0 {
-        pool.cores_milli = Some(muster_node::host::cores().saturating_mul(1_000));
+        pool.cores_milli = Some(muster_transport::host::cores().saturating_mul(1_000));
     }
     if let Some(tasks_per_worker) =
         args.sizes.tasks_per_worker.filter(|tasks_per_worker| *tasks_per_worker > 0)

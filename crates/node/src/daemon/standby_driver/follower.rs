@@ -14,7 +14,11 @@ use muster_proto::wire::copies::{CopyRequest, MirrorStart, Progress, Reply, Sign
 use muster_standby::{LocalCopy, PRIMARY_TIMEOUT};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, TransferError};
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::addresses::resolve;
+use muster_transport::catalog::find_project::find_project;
 use muster_transport::endpoint::Link;
+use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -22,14 +26,10 @@ use tokio::time::{sleep, timeout};
 
 use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, pipe};
-use crate::catalog::CatalogClient;
-use crate::catalog::addresses::resolve;
-use crate::catalog::find_project::find_project;
 use crate::catalog::own_addresses::OwnAddresses;
 use crate::copy_request::{
     AcceptedRequest, CopyRequestError, read_message, send_request, write_message,
 };
-use crate::daemon::state::host_name;
 
 /// What a follower reports to the standby's state machine.
 pub(super) enum FollowerEvent {

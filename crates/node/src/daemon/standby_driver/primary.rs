@@ -28,6 +28,7 @@ use muster_standby::{
     Backlog, CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
 };
 use muster_store::{ContentStore, LockWatch};
+use muster_transport::catalog::CatalogClient;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::runtime::stalls::Disk;
@@ -38,7 +39,6 @@ use tokio::time::sleep;
 
 use super::copy_role::{CopyRole, RoleFile};
 use super::{primary_record, requests, settings};
-use crate::catalog::CatalogClient;
 use crate::daemon::{DaemonError, DaemonOptions};
 use crate::driver::mirror_feed::{FeedState, StandbyProgress};
 use crate::driver::{Copies, MirrorFeed, SuccessorNotice};

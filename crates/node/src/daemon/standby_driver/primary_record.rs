@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use muster_proto::MasterId;
-use muster_proto::catalog::{CatalogCommand, CommandReply};
-use muster_standby::{CatalogAnswer, CatalogCall, VersionedRecord};
-
-use crate::catalog::CatalogClient;
-use crate::catalog::find_project::find_primary;
+use muster_proto::catalog::{CatalogCommand, CommandReply, VersionedRecord};
+use muster_standby::{CatalogAnswer, CatalogCall};
+use muster_transport::catalog::CatalogClient;
+use muster_transport::catalog::find_project::find_primary;
 
 /// Performs a read or compare-and-swap requested by the primary's or the standby's state machine.
 pub(super) async fn call(

@@ -18,6 +18,7 @@ use muster_proto::wire::{CloseCode, MasterProcess, RunningMaster};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
 use muster_standby::PrimaryInput;
 use muster_transfer::stream::{self, TransferError};
+use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::keys::Keys;
 use muster_transport::runtime::{key_files, spawn_long};
@@ -28,7 +29,6 @@ use tokio::time::timeout;
 
 use super::primary::{Event, LinkCommand, PrimaryContext};
 use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
-use crate::catalog::addresses::resolve;
 use crate::copy_request::{read_message, write_message};
 use crate::driver::mirror_feed::RefusedHost;
 use crate::driver::{MirrorFeed, SuccessorNotice};

@@ -15,7 +15,7 @@ use std::time::Duration;
 use muster_pool::systems::pbs_record::HostAllocation;
 use muster_proto::{Resources, Span};
 
-use super::{cpus, first_number, memory_limit_bytes, read_output, variable};
+use super::{first_number, host_name, memory_limit_bytes, online_count, read_output, variable};
 
 /// The resources that a batch job gives to this process. Outside a job, all are unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct Grant {
     has_bound_gpus: bool,
     /// The node's name. It is set only for batch systems that may grant a number of GPUs without
     /// saying which devices to use.
-    pub(crate) gpu_host: Option<String>,
+    pub gpu_host: Option<String>,
     /// A PBS job's remaining wall time when the grant was read.
     pub time_left: Option<Span>,
 }
@@ -94,7 +94,7 @@ impl Grant {
         let granted = self.share_of(self.cores_on_node()).len().max(1) as u32;
         if self.cores_on_node() == 0 {
             visible_cpus
-        } else if visible_cpus < cpus::online_count() {
+        } else if visible_cpus < online_count() {
             // The process is confined to some of the node's CPUs. With 8 cores granted and 4 CPUs
             // visible, use 4, unless Muster itself requested more than 4 for the job.
             granted.min(visible_cpus.max(self.requested_cores))
@@ -115,12 +115,12 @@ impl Grant {
     }
 
     /// Returns the GPUs that the job has on this node.
-    pub(crate) fn gpus_on_node(&self) -> u32 {
+    pub fn gpus_on_node(&self) -> u32 {
         self.size.gpus
     }
 
     /// Returns the indices of this process's GPUs among the `visible` GPUs.
-    pub(crate) fn gpu_range(&self, visible: u32) -> std::ops::Range<u32> {
+    pub fn gpu_range(&self, visible: u32) -> std::ops::Range<u32> {
         if self.has_bound_gpus { 0..visible } else { self.share_of(visible) }
     }
 
@@ -212,7 +212,7 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     let ranks = hosts.lines().filter(|host| Some(*host) == this_host).count() as u32;
     let cores =
         number("NCPUS").or_else(|| number("PBS_NUM_PPN")).map_or(0, |threads| threads.max(ranks));
-    let host = this_host.map_or_else(crate::daemon::host_name, str::to_owned);
+    let host = this_host.map_or_else(host_name, str::to_owned);
     Some(Grant {
         size: resources(cores.max(requested.unwrap_or_default().cores_milli / 1_000), None, None),
         gpu_host: host.split('.').next().map(str::to_owned),
@@ -255,7 +255,7 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Ho
     allocation.add_exclusive_nodes(&nodes);
     // The job has the whole node but `pbsnodes` gave no answer, so count the CPUs locally.
     if allocation.is_exclusive && nodes.is_empty() {
-        allocation.size.cores_milli = allocation.size.cores_milli.max(cpus::online_count() * 1_000);
+        allocation.size.cores_milli = allocation.size.cores_milli.max(online_count() * 1_000);
     }
     Some(allocation)
 }
@@ -297,12 +297,12 @@ const PBS_TIMEOUT: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::tests::fake_env;
 
     fn grant(variables: &str, requested: Option<Resources>) -> Grant {
         let variables =
             Vec::from_iter(variables.split(' ').filter_map(|entry| entry.split_once('=')));
-        Grant::read(&fake_env(&variables), requested)
+        let find = |name: &str| variables.iter().find(|(key, _)| *key == name);
+        Grant::read(&|name| find(name).map(|(_, value)| (*value).to_owned()), requested)
     }
 
     #[test]

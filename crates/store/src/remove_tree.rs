@@ -13,7 +13,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-use super::open_within::open_within;
+use crate::open_within::open_within;
 
 /// Removes the directory `path` recursively. A missing directory is not an error. Symbolic links in
 /// `path` are followed, except in the last component.
@@ -36,7 +36,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// See [`remove_contents`].
-pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+pub fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     match unlink(parent, name) {
         // These errors can mean that the entry is a directory.
         Err(Errno::ISDIR | Errno::PERM) => {}
@@ -55,7 +55,7 @@ pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if an entry cannot be listed or removed.
-pub(super) fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
+pub fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
     let mut dir_stack =
         vec![OpenDirectory::new(tree_root.try_clone_to_owned()?, CString::default())];
     loop {
@@ -100,7 +100,7 @@ fn random_name() -> io::Result<String> {
 }
 
 /// Calls `visit` with the name and type of every entry until it returns false. The caller can reuse the buffer.
-pub(super) fn read_entries(
+pub fn read_entries(
     dir: BorrowedFd<'_>,
     buffer: &mut [MaybeUninit<u8>],
     mut visit: impl FnMut(&CStr, FileType) -> bool,
@@ -118,7 +118,7 @@ pub(super) fn read_entries(
 }
 
 /// Buffer size for [`read_entries`], enough for a few hundred names per system call.
-pub(super) const BUFFER_BYTES: usize = 16 << 10;
+pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// A directory that is being emptied.
 struct OpenDirectory {
@@ -222,7 +222,7 @@ fn open(parent: BorrowedFd<'_>, name: &CStr, access: OFlags) -> Result<OwnedFd, 
 }
 
 /// Returns the attributes of `name` in `parent`. Fails with `XDEV` if it is a mount point.
-pub(super) fn stat_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<Stat, Errno> {
+pub fn stat_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<Stat, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let resolve_flags = ResolveFlags::NO_XDEV;
     let fd = open_within(parent, name, flags, resolve_flags)?;
@@ -230,7 +230,7 @@ pub(super) fn stat_entry(parent: BorrowedFd<'_>, name: &CStr) -> Result<Stat, Er
 }
 
 /// Clears the immutable and append-only flags of a file or directory. Returns whether one was set.
-pub(super) fn clear_immutable(fd: BorrowedFd<'_>) -> bool {
+pub fn clear_immutable(fd: BorrowedFd<'_>) -> bool {
     let immutable = IFlags::IMMUTABLE | IFlags::APPEND;
     // Treat an error as no flags, because many file systems do not support them.
     let flags = rustix::fs::ioctl_getflags(fd).unwrap_or(IFlags::empty());

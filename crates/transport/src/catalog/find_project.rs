@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_proto::MasterId;
-use muster_proto::catalog::{Filter, Freshness, Key, KeyKind, Pattern, Value};
-use muster_standby::VersionedRecord;
+use muster_proto::catalog::{Filter, Freshness, Key, KeyKind, Pattern, Value, VersionedRecord};
 
 use super::addresses::resolve;
 use super::{CatalogClient, CatalogError};

@@ -14,8 +14,7 @@ pub const VARIABLES: [(&str, &str); 3] =
     [("VIRTUAL_ENV", "venv"), ("CONDA_PREFIX", "conda environment"), ("LOADEDMODULES", "modules")];
 
 /// Checksums of this process's values of `VARIABLES`.
-pub(crate) static CHECKSUMS: LazyLock<[u16; 3]> =
-    LazyLock::new(|| values().map(|value| checksum(&value)));
+pub static CHECKSUMS: LazyLock<[u16; 3]> = LazyLock::new(|| values().map(|value| checksum(&value)));
 
 /// Returns the values of [`VARIABLES`]. An unset variable yields an empty string.
 pub fn values() -> [String; 3] {

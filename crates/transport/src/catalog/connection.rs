@@ -21,21 +21,21 @@ use muster_proto::wire::{
     Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame,
 };
 use muster_proto::{Peer, Role, Span, Time};
-use muster_transport::Backoff;
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::{Link, LinkKind, dial};
-use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
-use muster_transport::identity::Credentials;
-use muster_transport::keys::KnownReplicas;
-use muster_transport::route::{Destination, SshRoute};
-use muster_transport::runtime::next_slow_tick;
-use muster_transport::tasks::Tasks;
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::addresses::resolve;
 use super::seen_members;
+use crate::Backoff;
+use crate::clock::Clock;
+use crate::endpoint::{Link, LinkKind, dial};
+use crate::frames::{FrameReader, LinkSide, exchange_hello};
+use crate::identity::Credentials;
+use crate::keys::KnownReplicas;
+use crate::route::{Destination, SshRoute};
+use crate::runtime::next_slow_tick;
+use crate::tasks::Tasks;
 
 /// A request with its deadline and reply channel.
 #[derive(Debug)]
@@ -534,7 +534,7 @@ impl ClientConnection {
     }
 }
 
-pub(super) async fn connect_to(
+pub async fn connect_to(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<(Link, (SendStream, FrameReader)), String> {
@@ -579,7 +579,7 @@ pub(super) fn latency_allowance(info: &ConnectionInfo) -> Span {
 }
 
 /// Converts a `Duration` to a `Span`, saturating on overflow.
-pub(super) fn to_span(duration: Duration) -> Span {
+pub fn to_span(duration: Duration) -> Span {
     Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 

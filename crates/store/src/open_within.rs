@@ -13,7 +13,7 @@ use rustix::path::Arg;
 ///
 /// # Errors
 /// Returns the same errors as `openat2`.
-pub(super) fn open_within(
+pub fn open_within(
     dir: BorrowedFd<'_>,
     path: impl Arg,
     flags: OFlags,

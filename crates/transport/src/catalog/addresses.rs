@@ -7,13 +7,14 @@ use std::time::Duration;
 use muster_proto::Role;
 use muster_proto::limits::ADDRESSES_MAX;
 use muster_proto::wire::CloseCode;
-use muster_transport::endpoint::{LinkKind, dial, remember_host_name};
-use muster_transport::identity::Credentials;
-use muster_transport::route;
-use muster_transport::runtime::spawn_blocking;
-use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+
+use crate::endpoint::{LinkKind, dial, remember_host_name};
+use crate::identity::Credentials;
+use crate::route;
+use crate::runtime::spawn_blocking;
+use crate::tasks::Tasks;
 
 /// Resolves addresses in order; invalid ones are left out.
 pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
@@ -180,6 +181,15 @@ fn local_ip_towards(remote: SocketAddr) -> Option<IpAddr> {
     socket.connect(remote).ok()?;
     let ip = socket.local_addr().ok()?.ip();
     (!ip.is_unspecified()).then_some(ip)
+}
+
+/// An address as the user gave it, and what it resolved to at startup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GivenAddress {
+    /// `HOST:PORT`.
+    pub text: String,
+    /// The first address that `text` resolved to.
+    pub address: SocketAddr,
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub fn declared_need(pattern: &str) -> OutputNeed {
 /// Returns the `OutputNeed` that the worker applies to an output. A pattern such as `out/*/stats`
 /// is treated as `Optional`, because [`declared_need`] sends `Present` only for the sake of older
 /// workers.
-pub(super) fn effective_need(output: &OutputFile) -> OutputNeed {
+pub fn effective_need(output: &OutputFile) -> OutputNeed {
     if output.need == OutputNeed::Present && has_wildcard_directory(output.name.as_str()) {
         OutputNeed::Optional
     } else {
@@ -44,7 +44,7 @@ pub fn has_wildcard_directory(name: &str) -> bool {
 ///
 /// The name of a `Required` output (one that the task must write) is taken literally, so it is not
 /// cut and all its parent directories are created.
-pub(super) fn name_to_prepare(output: &OutputFile) -> RelPath {
+pub fn name_to_prepare(output: &OutputFile) -> RelPath {
     let name = output.name.as_str();
     name.find(['*', '?'])
         .filter(|_| output.need != OutputNeed::Required)
@@ -59,6 +59,6 @@ pub fn is_pattern(name: &str) -> bool {
 
 /// Returns whether a character in a file name must be escaped with [`muster_proto::os_text`] before
 /// matching. Patterns use the same escapes, so a literal `*` is distinct from the wildcard.
-pub(super) fn needs_escaping(character: char) -> bool {
+pub fn needs_escaping(character: char) -> bool {
     character.is_control() || matches!(character, '*' | '?' | '[')
 }

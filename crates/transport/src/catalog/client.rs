@@ -26,10 +26,10 @@ use super::connection::{
     self, ClientConnection, ClientScope, ConnectionInfo, PendingRequest, RequestLost,
     latency_allowance, to_span,
 };
-use muster_transport::Backoff;
-use muster_transport::clock::Clock;
-use muster_transport::identity::Credentials;
-use muster_transport::tasks::{BoxFuture, Tasks};
+use crate::Backoff;
+use crate::clock::Clock;
+use crate::identity::Credentials;
+use crate::tasks::{BoxFuture, Tasks};
 
 /// A catalog client. Clones share one connection, which is opened on the first request and reopened
 /// when needed.

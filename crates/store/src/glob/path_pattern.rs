@@ -108,7 +108,7 @@ impl PathPattern {
     /// Searches the open directory `base`, without descending into symbolic links, mount points or
     /// matching directories. Calls `visit_link` for each symbolic link that a shell would have
     /// followed.
-    pub(crate) fn search(
+    pub fn search(
         &self,
         base: BorrowedFd<'_>,
         steps_left: &mut u64,

@@ -4,8 +4,9 @@
 use std::net::SocketAddr;
 
 use muster_proto::catalog::{Item, Member, Response, Value};
-use muster_transport::identity::Credentials;
-use muster_transport::route::{Destination, SshRoute};
+
+use crate::identity::Credentials;
+use crate::route::{Destination, SshRoute};
 
 /// Prepends a tunnel address to the addresses of each master and replica in `response`.
 pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
@@ -24,7 +25,7 @@ pub(super) fn add_destinations(route: &SshRoute, response: &mut Response) {
 }
 
 /// Returns the addresses at which this process reaches a replica.
-pub(super) async fn resolve_member(member: &Member, credentials: &Credentials) -> Vec<SocketAddr> {
+pub async fn resolve_member(member: &Member, credentials: &Credentials) -> Vec<SocketAddr> {
     let mut addresses = super::addresses::resolve(&member.addresses).await;
     // Try the tunnel last, because the catalog should not depend on the host that keeps the tunnel
     // open.
