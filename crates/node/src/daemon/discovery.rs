@@ -216,7 +216,7 @@ impl ParentSearch {
             let should_switch = foreman.is_some() && *self.idle.borrow();
             // A master with a long queue never lets its worker become idle, and the other projects
             // of a shared site would starve.
-            let is_changing = !should_switch && foreman.as_ref().is_some_and(is_shared);
+            let is_changing = !should_switch && foreman.is_some() && self.has_several_projects();
             if is_changing != std::mem::replace(&mut self.is_changing, is_changing) {
                 self.worker_inputs.send(RunnerEvent::ChangingParent(is_changing)).await.ok();
             }
@@ -254,6 +254,11 @@ impl ParentSearch {
     fn foreman_instead_of(&self, chosen: Option<&Parent>) -> Option<Item> {
         let is_master = chosen.is_some_and(|chosen| chosen.roles == [Role::Master]);
         if is_master { self.choose_foreman() } else { None }
+    }
+
+    fn has_several_projects(&self) -> bool {
+        let masters = self.masters.borrow();
+        masters.iter().flatten().filter(|(name, _)| self.projects.matches(name)).count() > 1
     }
 
     /// Updates the chosen parent's addresses from the catalog.
@@ -380,11 +385,6 @@ impl ParentSearch {
             (weight(name) * (demand + 1), item)
         }))
     }
-}
-
-/// Returns whether a foreman serves several projects.
-fn is_shared(foreman: &Item) -> bool {
-    matches!(&foreman.value, Value::Foreman(site) if site.projects > 1)
 }
 
 /// Chooses one item at random, in proportion to its weight, so that workers spread over equal choices.
