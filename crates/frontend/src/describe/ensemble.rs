@@ -561,19 +561,7 @@ impl Ensemble {
             Argv::default()
         } else {
             self.command_pattern.check_values(std::iter::once(&sandbox_row).cloned())?;
-            let mut words = self.command_pattern.fill(&sandbox_row);
-            if !self.per_task_environment.is_empty() {
-                // Start the program through `sh` if its name contains `=`, which `env` would take
-                // for an assignment.
-                if words[0].contains('=') {
-                    words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
-                }
-                let variables = self.per_task_environment.iter();
-                let variables =
-                    variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
-                words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
-            }
-            Argv::new(&words)
+            Argv::new(&self.words_with_variables(row, &sandbox_row))
                 .map_err(|source| EnsembleError::Argv { number: row.number, source })?
         };
         let software = sandbox_files.software.take();
@@ -596,6 +584,30 @@ impl Ensemble {
             direct_inputs: direct_inputs.into(),
             destinations: self.destinations_of(&sandbox_row)?.into(),
         })
+    }
+
+    /// Returns the command line of the task at `position` as the master has it, which includes the
+    /// variables that differ between tasks.
+    pub fn submitted_command_of(&self, position: u64) -> Vec<String> {
+        let rows = self.sources.row(position).zip(self.sandbox_row(position));
+        rows.map_or_else(Vec::new, |(row, sandbox_row)| {
+            self.words_with_variables(&row, &sandbox_row)
+        })
+    }
+
+    fn words_with_variables(&self, row: &Row, sandbox_row: &Row) -> Vec<String> {
+        let mut words = self.command_pattern.fill(sandbox_row);
+        if !self.per_task_environment.is_empty() && !self.sources.is_empty() {
+            // Start the program through `sh` if its name contains `=`, which `env` would take for
+            // an assignment.
+            if words[0].contains('=') {
+                words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
+            }
+            let variables = self.per_task_environment.iter();
+            let variables = variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
+            words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
+        }
+        words
     }
 
     /// If an output is an existing local directory, creates that directory in the sandbox too,

@@ -182,7 +182,6 @@ class Job:
     is_local: bool
     output_kind: str
     resource: str | None
-    has_env: bool
     steps: list[Step] = field(default_factory=list, repr=False)
 
     def options(self):
@@ -190,8 +189,7 @@ class Job:
         options = {"output": OUTPUTS[self.output_kind][0]}
         if self.resource:
             options[self.resource] = RESOURCES[self.resource][0]
-        if self.has_env:
-            options["env"] = "SETTING={setting}"
+        options["env"] = "SETTING={setting}"
         return options
 
     def outputs(self, sample):
@@ -220,12 +218,9 @@ def generate_job(rng, place, output_kind, resource, events, is_local):
     samples = [{"name": f"s{index}", "file": path, "result": f"r{index}"} for index, path in enumerate(paths)]
     # Only the project's worker is known to have two cores.
     is_local = is_local and resource != "cores"
-    # Left out because of a bug: after `muster submit` with a placeholder in `--env`, a retry does not read the inputs again.
-    has_env = "retry" not in events
-    job = Job(samples, place == "in place", is_local, output_kind, resource, has_env)
+    job = Job(samples, place == "in place", is_local, output_kind, resource)
     for index, sample in enumerate(samples):
-        if job.has_env:
-            sample["setting"] = f"v{rng.randrange(1000)}"
+        sample["setting"] = f"v{rng.randrange(1000)}"
         if resource:
             amounts = RESOURCES[resource][1]
             sample["amount"] = amounts[index % len(amounts)]

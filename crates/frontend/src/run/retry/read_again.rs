@@ -279,7 +279,7 @@ fn select_rows(
             // If the argument file has changed, accept the row only if every value in the row
             // appears in the task's recorded command.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
-            record.to_record().has_command(&ensemble.command_of(*row))
+            record.to_record().has_command(&ensemble.submitted_command_of(*row))
                 && (!arguments_changed
                     || ensemble.fill(&values, *row).split_whitespace().all(is_in_command))
         };
