@@ -35,7 +35,7 @@ use crate::{Client, FileError};
 
 pub use standings::{Standings, Successor};
 pub use tries::Try;
-use tries::{MasterTasks, Order, TryFinder};
+use tries::{MasterTasks, TryFinder};
 
 /// The rows of one directory.
 #[derive(Debug, Default)]
@@ -60,8 +60,6 @@ pub struct Row {
     pub tries: Vec<Try>,
     /// The index of the try that gives the row its state; see [`Study::choose_current`].
     current: usize,
-    /// When a command last asked for the row, by submitting it or by keeping it in a resume.
-    requested: Order,
     pub replacement: Replacement,
     /// Whether the row has a try at the master, or has replaced a row that has. Other rows belong
     /// to local runs or to other projects.
@@ -138,10 +136,8 @@ impl Study {
         let mut first_runs = BTreeMap::new();
         for &run in runs {
             if let Some(record) = RunRecord::open(&state, run)? {
-                let needed = match history {
-                    History::Whole => 0,
-                    History::Recent => run.min(first_retried.unwrap_or(run)),
-                };
+                let needs_all = history == History::Whole || record.start.is_resume;
+                let needed = if needs_all { 0 } else { run.min(first_retried.unwrap_or(run)) };
                 let first = first_runs.entry(record.start.directory).or_insert(needed);
                 *first = needed.min(*first);
             }
@@ -161,8 +157,16 @@ impl Study {
         let runs = read_runs(directory, first_run, Detail::States)?;
         let mut study = Study { runs, ..Study::default() };
         study.join(client).await?;
-        replaced::find(&mut study)?;
+        study.find_replaced()?;
         Ok(study)
+    }
+
+    /// Finds the rows that later rows have replaced. Until then, no row counts as replaced.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read.
+    pub fn find_replaced(&mut self) -> Result<(), CommandError> {
+        replaced::find(self)
     }
 
     /// Adds the tasks and the states that the master of `client` knows.
@@ -199,14 +203,6 @@ impl Study {
         for row in &mut study.rows {
             row.tries.sort_by_key(|one| one.order);
             row.is_in_project = row.tries.iter().any(|one| study.is_run_in_project[one.run]);
-            row.requested = row.last().order;
-        }
-        for run in &runs {
-            let kept = run.inherited.iter().filter_map(|row| study.row_by_identity.get(row));
-            for &index in kept {
-                let requested = &mut study.rows[index].requested;
-                *requested = Order::of_run(run.number).max(*requested);
-            }
         }
         study.runs = runs;
         for index in 0..study.rows.len() {
@@ -241,7 +237,6 @@ impl Study {
                 identity,
                 tries: Vec::new(),
                 current: 0,
-                requested: Order::default(),
                 replacement: Replacement::None,
                 is_in_project: false,
             });
@@ -513,7 +508,7 @@ impl Settlements {
 
 fn read_runs(
     directory: &str,
-    mut first_run: u64,
+    first_run: u64,
     detail: Detail,
 ) -> Result<Vec<RecordedRun>, CommandError> {
     let (index, mut runs) = (RunIndex::open(&dirs::state()?), Vec::new());
@@ -521,10 +516,6 @@ fn read_runs(
         let record = record?;
         if record.number < first_run {
             break;
-        }
-        // A resume may have kept rows of any earlier run.
-        if record.start.is_resume {
-            first_run = 0;
         }
         runs.push(RecordedRun::replay(record, detail)?);
     }

@@ -282,6 +282,11 @@ impl Resume {
         plan: &mut RunPlan,
         logged: &LoggedEnds,
     ) -> Result<ResumeNotes, CommandError> {
+        let planned = BTreeSet::from_iter(self.planned_identities.values());
+        let is_other_mistake = |row: &Row| is_mistake(row) && !planned.contains(&row.identity);
+        if self.study.rows.iter().any(is_other_mistake) {
+            self.study.find_replaced()?;
+        }
         let earlier = EarlierRuns::load(&mut self.study)?;
         let mut notes = decision::decide(&self, &earlier, plan, logged)?;
         notes.has_blocked_output =
@@ -289,6 +294,11 @@ impl Resume {
         notes.warnings.append(&mut self.stored_outputs.warnings);
         Ok(notes)
     }
+}
+
+/// Returns whether a row has failed or was cancelled, and still counts.
+fn is_mistake(row: &Row) -> bool {
+    matches!(row.current().state, KnownState::Failed | KnownState::Cancelled) && !row.is_dismissed()
 }
 
 /// Returns the last try that got as far as being planned.

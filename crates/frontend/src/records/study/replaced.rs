@@ -2,7 +2,7 @@
 //!
 //! A user who corrects a command creates new rows, because the command is part of a row's identity.
 //! Retrying the old rows would overwrite the new results. So a row is replaced once later rows have
-//! been submitted for all its output files. A resume that keeps a row counts as submitting it.
+//! been submitted for all its output files.
 //!
 //! A row's output files are the first of these lists that is not empty: the files that it declares,
 //! the files to which it redirects its output in place, and the files that the record shows it
@@ -33,7 +33,7 @@ use crate::records::run_record::{PlannedTask, RunEntry, RunStart, TaskEntry, run
 pub(super) fn find(study: &mut Study) -> Result<(), CommandError> {
     let state = dirs::state()?;
     let open_or_unsuccessful = study.rows.iter().filter(|row| !has_succeeded(row));
-    let oldest_run = open_or_unsuccessful.map(|row| row.requested.newest_run).min();
+    let oldest_run = open_or_unsuccessful.map(|row| row.last().order.newest_run).min();
     let own_runs = BTreeSet::from_iter(study.runs.iter().map(|run| run.number));
     let is_later_elsewhere =
         |run: &u64| oldest_run.is_some_and(|oldest| *run > oldest) && !own_runs.contains(run);
@@ -115,10 +115,10 @@ struct Search<'a> {
     study: &'a Study,
     /// The outputs in the order of their rows.
     outputs: Vec<Output>,
-    /// The rows that write each file, sorted by file and then by when they were requested.
+    /// The rows that write each file, sorted by file and then by their last tries.
     writers: Vec<(u64, usize)>,
     signatures: Vec<Signature>,
-    /// The rows, sorted by their arguments and then by when they were requested.
+    /// The rows, sorted by their arguments and then by their last tries.
     by_arguments: Vec<(u64, usize)>,
     /// The runs in which a row has succeeded that no earlier run had.
     runs_with_new_success: BTreeSet<usize>,
@@ -221,7 +221,7 @@ impl<'a> Search<'a> {
     fn index_outputs(&mut self) {
         let rows = &self.study.rows;
         self.writers = self.outputs.iter().map(|output| (output.file, output.row)).collect();
-        self.writers.sort_unstable_by_key(|(file, row)| (*file, rows[*row].requested, *row));
+        self.writers.sort_unstable_by_key(|(file, row)| (*file, rows[*row].last().order, *row));
         self.writers.dedup();
         let is_shared = |writers: &&[(u64, usize)]| {
             let count_runs = |run_of: fn(&Row) -> usize| {
@@ -238,7 +238,7 @@ impl<'a> Search<'a> {
         let arguments = self.signatures.iter().enumerate();
         self.by_arguments =
             arguments.filter_map(|(row, signature)| Some((signature.arguments?, row))).collect();
-        self.by_arguments.sort_unstable_by_key(|(digest, row)| (*digest, rows[*row].requested));
+        self.by_arguments.sort_unstable_by_key(|(digest, row)| (*digest, rows[*row].last().order));
     }
 
     /// Reads the later runs of other directories that can write the outputs of unsuccessful rows.
@@ -276,7 +276,7 @@ impl<'a> Search<'a> {
 
     fn replacement(&self, index: usize) -> Replacement {
         let (rows, row) = (&self.study.rows, &self.study.rows[index]);
-        let (files, order) = (self.files_of(index), row.requested);
+        let (files, order) = (self.files_of(index), row.last().order);
         let is_in_place = self.start_of(row).is_in_place;
         let (mut last_writer, mut covered, mut has_overlap) = (None::<usize>, 0, false);
         for output in &files {
@@ -296,7 +296,7 @@ impl<'a> Search<'a> {
             let writer = writer.filter(|later| output.is_named || has_same_arguments(later));
             covered += usize::from(writer.is_some() || succeeded_elsewhere > order.newest_run);
             last_writer =
-                last_writer.into_iter().chain(writer).max_by_key(|at| rows[*at].requested);
+                last_writer.into_iter().chain(writer).max_by_key(|at| rows[*at].last().order);
         }
         if covered > 0 && covered == files.len() {
             last_writer.map_or(Replacement::FromElsewhere, Replacement::By)
@@ -344,7 +344,7 @@ impl<'a> Search<'a> {
             later_rows.take(SIMILAR_ROWS_MAX).any(is_similar)
         });
         let runs = self.runs_with_new_success.iter().rev().map(|run| &study.runs[*run]);
-        let mut later_runs = runs.take_while(|run| run.number > row.requested.newest_run);
+        let mut later_runs = runs.take_while(|run| run.number > row.last().order.newest_run);
         let is_unrelated = |later: &RecordedRun| {
             later.start.command != start.command && !are_steps(row, start, &later.start)
         };
@@ -352,7 +352,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the rows under `key` that were submitted after the row `index` by an unrelated
-    /// command, the latest first.
+    /// command, the latest first. A dismissed row does not replace a success.
     fn later_rows<'b>(
         &'b self,
         sorted: &'b [(u64, usize)],
@@ -362,7 +362,8 @@ impl<'a> Search<'a> {
         let (rows, row) = (&self.study.rows, &self.study.rows[index]);
         let candidates = with_key(sorted, key).iter().rev().map(|(_, later)| *later);
         candidates
-            .take_while(move |later| rows[*later].requested > row.requested)
+            .take_while(move |later| rows[*later].last().order > row.last().order)
+            .filter(move |later| !(has_succeeded(row) && rows[*later].is_dismissed()))
             .filter(move |later| !self.are_related(row, &rows[*later]))
     }
 

@@ -56,13 +56,6 @@ pub(super) struct Order {
     task: TaskId,
 }
 
-impl Order {
-    /// Returns the time at which a run began.
-    pub fn of_run(number: u64) -> Order {
-        Order { newest_run: number, ..Order::default() }
-    }
-}
-
 impl Try {
     /// Returns whether the task has ended without a known success.
     pub fn is_unsuccessful(&self) -> bool {

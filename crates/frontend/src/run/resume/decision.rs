@@ -7,7 +7,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::wire::KnownState;
 
-use super::{LoggedEnds, Resume, last_planned};
+use super::{LoggedEnds, Resume, is_mistake, last_planned};
 use crate::FileError;
 use crate::records::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
 use crate::records::recorded_run::EntryReader;
@@ -172,6 +172,12 @@ impl<'a> Decision<'a> {
                 if let Some(row) = resume.study.row(outcome.identity) {
                     notes.settlements.add(&self.earlier.runs, row, Settlement::EarlierKept);
                 }
+            }
+            // The user has returned to this command, so a retry must not run its replacement.
+            let row = resume.study.row(outcome.identity).filter(|row| row.is_replaced());
+            let later = row.map(|row| resume.study.latest_of(row));
+            if let Some(later) = later.filter(|later| is_mistake(later)) {
+                notes.settlements.add(&self.earlier.runs, later, Settlement::Dismissed);
             }
             *self.kept_counts.entry((submitted.run, submitted.planned.read_at)).or_default() += 1;
         }
