@@ -66,6 +66,9 @@ pub struct PlacedFile {
     pub path: PathBuf,
     /// The first 64 bits of the file's digest; 0 for a directory.
     pub digest: u64,
+    /// The length of a regular file that has its final name. `None` for a directory, a symbolic
+    /// link, or a file that could not be renamed.
+    pub bytes: Option<u64>,
     /// The requested path, if the result was renamed to protect a file that this command did not
     /// write.
     pub requested_path: Option<PathBuf>,
@@ -229,8 +232,18 @@ impl ResultPlaces {
         self.lock().files.entry(task).or_default().push(PlacedFile {
             path,
             digest,
+            bytes: None,
             requested_path: None,
         });
+    }
+
+    /// Records the length of the regular file that has just been renamed to the name that
+    /// [`ResultPlaces::choose`] last returned for `task`.
+    pub(crate) fn set_last_file_bytes(&self, task: TaskId, bytes: u64) {
+        let mut state = self.lock();
+        if let Some(file) = state.files.get_mut(&task).and_then(|files| files.last_mut()) {
+            file.bytes = Some(bytes);
+        }
     }
 
     /// Updates the notes for the user.
@@ -320,6 +333,7 @@ impl ResultPlaces {
         state.files.entry(task).or_default().push(PlacedFile {
             path: chosen_path,
             digest: truncate_digest(digest),
+            bytes: None,
             requested_path: is_displaced.then(|| path.to_owned()),
         });
         Ok(chosen_name)

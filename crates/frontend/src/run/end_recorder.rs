@@ -195,9 +195,8 @@ impl EndRecorder {
             let start = &found.run.start;
             for file in files.iter().take(DELIVERED_MAX) {
                 entry.delivered.push((start.recorded_path(&file.path), file.digest));
-                entry
-                    .delivered_bytes
-                    .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
+                let read_length = || file.path.symlink_metadata().map_or(0, |found| found.len());
+                entry.delivered_bytes.push(file.bytes.unwrap_or_else(read_length));
             }
             if let Some(planned) = found.planned {
                 // If `muster wait` put the result in another place than planned, a resume must

@@ -91,13 +91,7 @@ impl TouchFinder {
         }
         for file in downloaded {
             let path = start.recorded_path(file.requested_path.as_ref().unwrap_or(&file.path));
-            let metadata = file.path.metadata().ok().filter(|_| file.digest != UNCOMPARED);
-            // Do not reuse the digest of a symbolic link, which covers the link's text and not its
-            // target's contents.
-            let contents = (!file.path.is_symlink()).then_some(file.digest);
-            let fingerprint = metadata.map_or(UNCOMPARED, |metadata| {
-                fingerprint::of_file(&file.path, &metadata, contents)
-            });
+            let fingerprint = fingerprint_result(file);
             let touch = if search.original_fingerprint(&path) == Some(fingerprint) {
                 Touch::Same
             } else {
@@ -277,6 +271,18 @@ impl<'a> Search<'a> {
             self.touched.push(TouchedFile { path, fingerprint: MISSING, touch: Touch::Changed });
         }
     }
+}
+
+/// Returns the fingerprint of a downloaded result, without a system call for a small regular file.
+fn fingerprint_result(file: &PlacedFile) -> u64 {
+    if file.bytes.is_some_and(|bytes| bytes <= fingerprint::CONTENTS_BYTES_MAX) {
+        return file.digest;
+    }
+    let metadata = file.path.metadata().ok().filter(|_| file.digest != UNCOMPARED);
+    // Do not reuse the digest of a symbolic link, which covers the link's text and not its target's
+    // contents.
+    let contents = (!file.path.is_symlink()).then_some(file.digest);
+    metadata.map_or(UNCOMPARED, |metadata| fingerprint::of_file(&file.path, &metadata, contents))
 }
 
 /// The tolerated difference between the clocks of a worker and a file server.

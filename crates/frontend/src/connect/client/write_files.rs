@@ -183,14 +183,14 @@ impl DownloadDir {
         Ok(file)
     }
 
-    /// Closes published files. On a network file system, also refreshes their cached attributes in
-    /// parallel, because the command later reads the attributes one by one to record its results.
+    /// Closes published files. On a network file system, also refreshes the cached attributes of
+    /// large files in parallel, because the command later reads them one by one for fingerprints.
     pub(crate) fn close(&self, files: Vec<TempFile>) {
         if self.is_remote {
             parallel_files::map_owned(files, |file| {
-                let path = file.path.clone();
+                let large_path = file.is_large().then(|| file.path.clone());
                 drop(file);
-                path.symlink_metadata().is_ok()
+                large_path.is_some_and(|path| path.symlink_metadata().is_ok())
             });
         }
     }
@@ -313,6 +313,11 @@ impl TempFile {
         self.bytes
     }
 
+    /// Whether the file is too large to be fingerprinted by its digest.
+    fn is_large(&self) -> bool {
+        self.bytes > crate::records::fingerprint::CONTENTS_BYTES_MAX
+    }
+
     /// Whether the written bytes have this digest.
     pub(crate) fn matches(&self, digest: Digest) -> bool {
         self.contents.digest() == digest
@@ -388,6 +393,7 @@ impl Draft for TempFile {
         )?;
         renameat(&self.dir, &self.temp_name, &self.dir, &*name)?;
         self.is_renamed.store(true, Ordering::Relaxed);
+        self.places.set_last_file_bytes(self.task, self.bytes);
         Ok(())
     }
 }
