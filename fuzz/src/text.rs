@@ -1,7 +1,7 @@
 //! Fuzz targets for the text formats that users write: workflows, `#SBATCH` lines and command
 //! placeholders.
 
-use muster_frontend::describe::arguments::{
+use muster_describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
     check_notation, names_in_braces, plain_text, read_table,
 };

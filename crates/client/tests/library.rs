@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use muster_client::blocking::{Queue, TimedOut};
 use muster_client::{ConnectOptions, Error, FailureKind, LocalOptions, Outcome, Task};
-use muster_frontend::local::local_sites::StopMode;
-use muster_frontend::queue::{LocalWorkers, MasterSettings, QueueHandle};
+use muster_local::local_sites::StopMode;
+use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_testkit::{SmallDisk, built_program};
 use tempfile::{TempDir, tempdir};
 
@@ -252,11 +252,11 @@ fn error_names_the_missing_executable() {
     assert!(error.to_string().contains("/no/muster"), "{error}");
 }
 
-fn master_with_a_worker(dir: &Path) -> (QueueHandle, ConnectOptions) {
+fn master_with_a_worker(dir: &Path) -> (OwningQueue, ConnectOptions) {
     let keys = dir.join("keys");
     let mut settings = MasterSettings::private_below("test", dir.to_owned());
     settings.keys = Some(keys.clone());
-    let master = QueueHandle::open(&settings, "test").expect("the master starts");
+    let master = OwningQueue::open(&settings, "test").expect("the master starts");
     let workers = LocalWorkers {
         binary: built_program(),
         sites: 0,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
 /// Returns the state directory of the foreman for `site`. If `site` is `None`, returns the

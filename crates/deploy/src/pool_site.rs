@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use muster_frontend::records::dirs;
-use muster_frontend::records::site_keys::SiteKeys;
+use muster_frontend::connect::site_keys::SiteKeys;
+use muster_history::dirs;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
 };

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_store::Durability;
 use muster_store::publish::write_file;
 use serde::Serialize;

@@ -23,7 +23,7 @@ use std::{fs, io};
 
 use clap::Subcommand;
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;

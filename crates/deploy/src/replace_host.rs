@@ -10,8 +10,7 @@ use std::path::PathBuf;
 
 use muster_frontend::connect::find_master::MasterLocation;
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
-use muster_node::daemon::StoppedMaster;
+use muster_history::dirs;
 use muster_proto::Peer;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::is_name;
@@ -165,7 +164,7 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
             return Err(SiteError::Failed(format!("this host has not copied {project} yet; repeat this command when `muster status` shows the standby in sync")).into());
         }
     } else if master.state_dir.join("journal").exists()
-        && !StoppedMaster::is_paired(&master.state_dir)
+        && !muster_node::daemon::is_paired(&master.state_dir)
     {
         // There is restored state, and it is not part of a primary and standby pair.
         start("--take-over")?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_transport::clock::wall_ms;
 use muster_transport::keys::JoinedHost;

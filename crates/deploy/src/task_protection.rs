@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::DaemonOptions;
 use muster_node::task_runner::TaskProtection;
 use muster_node::task_runner::file_access::{FileAccess, is_available};

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_workflow::makeflow::up_to_date::RuleStatus;

@@ -9,7 +9,7 @@ use muster_frontend::FileError;
 use muster_frontend::connect::find_master::{MasterLocation, projects_here};
 use muster_frontend::connect::joined;
 use muster_frontend::queue::catalog_addresses;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Policy, Template};
@@ -173,7 +173,7 @@ impl Place {
             None => joined::keys_for_own_master(dirs::keys()?),
             Some(file) => {
                 let password = fs::read(file).map_err(|source| FileError::new(file, source))?;
-                muster_frontend::work_queue::keys_of_password(&password)?
+                muster_local::work_queue::keys_of_password(&password)?
             }
         };
         let workflow_master = WorkflowMaster::Embedded {

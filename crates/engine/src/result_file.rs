@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_frontend::FileError;
-use muster_frontend::records::result_sources::ResultSources;
+use muster_history::result_sources::ResultSources;
 use muster_proto::text::escape::escape_control;
 use muster_transport::clock::wall_ms;
 

@@ -5,10 +5,8 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use muster_frontend::Client;
-use muster_frontend::FileError;
-use muster_frontend::local::embedded::RESTART_DELAY;
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_frontend::{Client, FileError};
+use muster_local::embedded::{EmbeddedFederation, FederationPlan, RESTART_DELAY};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskBody;

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_frontend::{Client, OutcomeWatch};
+use muster_local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;

@@ -6,14 +6,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use crate::output::print_warnings;
-use muster_frontend::describe::arguments::read_measurements;
+use muster_describe::arguments::read_measurements;
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 
 use super::error::SimError;
 use super::makeflow_work::{is_makeflow, read_as_table};
+use crate::output::print_warnings;
 
 /// The text of a scenario, and where it comes from.
 #[derive(Clone, Debug)]

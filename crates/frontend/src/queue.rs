@@ -7,25 +7,19 @@
 mod awaited;
 mod batches;
 mod call_error;
-mod checked_options;
 mod ended_tasks;
 mod handle;
-mod inputs;
 mod legacy_keys;
 mod live_output;
 mod map_rows;
-mod new_task;
 mod notes;
 mod outcome;
-mod own_master;
-mod packed_directories;
 mod remote_master;
 mod session;
 mod site_data;
 mod state;
 mod submission_log;
 mod task_error;
-mod task_inputs;
 mod task_keys;
 mod unsent_tasks;
 
@@ -34,26 +28,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 
+use muster_describe::library::QueueInputs;
+use muster_describe::url_inputs::UrlInputs;
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskSet;
 
-use crate::describe::url_inputs::UrlInputs;
 use crate::{Client, ClientError, ClientOptions, MasterUse};
 
-pub use crate::receive::destinations::OutputDestination;
 pub use call_error::CallError;
-pub use checked_options::{CheckedOptions, input_name};
-pub use handle::{LocalWorkers, QueueHandle};
-pub use inputs::{QueueInput, QueueInputs};
+pub use handle::{QueueHandle, QueueParts};
 pub use live_output::{LiveChunk, OutputReceiver, WatchedOutput};
 pub use map_rows::MapRows;
-pub use new_task::{
-    InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
-    parse_command, parse_name, plain_words, shell_words,
-};
 pub use outcome::{EndedTask, StoredOutput};
-pub use own_master::{MasterSettings, PortRange, catalog_addresses, queues_dir};
-pub use remote_master::RemoteMaster;
+pub use remote_master::{RemoteMaster, catalog_addresses, check_project, queues_dir, resolve};
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 pub use task_error::TaskError;
 

@@ -17,12 +17,13 @@ mod end_recorder;
 mod events;
 mod final_scan;
 mod kept_tasks;
+pub mod left_results;
+mod legacy;
 mod map_plan;
 mod map_run;
 mod on_done;
 mod origins;
 mod plan;
-mod plan_recorder;
 mod resume;
 pub mod retry;
 mod stored_outputs;
@@ -39,20 +40,21 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use delivery::Delivery;
+use muster_describe::ensemble::Ensemble;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::StatusReply;
-use submitter::Submitter;
 use tokio::sync::{mpsc, watch};
-use window::Window;
 
-use crate::describe::ensemble::Ensemble;
-use crate::receive::result_places::{ResultNotes, ResultPlaces};
+use crate::places::{ResultNotes, ResultPlaces};
 use crate::submit::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart};
 use crate::submit::task_rows::TaskRows;
-use crate::{Client, MasterUse, OutcomeWatch, TaskRange, WatchedOutcomes};
+use crate::{Client, MasterUse, OutcomeWatch, WatchedOutcomes};
+
+use delivery::Delivery;
+use submitter::Submitter;
+use window::Window;
 
 pub use events::{DeliveredTask, RunEvent, RunObserver};
 pub use kept_tasks::ResumeNotes;
@@ -61,7 +63,6 @@ pub(crate) use map_run::MapResult;
 pub use map_run::MapRun;
 pub use on_done::OnDoneTask;
 pub use plan::{Repeat, RunPlan, table_digest};
-pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
 pub use unfinished::{UnfinishedRun, count_older_results};
 pub use unnamed_files::UnnamedChanges;
@@ -177,7 +178,7 @@ impl<'a> Run<'a> {
         if policy.master_use == MasterUse::Shared {
             // Add the tasks of interrupted submits to the local index. The client thereby also
             // learns the master's id, which `Delivery::new` needs.
-            crate::records::killed_submits::complete_index(client).await?;
+            crate::studies::complete_index(client).await?;
         }
         Ok(Run {
             client,

@@ -5,6 +5,7 @@
 //! does both for a library client.
 
 pub(crate) mod input_groups;
+pub mod plan_recorder;
 mod row_submitter;
 pub(crate) mod send_inputs;
 mod small_master;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use muster_frontend::connect::task_places::TaskPlaces;
-use muster_frontend::{Client, ClientError, TaskRange};
+use muster_frontend::{Client, ClientError};
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{ExplainSubject, OutputSource};
 use muster_report::live::pages::{LiveOutput, PhaseFilter, TaskListFilter};
 use tokio::time::timeout;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::local::embedded::FederationPlan;
+use muster_describe::ensemble::Ensemble;
+use muster_local::embedded::FederationPlan;
 use muster_node::task_runner::Gpus;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};

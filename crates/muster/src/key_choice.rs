@@ -8,8 +8,9 @@
 use std::path::PathBuf;
 
 use clap::ArgMatches;
-use muster_frontend::records::site_keys::SiteKeys;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::site_keys;
+use muster_frontend::connect::site_keys::SiteKeys;
+use muster_history::dirs;
 use muster_proto::Role;
 
 /// Switches this process to a site's keys if the command line refers to a site that this account

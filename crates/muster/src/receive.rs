@@ -11,21 +11,22 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use muster_frontend::Client;
-use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::places::ResultPlaces;
 use muster_frontend::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
 use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
+use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
-use scopes::WaitForAll;
-use selection::Scope;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::{ReceiveArgs, SubmitArgs};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, Streams, print_note};
 use crate::runtime::Interrupt;
+
+use scopes::WaitForAll;
+use selection::Scope;
 
 pub use selection::{People, WaitSelection, note_results_of_others, warn_of_tasks_outside_retry};
 pub use verdict::worse;

@@ -6,13 +6,14 @@ use std::io::{self, Write};
 
 use muster_frontend::connect::status_json;
 use muster_frontend::connect::task_places::TaskPlaces;
-use muster_frontend::records::last_submit::LastSubmit;
-use muster_frontend::records::running_runs::running_runs;
-use muster_frontend::{Client, TaskRange, to_ranges};
+use muster_frontend::{Client, to_ranges};
+use muster_history::records::last_submit::LastSubmit;
+use muster_history::running_runs::running_runs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::{KnownState, WaitingQueue};
 use muster_proto::{Span, TaskId};
 use muster_report::csv;

@@ -6,8 +6,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use muster_deploy::task_protection::batch_job_state_dir;
-use muster_frontend::local::scratch::{Cleanup, Scratch};
-use muster_frontend::records::dirs;
+use muster_frontend::scratch::{Cleanup, Scratch};
+use muster_history::dirs;
 use muster_node::host;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_store::{DirLock, FileError, claim_private};

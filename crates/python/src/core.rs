@@ -12,13 +12,14 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_describe::library::NewTask;
 use muster_frontend::connect::status_json;
-use muster_frontend::local::local_sites::StopMode;
-use muster_frontend::local::program;
+use muster_frontend::program;
 use muster_frontend::queue::{
-    LocalWorkers, MasterSettings, NewTask, OutputReceiver, QueueHandle, QueueRequest, RemoteMaster,
-    ReplySender, WatchedOutput,
+    OutputReceiver, QueueRequest, RemoteMaster, ReplySender, WatchedOutput,
 };
+use muster_local::local_sites::StopMode;
+use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_proto::TaskId;
 use muster_proto::wire::{LogPosition, OutputSource};
 use pyo3::prelude::*;
@@ -31,7 +32,7 @@ use crate::outputs::{Output, parse_output};
 
 /// A queue of tasks at a master.
 #[pyclass(frozen, module = "muster._core")]
-pub struct Core(pub Arc<QueueHandle>);
+pub struct Core(pub Arc<OwningQueue>);
 
 /// A task as Python passes it: command, inputs, outputs, dependencies, note and key. The note is
 /// stored with the task, so that a restarted script can read it.
@@ -56,7 +57,7 @@ impl Core {
             register: fields.get_item("register")?.extract()?,
             catalog: fields.get_item("catalog")?.extract()?,
         };
-        let queue = py.detach(|| QueueHandle::open(&settings, CLIENT_TYPE));
+        let queue = py.detach(|| OwningQueue::open(&settings, CLIENT_TYPE));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
@@ -76,7 +77,7 @@ impl Core {
             base: None,
             reconnect_timeout: patience.map(parse_seconds).transpose()?,
         };
-        let queue = py.detach(|| QueueHandle::connect(project, remote, CLIENT_TYPE));
+        let queue = py.detach(|| OwningQueue::connect(project, remote, CLIENT_TYPE));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 

@@ -22,7 +22,9 @@ pub fn to_python(error: impl Into<CallError>) -> PyErr {
         CallError::Invalid(text) => value_error(text),
         CallError::File(error) => file_error(&error.path, error.source),
         CallError::System(error) => error.into(),
-        CallError::Master(error) => io::Error::other(error).into(),
+        CallError::Master(error) => {
+            io::Error::other(error as Box<dyn std::error::Error + Send + Sync>).into()
+        }
         error @ CallError::NotFound(_) => PyConnectionError::new_err(error.to_string()),
         CallError::Unreachable(error) => PyConnectionError::new_err(with_code(&error)),
         error @ CallError::Keys(_) => MusterError::new_err(error.to_string()),

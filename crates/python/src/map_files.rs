@@ -7,14 +7,15 @@
 
 use std::path::PathBuf;
 
-use muster_frontend::describe::arguments::Row;
-use muster_frontend::describe::command_files::{
-    CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile, SentFiles,
+use muster_describe::arguments::Row;
+use muster_describe::command_files::{
+    CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile,
 };
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::receive::notes::{
-    RelatedFiles, RunNotes, SandboxNotice, Syntax, TaskFacts, relative_words,
-};
+use muster_describe::notes::{RelatedFiles, SandboxNotice, TaskFacts, relative_words};
+use muster_describe::syntax::Syntax;
+use muster_frontend::receive::notes::RunNotes;
+use muster_history::paths::local_path;
+use muster_history::sent_files::SentFiles;
 use muster_proto::os_text;
 use pyo3::prelude::*;
 

@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_frontend::describe::ensemble::MapSpec;
-use muster_frontend::queue::{EndedTask, QueueHandle, QueueRequest};
-use muster_frontend::records::run_record::text_of;
+use muster_describe::ensemble::MapSpec;
+use muster_frontend::queue::{EndedTask, QueueRequest};
 use muster_frontend::run::{MapCall, MapPlan};
+use muster_history::paths::text_of;
+use muster_local::queue::OwningQueue;
 use muster_proto::earlier_work::Resumed;
 use pyo3::prelude::*;
 
@@ -19,7 +20,7 @@ use crate::outcome::Outcome;
 /// A map whose tasks are being submitted.
 #[pyclass(module = "muster._core")]
 pub struct MapRecord {
-    queue: Arc<QueueHandle>,
+    queue: Arc<OwningQueue>,
     /// `None` once all tasks are submitted.
     plan: Option<MapPlan>,
     /// The number in `muster runs`.

@@ -5,10 +5,10 @@
 
 use std::path::PathBuf;
 
-use muster_frontend::describe::task_options::{
+use muster_describe::library::CheckedOptions;
+use muster_describe::task_options::{
     InvalidOption, OptionValue, TaskOptions, identity_of, parse_update,
 };
-use muster_frontend::queue::CheckedOptions;
 use muster_proto::os_text;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;

@@ -3,8 +3,9 @@
 
 use std::path::PathBuf;
 
+use muster_describe::destinations::OutputDestination;
 use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, LiveChunk, OutputDestination, TaskError};
+use muster_frontend::queue::{EndedTask, LiveChunk, TaskError};
 use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;

@@ -1,7 +1,7 @@
 //! Expands placeholders such as `{seed}` in the command of a `muster.map` call, using the same
 //! rules as the command line.
 
-use muster_frontend::describe::arguments::{
+use muster_describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
     check_notation,
 };

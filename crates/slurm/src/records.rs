@@ -5,12 +5,12 @@
 //! (guarantee M11).
 
 use anyhow::{Context as _, Result, bail};
-use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
-use muster_frontend::{Client, ClientError, TaskRange};
+use muster_frontend::{Client, ClientError};
+use muster_history::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{TaskBody, Template};
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskRange, TaskSet};
 
 use crate::project;
 
@@ -21,11 +21,16 @@ pub async fn submit(
     template: &Template,
     tasks: Vec<TaskBody>,
 ) -> Result<TaskRange> {
-    let (name, master) = (project::name()?, client.numbering().await?.master);
+    let name = project::name()?;
+    let master = client.numbering().await?.master;
     let tasks = client.submit(template, tasks).await?.pop();
     let tasks = tasks.context("the master returned no task number for the job")?;
     let write_record = || -> Result<(), CommandError> {
-        Ok(SubmitRecorder::begin(client, &name, master)?.add(client, tasks, |_| None)?)
+        Ok(SubmitRecorder::begin(master, &name, client.address())?.add(
+            &client.known_numbering(),
+            tasks,
+            |_| None,
+        )?)
     };
     // Only warn on failure, because jobs may call `sbatch` on hosts whose home directory is
     // read-only.

@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::PathBuf;
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use muster_describe::arguments::plain_text;
+use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
-use muster_frontend::describe::arguments::plain_text;
-use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_frontend::{Client, OutcomeWatch, TaskRange};
+use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::KnownState;
 
 use crate::dependencies::Dependencies;

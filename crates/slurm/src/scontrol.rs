@@ -4,21 +4,20 @@ use std::env;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
+use muster_describe::task_options::host_list::expand_hosts;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json::worker_count;
-use muster_frontend::describe::task_options::host_list::expand_hosts;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
 use crate::job::{SbatchJob, task_command};
 use crate::listing::{JobWithState, RECENT_S, State};
 use crate::project::with_client;
-use crate::records;
 use crate::selection::{JobIds, JobSelection};
 use crate::spool::{ControlRequest, Run};
 use crate::table::{print, printable};
 use crate::values::ARRAY_MAX;
-use crate::{CLUSTER, SLURM_VERSION, json};
+use crate::{CLUSTER, SLURM_VERSION, json, records};
 
 /// Show a Muster master's jobs and settings, or requeue jobs
 #[derive(Parser, Debug)]

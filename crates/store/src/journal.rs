@@ -247,5 +247,8 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 /// The buffer capacity kept between batches: ten thousand records of 100 bytes.
 const BATCH_BYTES_KEPT: usize = 1 << 20;
 
+/// The subdirectory of a daemon's state directory that holds its journal.
+pub const JOURNAL_DIR: &str = "journal";
+
 #[cfg(test)]
 mod tests;

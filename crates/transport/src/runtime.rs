@@ -209,3 +209,11 @@ const TICK_MS: u64 = 4_096;
 
 /// How long an exiting daemon waits for its last log lines and key files.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Waits for a blocking task, and propagates its panic.
+pub async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
+    match task.await {
+        Ok(value) => value,
+        Err(error) => std::panic::resume_unwind(Box::new(error)),
+    }
+}

@@ -19,6 +19,7 @@ mod documents;
 mod features;
 mod guarantees;
 mod links;
+mod modules;
 mod skips;
 mod sources;
 
@@ -87,6 +88,7 @@ fn collect_findings() -> Result<Vec<Finding>> {
     let graph = dependencies::PackageGraph::read(&cargo::metadata()?)?;
     let mut findings = dependencies::check(&graph);
     findings.extend(features::check()?);
+    findings.extend(modules::check(&files));
     findings.extend(files.iter().flat_map(sources::check));
     findings.extend(files.iter().flat_map(skips::check));
     findings.extend(files.iter().flat_map(commands::check));

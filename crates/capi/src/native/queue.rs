@@ -7,14 +7,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
+use muster_describe::task_options::OptionValue;
 use muster_frontend::connect::status_json;
-use muster_frontend::describe::task_options::OptionValue;
-use muster_frontend::local::local_sites::StopMode;
-use muster_frontend::local::program::find_program;
-use muster_frontend::queue::{
-    CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest, RemoteMaster,
-    catalog_addresses,
-};
+use muster_frontend::program::find_program;
+use muster_frontend::queue::{CallError, QueueRequest, RemoteMaster, catalog_addresses};
+use muster_local::local_sites::StopMode;
+use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_transport::clock::Clock;
 
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
@@ -26,7 +24,7 @@ use crate::text::{OwnedText, Text};
 
 /// A queue of tasks.
 pub struct muster_queue {
-    queue: QueueHandle,
+    queue: OwningQueue,
     tasks: Mutex<Tasks>,
 }
 
@@ -74,7 +72,7 @@ pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<
         if let Some(project) = project.optional() {
             settings.register_as(project, catalog_addresses(None))?;
         }
-        Ok(muster_queue::new(without_signals(|| QueueHandle::open(&settings, CLIENT_TYPE))?))
+        Ok(muster_queue::new(without_signals(|| OwningQueue::open(&settings, CLIENT_TYPE))?))
     })
 }
 
@@ -210,7 +208,7 @@ pub extern "C" fn muster_get_stats(
 }
 
 impl muster_queue {
-    fn new(queue: QueueHandle) -> Box<muster_queue> {
+    fn new(queue: OwningQueue) -> Box<muster_queue> {
         let tasks = Mutex::new(Tasks { pending_tags: BTreeMap::new(), returned: 0, failed: 0 });
         Box::new(muster_queue { queue, tasks })
     }
@@ -218,14 +216,14 @@ impl muster_queue {
     pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
         let settings = MasterSettings::private("local")?;
         let queue =
-            muster_queue::new(without_signals(|| QueueHandle::open(&settings, CLIENT_TYPE))?);
+            muster_queue::new(without_signals(|| OwningQueue::open(&settings, CLIENT_TYPE))?);
         let host_cores = thread::available_parallelism()?.get().try_into().unwrap_or(u16::MAX);
         queue.add_workers(1, if cores == 0 { host_cores } else { cores })?;
         Ok(queue)
     }
 
     pub fn connect(project: String) -> Result<Box<muster_queue>, Error> {
-        let connect = || QueueHandle::connect(&project, RemoteMaster::default(), CLIENT_TYPE);
+        let connect = || OwningQueue::connect(&project, RemoteMaster::default(), CLIENT_TYPE);
         let queue = run_on_masked_thread(connect)??;
         Ok(muster_queue::new(queue))
     }

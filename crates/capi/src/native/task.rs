@@ -6,9 +6,10 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Mutex;
 
 use muster_client::Task;
-use muster_frontend::describe::task_options::OptionValue;
-use muster_frontend::queue::{CallError, InputSource};
-use muster_frontend::work_queue::remote_name;
+use muster_describe::library::InputSource;
+use muster_describe::task_options::OptionValue;
+use muster_frontend::queue::CallError;
+use muster_local::work_queue::remote_name;
 use muster_proto::os_text;
 
 use super::error::{code_of, value_of};

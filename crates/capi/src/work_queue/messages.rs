@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::sync::Mutex;
 
 use muster_frontend::queue::CallError;
-use muster_frontend::work_queue::limitation;
+use muster_local::work_queue::limitation;
 
 use crate::boundary::{catch_panic, lock};
 
@@ -20,7 +20,7 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
             CallError::Invalid(_) => libc::EINVAL,
             CallError::File(error) => error_number(&error.source),
             CallError::System(error) => error_number(error),
-            CallError::Master(error) => error_number(error),
+            CallError::Master(error) => error_number(&**error),
             CallError::Keys(_)
             | CallError::NotFound(_)
             | CallError::Unreachable(_)

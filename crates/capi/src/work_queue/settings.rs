@@ -9,7 +9,7 @@ use std::fs;
 
 use muster_frontend::FileError;
 use muster_frontend::queue::CallError;
-use muster_frontend::work_queue::{Bound, ListenerChange, Manager, limitation};
+use muster_local::work_queue::{Bound, ListenerChange, Manager, limitation};
 
 use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
 use super::messages::refuse;

@@ -1,11 +1,10 @@
 //! The functions of `work_queue.h` that report a queue's statistics and status.
 
 use std::ffi::c_int;
-use std::io;
 use std::mem::MaybeUninit;
-use std::ptr;
+use std::{io, ptr};
 
-use muster_frontend::work_queue::StatsScope;
+use muster_local::work_queue::StatsScope;
 use serde::Deserialize;
 
 use super::queue::{with_manager, work_queue};

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use muster_frontend::queue::CallError;
-use muster_frontend::work_queue::{FileSpec, TaskFile, remote_name};
+use muster_local::work_queue::{FileSpec, TaskFile, remote_name};
 
 use super::constants::{
     WORK_QUEUE_INPUT, WORK_QUEUE_OUTPUT, work_queue_file_flags_t, work_queue_file_type_t,

@@ -50,7 +50,9 @@ impl From<CallError> for Error {
             CallError::Invalid(message) => Error::Invalid(message),
             CallError::File(error) => Error::File { path: error.path, cause: error.source },
             CallError::System(error) => Error::System(error),
-            CallError::Master(error) => Error::System(io::Error::other(error)),
+            CallError::Master(error) => {
+                Error::System(io::Error::other(error as Box<dyn std::error::Error + Send + Sync>))
+            }
             CallError::Keys(_) | CallError::NotFound(_) | CallError::Unreachable(_) => {
                 Error::Unreachable(error.to_string())
             }

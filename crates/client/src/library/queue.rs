@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use muster_frontend::describe::task_options::OptionValue;
-use muster_frontend::local::local_sites::StopMode;
-use muster_frontend::local::program::{check_program, find_program};
-use muster_frontend::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
+use muster_describe::task_options::OptionValue;
+use muster_frontend::program::{check_program, find_program};
+use muster_frontend::queue::{CallError, QueueRequest};
+use muster_local::local_sites::StopMode;
+use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_proto::Resources;
 
 use super::outcome::into_outcome;
@@ -29,7 +30,7 @@ pub struct Queue(Arc<SharedQueue>);
 
 #[derive(Debug)]
 struct SharedQueue {
-    handle: QueueHandle,
+    handle: OwningQueue,
     /// Command lines of the open tasks, by task number.
     open: Mutex<BTreeMap<u64, String>>,
     /// The cores and memory of the worker, if the queue is local.
@@ -76,7 +77,7 @@ impl Queue {
     pub async fn connect_with(project: &str, options: ConnectOptions) -> Result<Queue, Error> {
         let project = project.to_owned();
         let handle =
-            unblock(move || QueueHandle::connect(&project, options.0, CLIENT_TYPE)).await??;
+            unblock(move || OwningQueue::connect(&project, options.0, CLIENT_TYPE)).await??;
         Ok(Queue::new(handle, None))
     }
 
@@ -176,7 +177,7 @@ impl Queue {
         Ok(unblock(close).await??)
     }
 
-    fn new(handle: QueueHandle, worker_resources: Option<Resources>) -> Queue {
+    fn new(handle: OwningQueue, worker_resources: Option<Resources>) -> Queue {
         Queue(Arc::new(SharedQueue { handle, open: Mutex::default(), worker_resources }))
     }
 
@@ -252,7 +253,7 @@ fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
 }
 
 /// Starts a master in this process, and one worker.
-fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallError> {
+fn start_local(options: LocalOptions, cores: u32) -> Result<OwningQueue, CallError> {
     if !(1..=CORES_MAX).contains(&cores) {
         return Err(CallError::invalid(format!("a local queue must have 1 to {CORES_MAX} cores")));
     }
@@ -264,7 +265,7 @@ fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallErr
         Some(dir) => MasterSettings::private_below("local", path::absolute(dir)?),
         None => MasterSettings::private("local")?,
     };
-    let handle = QueueHandle::open(&settings, CLIENT_TYPE)?;
+    let handle = OwningQueue::open(&settings, CLIENT_TYPE)?;
     handle.add_sites(LocalWorkers {
         binary,
         // No foreman: the worker connects directly to the master.

@@ -6,16 +6,17 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_describe::library::{
+    CheckedOptions, InputSource, NewInput, NewOutput, NewTask, input_name, parse_name, plain_words,
+    shell_words,
+};
+use muster_describe::sandbox_path::split_input_from;
+use muster_describe::task_options::{OptionValue, TaskOptions};
+use muster_frontend::queue::CallError;
+use muster_local::queue::OwningQueue;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Dependency, DependencyKind};
 use muster_proto::{TaskId, os_text};
-
-use muster_frontend::describe::sandbox_path::split_input_from;
-use muster_frontend::describe::task_options::{OptionValue, TaskOptions};
-use muster_frontend::queue::{
-    CallError, CheckedOptions, InputSource, NewInput, NewOutput, NewTask, QueueHandle, input_name,
-    parse_name, plain_words, shell_words,
-};
 
 /// A program to run, with its files and options.
 ///
@@ -499,7 +500,7 @@ impl Task {
     }
 
     /// Submits the task under a number that the caller has reserved from the queue.
-    pub fn submit_to(mut self, queue: &QueueHandle, number: u64) -> Result<(), CallError> {
+    pub fn submit_to(mut self, queue: &OwningQueue, number: u64) -> Result<(), CallError> {
         if let Some(error) = self.error {
             return Err(CallError::Invalid(error));
         }

@@ -1,8 +1,8 @@
 //! Determines which daemons this Unix account may run. An account receives one or more roles, such
 //! as foreman or master, by joining a federation (the hosts that trust one signing key).
 
-use muster_frontend::connect::joined;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::{joined, site_keys};
+use muster_history::dirs;
 use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};

@@ -11,8 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_frontend::connect::find_master::state_dir_here;
-use muster_frontend::connect::joined;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::{joined, site_keys};
+use muster_history::dirs;
 use muster_node::daemon::CATALOG_PORT;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;

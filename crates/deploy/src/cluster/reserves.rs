@@ -8,7 +8,8 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 
 use muster_frontend::FileError;
-use muster_node::daemon::{SiteState, StoppedMaster, read_spool};
+use muster_frontend::connect::stopped_master::StoppedMaster;
+use muster_node::daemon::{SiteState, read_spool};
 use muster_node::runtime::runtime;
 use muster_node::site_rules::{StopOrder, rules_path};
 use muster_proto::Span;

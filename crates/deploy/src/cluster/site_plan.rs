@@ -7,7 +7,7 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::host::is_in_batch_job;
 use muster_node::pools::PoolDir;
 use muster_pool::{BatchSystem, Definition};

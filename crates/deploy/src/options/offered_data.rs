@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_frontend::describe::task_options::values::parse_name;
+use muster_describe::task_options::values::parse_name;
 use muster_node::storage::{DataLocation, DataOffer, Remote, rclone_configuration};
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_describe::task_options::values::{parse_name, parse_resource};
 use muster_frontend::FileError;
-use muster_frontend::describe::task_options::values::{parse_name, parse_resource};
 use muster_node::pools::{pool_variables, run_command};
 use muster_pool::{BatchSystem, Definition, IDLE_DEFAULT_MS};
 use muster_proto::diagnostic::CommandError;
@@ -157,10 +157,7 @@ impl PoolOptions {
             environment: pool_variables(&defaults.system),
             job_dir: self.job_dir()?,
             scratch: self.scratch.clone().or_else(|| {
-                muster_frontend::records::dirs::scratch_from_env()?
-                    .into_os_string()
-                    .into_string()
-                    .ok()
+                muster_history::dirs::scratch_from_env()?.into_os_string().into_string().ok()
             }),
             parent: self.address.clone(),
             protection: self.protection.to_options(),

@@ -10,8 +10,8 @@ use std::{env, io};
 
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
-use muster_frontend::connect::joined;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::{joined, site_keys};
+use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::{IdentityError, Token};

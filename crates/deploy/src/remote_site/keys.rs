@@ -4,8 +4,9 @@
 //! a key directory separate from the account's. Once this process has selected a site's keys,
 //! `dirs::keys` returns the site's directory instead of the account's.
 
-use muster_frontend::records::dirs;
-use muster_frontend::records::site_keys::{self, SiteDescription, SiteKeys};
+use muster_frontend::connect::site_keys;
+use muster_frontend::connect::site_keys::{SiteDescription, SiteKeys};
+use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::host::host_name;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use muster_frontend::FileError;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::site_keys;
+use muster_history::dirs;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
 use muster_node::runtime::runtime;

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::connect::joined;
-use muster_frontend::records::site_keys;
+use muster_frontend::connect::{joined, site_keys};
 use muster_frontend::user_credentials;
 use muster_node::site_rules::StopOrder;
 use muster_proto::Span;

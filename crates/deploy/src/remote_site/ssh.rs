@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::{fmt, fs, io};
 
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_pool::ssh::SshLine;
 use muster_proto::diagnostic::CommandError;

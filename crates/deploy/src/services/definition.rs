@@ -11,8 +11,9 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use muster_frontend::FileError;
-use muster_frontend::records::site_keys::SiteKeys;
-use muster_frontend::records::{dirs, site_keys};
+use muster_frontend::connect::site_keys;
+use muster_frontend::connect::site_keys::SiteKeys;
+use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::catalog::addresses::{is_own_address, same_host_address};
 use muster_transport::keys::KnownReplicas;

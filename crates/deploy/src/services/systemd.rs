@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs::NoHome;
+use muster_history::dirs::NoHome;
 use muster_proto::diagnostic::CommandError;
 
 use super::definition::{ServiceDefinition, this_host};

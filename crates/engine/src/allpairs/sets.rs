@@ -2,13 +2,12 @@
 //! one path per line.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use muster_describe::arguments::plain_text;
 use muster_frontend::FileError;
-use muster_frontend::describe::arguments::plain_text;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 
 use super::compare::PairResult;
 

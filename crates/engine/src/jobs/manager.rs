@@ -2,29 +2,30 @@
 //! either embedded in this process or remote.
 //!
 //! A job has three identifiers. The caller gives it a job number, counted from 0. The client
-//! library's queue (`QueueHandle`) counts from 1, so the job's queue number is one higher. The
+//! library's queue (`OwningQueue`) counts from 1, so the job's queue number is one higher. The
 //! master later assigns a `TaskId`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender};
-use std::thread;
 use std::time::Duration;
+use std::{fs, io, thread};
 
+use muster_describe::destinations::OutputDestination;
+use muster_describe::library::{
+    InputSource, NewInput, NewOutput, NewTask, default_template, shell_words,
+};
+use muster_describe::sandbox_path::parse_sandbox_path;
+use muster_describe::task_options::{InheritedVariables, select_variables};
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
-use muster_frontend::describe::sandbox_path::parse_sandbox_path;
-use muster_frontend::describe::task_options::{InheritedVariables, select_variables};
-use muster_frontend::local::local_sites::StopMode;
 use muster_frontend::queue::{
-    CallError, EndedTask, InputSource, LocalWorkers, MasterSettings, NewInput, NewOutput, NewTask,
-    OutputDestination, PendingTask, QueueHandle, QueueRequest, QueueState, RemoteMaster, TaskError,
-    default_template, shell_words,
+    CallError, EndedTask, PendingTask, QueueRequest, QueueState, RemoteMaster, TaskError,
 };
+use muster_local::local_sites::StopMode;
+use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_node::runtime::SystemError;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
@@ -61,7 +62,7 @@ pub enum WorkflowMaster {
 #[derive(Debug)]
 pub struct MasterQueue {
     batch_workers: Option<BatchWorkers>,
-    queue: Arc<QueueHandle>,
+    queue: Arc<OwningQueue>,
     keys: PathBuf,
     /// The task settings that all jobs share. Only the scheduling policy and the hosts to avoid
     /// (`excluded`) are used.
@@ -294,7 +295,7 @@ impl Drop for MasterQueue {
     }
 }
 
-fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<QueueHandle, CallError> {
+fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<OwningQueue, CallError> {
     let keys = Some(keys);
     match place {
         WorkflowMaster::Remote { name, catalog } => {
@@ -304,7 +305,7 @@ fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<QueueHandle, Call
                 reconnect_timeout: Some(RECONNECT_TIMEOUT),
                 ..RemoteMaster::default()
             };
-            QueueHandle::connect(name, remote, CLIENT_TYPE)
+            OwningQueue::connect(name, remote, CLIENT_TYPE)
         }
         WorkflowMaster::Embedded { listen, project, catalog } => {
             let settings = MasterSettings {
@@ -314,7 +315,7 @@ fn open_queue(place: &WorkflowMaster, keys: PathBuf) -> Result<QueueHandle, Call
                 catalog: catalog.clone(),
                 ..MasterSettings::private(project)?
             };
-            QueueHandle::open(&settings, CLIENT_TYPE)
+            OwningQueue::open(&settings, CLIENT_TYPE)
         }
     }
 }
@@ -427,7 +428,7 @@ fn command_error(error: CallError) -> CommandError {
     match error {
         CallError::File(error) => error.into(),
         CallError::System(error) => SystemError(error).into(),
-        CallError::Master(error) => error.into(),
+        CallError::Master(error) => error,
         CallError::Keys(error) => error.into(),
         CallError::Unreachable(error) => error.into(),
         CallError::Failed(error) => error.into(),

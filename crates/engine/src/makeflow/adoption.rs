@@ -13,8 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use muster_describe::sandbox_path::parse_sandbox_path;
 use muster_frontend::Client;
-use muster_frontend::describe::sandbox_path::{local_path, parse_sandbox_path};
+use muster_history::paths::local_path;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};

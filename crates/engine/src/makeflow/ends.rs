@@ -12,7 +12,7 @@
 use std::fs;
 
 use muster_frontend::FileError;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_workflow::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use muster_workflow::makeflow::up_to_date::stamp_of_outputs;

@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::describe::directory_entries;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_describe::directory_entries;
+use muster_history::paths::local_path;
 use muster_proto::os_text;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;

@@ -3,7 +3,7 @@
 //! A job runs either in a sandbox, to which its files are transferred, or in place, which means
 //! directly in the user's directory. A *local* rule runs on this host instead of on a worker.
 
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use muster_frontend::FileError;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_workflow::makeflow::directories::{directories_above, plain_name};
 use muster_workflow::makeflow::log::{Owned, name_hash};
 use muster_workflow::makeflow::up_to_date::SLACK_US;

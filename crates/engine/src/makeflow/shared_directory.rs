@@ -1,7 +1,7 @@
 //! Lets workers run Makeflow rules in place, which means directly in the user's directory on a
 //! shared file system instead of in a sandbox.
 
-use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::InPlace;
 

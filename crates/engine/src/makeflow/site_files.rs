@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_frontend::FileError;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_node::runtime::runtime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;

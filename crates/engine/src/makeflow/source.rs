@@ -1,15 +1,14 @@
 //! Reads a workflow file, written either in Makeflow's Make-like syntax or in JX (JSON with
 //! expressions).
 
-use std::env;
-use std::fs;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
+use muster_describe::arguments::plain_text;
 use muster_frontend::FileError;
-use muster_frontend::describe::arguments::plain_text;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};

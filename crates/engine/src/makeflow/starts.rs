@@ -4,7 +4,7 @@
 use std::fs;
 
 use muster_frontend::FileError;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::escape::escape_control;

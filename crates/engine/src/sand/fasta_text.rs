@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use muster_frontend::describe::arguments::plain_text;
+use muster_describe::arguments::plain_text;
 use muster_proto::os_text;
 
 /// Returns a reader of the decoded text. All input is streamed, except UTF-16.

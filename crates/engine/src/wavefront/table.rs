@@ -8,8 +8,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use muster_describe::arguments::plain_text;
 use muster_frontend::FileError;
-use muster_frontend::describe::arguments::plain_text;
 use muster_proto::os_text;
 use muster_workflow::wavefront::WavefrontBlock;
 

@@ -2,6 +2,8 @@
 //! server, the supervisor that it forks for each slot, and the tasks that the supervisors run. To
 //! get a fork server, a test runs its own binary again with only [`fork_server_process`] selected.
 
+use muster_store::remove_tree;
+
 use super::*;
 
 /// Not a test: this is the entry point of the fork server that tests start.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::local::embedded::EmbeddedCatalog;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
+use muster_local::embedded::EmbeddedCatalog;
 use muster_node::runtime::runtime;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,

@@ -6,18 +6,15 @@
 //! program. Half of the baseline is measured before the tasks, and half afterwards.
 
 use std::collections::BTreeMap;
-use std::env;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread;
+use std::{env, io, thread};
 
 use clap::Args;
-use muster_frontend::FileError;
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
-use muster_frontend::{Client, MasterUse, OutcomeWatch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
+use muster_frontend::{Client, FileError, MasterUse, OutcomeWatch};
+use muster_local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};

@@ -3,15 +3,14 @@
 //! Each measurement runs `muster` commands as a user would type them.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::CommandError;
 use serde::Serialize;
 

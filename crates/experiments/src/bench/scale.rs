@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;

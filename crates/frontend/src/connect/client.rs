@@ -37,7 +37,8 @@ use muster_transport::route::SshRoute;
 use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use crate::receive::result_places::ResultPlaces;
+use crate::DownloadTarget;
+use crate::places::{ResultFile, ResultPlaces};
 
 mod connect;
 mod data_finder;
@@ -58,16 +59,12 @@ mod task_states;
 pub(crate) mod write_files;
 
 pub use data_finder::DataFinder;
-pub(crate) use data_finder::find_site_input;
 pub use error::ClientError;
-pub(crate) use local_store::{buffer_name, is_buffer};
 pub use master_address::Relocation;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
 pub use outcome_watch::{OutcomeWatch, WatchedOutcomes};
-pub use receive_files::DownloadTarget;
 pub use submits::NewTasks;
-pub use write_files::ResultFile;
 
 use files::FileTransfers;
 use identity_check::IdentityCheck;

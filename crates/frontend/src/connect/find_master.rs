@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_node::daemon::StoppedMaster;
+use muster_history::dirs;
+use muster_history::running_runs::{RunningRun, running_runs};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
@@ -30,10 +31,9 @@ use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
 use muster_transport::tasks::BoxFuture;
 
+use super::stopped_master::StoppedMaster;
 use crate::connect::address::{BadAddress, resolve_address};
 use crate::connect::joined;
-use crate::records::dirs;
-use crate::records::running_runs::{RunningRun, running_runs};
 use crate::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
 
 /// How long to keep reconnecting to a lost master. Allows for a reboot of its host.

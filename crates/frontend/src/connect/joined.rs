@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_history::dirs;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::wire::{CloseCode, Frame};
@@ -27,7 +28,6 @@ use muster_transport::route::{Destination, RouteRequest, SshRoute};
 use tokio::time::sleep;
 
 use crate::connect::find_master::{CONNECT_TIMEOUT, ELECTION_TIMEOUT, find_in_catalog_within};
-use crate::records::dirs;
 use crate::user_credentials;
 
 /// Opens the keys of a host that has joined a federation. Damaged keys yield `None`, because the

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(super) fn ensure_open(keys: &Path) {
     let program = if login.program.exists() {
         Ok(login.program.clone())
     } else {
-        crate::local::program::find_program(&[])
+        crate::program::find_program(&[])
     };
     IS_LOGGING_IN.store(true, Relaxed);
     let status = program.and_then(|program| {

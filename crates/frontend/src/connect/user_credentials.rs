@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Credentials, IdentityError};
 use muster_transport::keys::Keys;
-
-use crate::records::dirs;
 
 /// Issues a certificate for the current command. `keys` overrides the default key directory.
 ///

@@ -2,12 +2,13 @@
 
 use std::io;
 
-use muster_node::daemon::DaemonError;
+use muster_describe::library::InvalidTask;
+use muster_describe::task_options::InvalidOption;
+use muster_history::dirs::NoHome;
+use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::IdentityError;
 
 use super::{QueueError, QueueFailed};
-use crate::describe::task_options::InvalidOption;
-use crate::records::dirs::NoHome;
 use crate::{ClientError, FileError};
 
 /// The reason why a queue operation failed.
@@ -23,8 +24,8 @@ pub enum CallError {
     #[error(transparent)]
     System(#[from] io::Error),
     /// The embedded master cannot start.
-    #[error(transparent)]
-    Master(DaemonError),
+    #[error("{0}")]
+    Master(CommandError),
     /// The user's TLS keys cannot be used.
     #[error(transparent)]
     Keys(IdentityError),
@@ -54,6 +55,16 @@ impl From<QueueError> for CallError {
         match error {
             QueueError::Client(error) => CallError::Unreachable(error),
             QueueError::System(error) => error.into(),
+        }
+    }
+}
+
+impl From<InvalidTask> for CallError {
+    fn from(error: InvalidTask) -> CallError {
+        match error {
+            InvalidTask::Argument(text) => CallError::Invalid(text),
+            InvalidTask::File(error) => error.into(),
+            InvalidTask::System(error) => error.into(),
         }
     }
 }

@@ -5,20 +5,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_describe::destinations::{
+    Destinations, OutputDestination, find_declared, split_file_name,
+};
 use muster_proto::TaskId;
 use muster_proto::outcome::{DropReason, Outcome, OutcomeKind, RunResult};
-use muster_store::glob::PathPattern;
+use muster_store::glob::{PathPattern, is_pattern};
 use muster_transfer::store_handle::blocking;
 
 use super::QueueState;
 use super::outcome::{DownloadedFiles, EndedTask, ReturnedOutput};
 use super::task_error::TaskError;
-use crate::describe::sandbox_path::is_pattern;
-use crate::receive::destinations::{
-    Destinations, OutputDestination, find_declared, split_file_name,
-};
+use crate::places::{ResultPlaces, UnplacedResult};
 use crate::receive::download::{TaskStreams, download, single_files};
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::{Client, ClientError, StreamContents};
 
 /// Receives the outcomes of one queue.

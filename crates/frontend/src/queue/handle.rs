@@ -1,36 +1,34 @@
-//! An application's handle to a queue: its connection, its inputs, and any master and workers that
-//! it started.
+//! An application's handle to a queue: its connection and its inputs.
 //!
 //! The application refers to a task by its *number* in this queue, which may differ from the id
 //! that the master assigns.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_describe::library::{
+    CheckedOptions, NewTask, TaskInputs, buffers, check_template, parse_command, parse_name,
+    parse_outputs,
+};
+use muster_describe::task_options::{OptionValue, parse_update};
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_proto::{Role, TaskId};
 use muster_store::glob::ExcludedPaths;
 
-use super::new_task::parse_outputs;
-use super::task_inputs::{TaskInputs, buffers};
 use super::{
-    CallError, CheckedOptions, MasterSettings, NewTask, OutputReceiver, PendingTask,
-    QueueConnection, QueueOptions, QueueRequest, QueueState, RemoteMaster, ReplySender,
-    WatchedOutput, check_template, parse_command, parse_name,
+    CallError, OutputReceiver, PendingTask, QueueConnection, QueueOptions, QueueRequest,
+    QueueState, ReplySender, WatchedOutput,
 };
 use crate::connect::client::task_limits::check_limits;
 use crate::connect::find_master::RECONNECT_TIMEOUT;
-use crate::describe::task_options::{OptionValue, parse_update};
-use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
-use crate::local::own_workers::{OwnWorkers, check_own_workers};
-use crate::local::scratch::Scratch;
-use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
+use crate::scratch::Scratch;
+use crate::{ClientOptions, MasterUse, ShareDir, issue_user_credentials};
 
 /// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with
 /// [`CallError::Forked`].
@@ -40,8 +38,8 @@ pub struct QueueHandle {
     inputs: TaskInputs,
     /// Recently used *templates* (the settings that several tasks share), newest first.
     templates: Mutex<VecDeque<Arc<Template>>>,
-    /// `None` once the queue is closed.
-    open: Mutex<Option<OpenQueue>>,
+    /// The connection, and the directory that it uses. `None` once the queue is closed.
+    open: Mutex<Option<(QueueConnection, Arc<Scratch>)>>,
     address: SocketAddr,
     /// Whether only the workers that this queue starts can connect to its master.
     is_private: bool,
@@ -50,31 +48,16 @@ pub struct QueueHandle {
     pid: u32,
 }
 
-/// The parts of an open queue. Fields are dropped in this order.
-#[derive(Debug)]
-struct OpenQueue {
-    /// One group of local foremen and workers for each call to `add_sites`.
-    sites: Vec<LocalSites>,
-    /// The numbers of foremen and workers in each of these groups.
-    own_workers: Vec<OwnWorkers>,
-    connection: QueueConnection,
-    master: Option<EmbeddedMaster>,
-    scratch: Scratch,
-    keys: PathBuf,
-}
-
-/// Returns the directory for the queue's `number`th group of local foremen and workers.
-pub(super) fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
-    scratch.join(format!("sites-{number}"))
-}
-
 /// The resources from which a `QueueHandle` is built.
-pub(super) struct QueueParts {
-    pub scratch: Scratch,
+#[derive(Debug)]
+pub struct QueueParts {
+    pub scratch: Arc<Scratch>,
     /// The directory with the federation's TLS keys.
     pub keys: PathBuf,
-    /// The master, if it runs in this process.
-    pub master: Option<EmbeddedMaster>,
+    /// Whether the master runs in this process, or is shared.
+    pub master_use: MasterUse,
+    /// Whether downloaded results are synced.
+    pub durability: muster_store::Durability,
     pub address: SocketAddr,
     /// The project, if the master was found by its name.
     pub project: Option<String>,
@@ -90,50 +73,22 @@ pub(super) struct QueueParts {
     pub is_private: bool,
 }
 
-/// Foremen and workers on this host.
-#[derive(Debug)]
-pub struct LocalWorkers {
-    /// The path of the `muster` executable.
-    pub binary: PathBuf,
-    /// Number of foremen. Without any, workers connect to the master.
-    pub sites: u32,
-    /// Number of workers in total.
-    pub workers: u32,
-    /// Cores of each worker.
-    pub cores: u32,
-    /// Memory of each worker; by default all that the host has.
-    pub memory_bytes: Option<u64>,
-}
-
 impl QueueHandle {
-    /// Creates a queue whose master runs in this process. `program` is the kind of client, as shown
-    /// on status pages.
-    pub fn open(settings: &MasterSettings, program: &str) -> Result<QueueHandle, CallError> {
-        QueueHandle::start(settings.start()?, program)
-    }
-
-    /// Creates a queue on a running master. `project` is a project name or `HOST:PORT`.
-    pub fn connect(
-        project: &str,
-        remote: RemoteMaster,
-        program: &str,
-    ) -> Result<QueueHandle, CallError> {
-        QueueHandle::start(remote.find(project)?, program)
-    }
-
-    fn start(parts: QueueParts, program: &str) -> Result<QueueHandle, CallError> {
+    /// Connects to the master. `program` is the kind of client, as shown on status pages.
+    pub fn start(parts: QueueParts, program: &str) -> Result<QueueHandle, CallError> {
         let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
-        let inputs = TaskInputs::new(&parts.scratch)?;
+        let inputs =
+            TaskInputs::new(parts.scratch.create_dir("buffers")?, parts.scratch.create_dir("web")?);
         let state = Arc::new(QueueState::default());
         state.notes.set_program(program);
         // A master in this process is always reachable, so a short timeout is enough.
-        let default_timeout = parts.master.as_ref().map_or(RECONNECT_TIMEOUT, |_| CONNECT_TIMEOUT);
+        let default_timeout = match parts.master_use {
+            MasterUse::Exclusive => CONNECT_TIMEOUT,
+            MasterUse::Shared => RECONNECT_TIMEOUT,
+        };
         let options = QueueOptions {
             client: ClientOptions {
-                durability: parts
-                    .master
-                    .as_ref()
-                    .map_or(muster_store::Durability::Synced, |master| master.durability),
+                durability: parts.durability,
                 role: Role::Master,
                 address: parts.address,
                 project: parts.project,
@@ -143,23 +98,13 @@ impl QueueHandle {
                 share_dir: parts.share_dir,
             },
             connect_timeout: parts.reconnect_timeout.unwrap_or(CONNECT_TIMEOUT),
-            master_use: match parts.master {
-                Some(_) => MasterUse::Exclusive,
-                None => MasterUse::Shared,
-            },
+            master_use: parts.master_use,
             streams_dir: parts.scratch.create_dir("streams")?,
             submission_log: parts.submission_log,
             inputs: Arc::clone(&inputs.inputs),
             url_inputs: Arc::clone(&inputs.url_inputs),
         };
-        let open = OpenQueue {
-            sites: Vec::new(),
-            own_workers: Vec::new(),
-            connection: QueueConnection::start(options, Arc::clone(&state))?,
-            master: parts.master,
-            scratch: parts.scratch,
-            keys: parts.keys,
-        };
+        let open = (QueueConnection::start(options, Arc::clone(&state))?, parts.scratch);
         Ok(QueueHandle {
             state,
             inputs,
@@ -181,54 +126,12 @@ impl QueueHandle {
         self.address
     }
 
-    /// Starts foremen and workers for the master.
-    pub fn add_sites(&self, request: LocalWorkers) -> Result<(), CallError> {
-        let mut open = self.lock_open()?;
-        let open = open.as_mut().ok_or_else(|| self.state.failure())?;
-        let sites = LocalSites::start(LocalSitesPlan {
-            binary: request.binary,
-            dir: sites_dir(open.scratch.path(), open.sites.len()),
-            keys: open.keys.clone(),
-            master: self.address,
-            sites: request.sites,
-            workers: request.workers,
-            cores_per_worker: request.cores,
-            memory_bytes_per_worker: request.memory_bytes,
-        })?;
-        open.sites.push(sites);
-        open.own_workers.push(OwnWorkers { sites: request.sites, workers: request.workers });
-        Ok(())
-    }
-
-    /// Stops the foremen and workers that were started last.
-    pub fn stop_last_sites(&self, stop_mode: StopMode) -> Result<(), CallError> {
-        let last = self.lock_open()?.as_mut().and_then(|open| {
-            open.own_workers.pop();
-            open.sites.pop()
-        });
-        if let Some(sites) = last {
-            sites.stop(stop_mode);
-        }
-        Ok(())
-    }
-
     /// Checks and interns a template. Equal templates share one `Arc`, because tasks are batched by
     /// pointer equality.
     pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
         self.check_not_forked()?;
         check_template(&template)?;
         Ok(self.intern_template(&Arc::new(template)))
-    }
-
-    /// Rejects a task that excludes all the workers that this queue started, if no other workers
-    /// can connect.
-    fn check_own_workers(&self, excluded: &[String]) -> Result<(), CallError> {
-        if !self.is_private || excluded.is_empty() {
-            return Ok(());
-        }
-        let open = self.lock_open()?;
-        let workers = open.as_ref().map_or(&[][..], |open| &open.own_workers);
-        check_own_workers(excluded, workers).map_err(|error| CallError::invalid(error.to_string()))
     }
 
     /// Returns the interned template that equals `template`, adding it if there is none.
@@ -259,7 +162,6 @@ impl QueueHandle {
             let unknown_task = dependency.last.0;
             return Err(CallError::invalid(format!("task {unknown_task} is not in this queue")));
         }
-        self.check_own_workers(&options.template().excluded)?;
         options.add_files(&mut task)?;
         self.state.notes.add_submitted(number, options, &task, self.is_private);
         super::site_data::find_inputs(self, &mut task)?;
@@ -395,28 +297,17 @@ impl QueueHandle {
         Ok(reply)
     }
 
-    /// Closes the queue, and stops any master and workers that it started. Does nothing in a forked
-    /// process.
-    pub fn close(&self, stop_mode: StopMode) {
-        let Some(mut open) = self.lock_open().ok().and_then(|mut open| open.take()) else {
-            return;
-        };
-        if stop_mode == StopMode::Ask {
-            open.sites.drain(..).for_each(|sites| sites.stop(stop_mode));
+    /// Submits the pending tasks, and closes the connection. Does nothing in a forked process.
+    pub fn close(&self) {
+        if self.check_not_forked().is_ok() {
+            let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+            drop(open);
         }
-        // Stop the master before killing the sites. A stopping master waits for its peers to
-        // confirm that the connections are closed, which a killed site cannot do.
-        drop((open.connection, open.master, open.sites, open.scratch));
     }
 
     /// Returns an error in a forked process.
     pub fn check_not_forked(&self) -> Result<(), CallError> {
         if std::process::id() == self.pid { Ok(()) } else { Err(CallError::Forked) }
-    }
-
-    fn lock_open(&self) -> Result<MutexGuard<'_, Option<OpenQueue>>, CallError> {
-        self.check_not_forked()?;
-        Ok(self.open.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -8,17 +8,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_history::dirs;
+use muster_history::paths::text_of;
+use muster_history::records::run_record::{PlannedTask, RunStart, TaskEntry};
+use muster_history::signer::Signer;
 use muster_proto::outcome::Outcome;
 use muster_proto::submit::OutputDir;
 use muster_proto::{Span, TaskId};
 
 use super::notes::print_message;
 use super::outcome::{EndedTask, ReturnedOutput};
+use crate::places::{ResultPlaces, UnplacedResult};
 use crate::receive::download::TaskStreams;
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
-use crate::records::dirs;
-use crate::records::run_record::{PlannedTask, RunStart, TaskEntry, text_of};
-use crate::records::signer::Signer;
 use crate::run::{MapResult, MapRun};
 use crate::{Client, StreamContents};
 

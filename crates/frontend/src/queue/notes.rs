@@ -9,13 +9,15 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_describe::library::{CheckedOptions, NewTask};
+use muster_describe::syntax::Syntax;
+use muster_history::expected_environment::ExpectedEnvironment;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Command, WHOLE_DIRECTORY};
 use muster_proto::text::quantity::counted;
 
-use super::{CheckedOptions, NewTask};
 use crate::receive::failure_reports::FailureReports;
-use crate::receive::notes::{ExpectedEnvironment, Syntax, warn_of_discarded};
+use crate::receive::notes::{warn_of_discarded, warn_of_environment};
 
 /// Collects and prints the warnings for one queue.
 #[derive(Debug, Default)]
@@ -133,7 +135,7 @@ impl QueueNotes {
             print_message(&format!("warning: {warning}{hint}"));
         }
         if !notes.has_warned_of_environment
-            && let Some(warning) = task.environment.compare(ran, notes.syntax)
+            && let Some(warning) = warn_of_environment(&task.environment, ran, notes.syntax)
         {
             notes.has_warned_of_environment = true;
             print_message(&format!("warning: {warning}"));

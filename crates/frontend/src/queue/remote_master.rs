@@ -1,19 +1,23 @@
 //! Finds an already running master for a client library's task queue, by project name or address.
 
+use std::env;
 use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use muster_history::dirs;
+use muster_proto::peer::is_name;
+
+use super::CallError;
 use super::handle::QueueParts;
-use super::own_master::{check_project, resolve};
-use super::{CallError, catalog_addresses, queues_dir};
-use crate::Relocation;
+use crate::connect::address::resolve_address;
 use crate::connect::find_master::{
     CONNECT_TIMEOUT, find_on_this_host, find_project, local_keys_of,
 };
-use crate::connect::joined;
-use crate::local::scratch::{Cleanup, Scratch};
-use crate::records::{dirs, site_keys};
+use crate::connect::{joined, site_keys};
+use crate::scratch::{Cleanup, Scratch};
+use crate::{MasterUse, Relocation};
 
 /// The settings of a connection to a master in another process.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +36,7 @@ pub struct RemoteMaster {
 
 impl RemoteMaster {
     /// Finds the master. `project` is a project name or `HOST:PORT`.
-    pub(super) fn find(self, project: &str) -> Result<QueueParts, CallError> {
+    pub fn find(self, project: &str) -> Result<QueueParts, CallError> {
         let keys = self
             .keys
             .or_else(|| site_keys::for_project(Some(project)).map(|site| site.dir()))
@@ -55,9 +59,10 @@ impl RemoteMaster {
             is_on_this_host.then(|| local_keys_of(project, Some(&keys))).flatten().unwrap_or(keys);
         let base = path::absolute(self.base.map_or_else(queues_dir, Ok)?)?;
         Ok(QueueParts {
-            scratch: Scratch::create(&base, Cleanup::Remove)?,
+            scratch: Arc::new(Scratch::create(&base, Cleanup::Remove)?),
             keys,
-            master: None,
+            master_use: MasterUse::Shared,
+            durability: muster_store::Durability::Synced,
             address,
             project: name,
             relocation: Relocation::from_catalog(catalog.unwrap_or_default()),
@@ -88,4 +93,38 @@ fn look_up(
              start one with muster master --project {project}, or pass HOST:PORT"
         ))
     })
+}
+
+/// Creates and returns the parent directory of this user's queue directories.
+pub fn queues_dir() -> Result<PathBuf, CallError> {
+    let dir = dirs::scratch()
+        .map_err(std::io::Error::other)?
+        .map_or_else(dirs::state, Ok)?
+        .join("queues");
+    dirs::create_private(&dir)?;
+    Ok(dir)
+}
+
+/// Splits a comma-separated list of addresses. The list defaults to `MUSTER_CATALOG`.
+pub fn catalog_addresses(list: Option<String>) -> Vec<String> {
+    let list = list.or_else(|| env::var("MUSTER_CATALOG").ok()).unwrap_or_default();
+    let addresses = list.split(',').map(str::trim).filter(|address| !address.is_empty());
+    addresses.map(str::to_owned).collect()
+}
+
+/// Checks the name of a project.
+pub fn check_project(project: &str) -> Result<(), CallError> {
+    if !is_name(project) {
+        return Err(CallError::invalid(format!(
+            "{project:?} is not a valid project name: use 1 to 64 of A-Z a-z 0-9 . _ -, beginning \
+             with neither - nor ."
+        )));
+    }
+    Ok(())
+}
+
+/// Resolves `HOST:PORT`.
+pub fn resolve(text: &str) -> Result<SocketAddr, CallError> {
+    resolve_address(text)
+        .map_err(|_| CallError::invalid(format!("{text:?} is not an address: use HOST:PORT")))
 }

@@ -14,14 +14,16 @@ use std::io::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_describe::library::QueueInputs;
+use muster_describe::url_inputs::UrlInputs;
+use muster_history::signer::Signer;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::outcome::Failure;
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::Template;
-use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::UpdateTasks;
-use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
+use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
+use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup, UpdateTasks};
 use muster_proto::{Digest, TaskId};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -34,15 +36,11 @@ use super::notes::print_message;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
-use super::{
-    PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, TaskError,
-};
-use crate::describe::url_inputs::UrlInputs;
+use super::{PendingTask, QueueError, QueueOptions, QueueRequest, QueueState, TaskError};
 use crate::receive::obstacles::{watch_blocked, watch_problems};
-use crate::records::signer::Signer;
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
-use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, TaskRange, to_ranges};
+use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {

@@ -3,20 +3,14 @@
 
 use std::path::Path;
 
-use muster_proto::task::DataPlace;
+use muster_describe::library::{InputSource, NewTask};
+use muster_describe::site_storage::{find_site_input, parse_site_path};
+use muster_describe::task_options::{TaskOptions, parse_destinations};
 
 use super::call_error::CallError;
 use super::handle::QueueHandle;
-use super::new_task::{InputSource, NewTask};
 use super::state::{PendingTask, QueueRequest};
-use crate::connect::client::find_site_input;
 use crate::connect::client::task_limits::check_limits;
-use crate::describe::task_options::{TaskOptions, parse_destinations};
-
-/// Parses `path` as a path in site storage, unless a local file has that name.
-pub(super) fn parse_site_path(path: &str) -> Option<DataPlace> {
-    DataPlace::parse_input(path).filter(|_| !Path::new(path).exists())
-}
 
 /// Replaces each `SITE:NAME/PATH` input with a reference to its current contents.
 pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(), CallError> {

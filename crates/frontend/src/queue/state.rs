@@ -17,26 +17,26 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use muster_describe::destinations::OutputDestination;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
-use muster_proto::task::{DataPlace, FileRef, SiteDestination};
-use muster_proto::task::{TaskBody, Template};
-use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::DataUnavailable;
-use muster_proto::wire::{DrainChange, DrainWindow, EventLines, LogPosition, StatusReply};
+use muster_proto::task::{DataPlace, FileRef, SiteDestination, TaskBody, Template};
+use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
+use muster_proto::wire::{
+    DataUnavailable, DrainChange, DrainWindow, EventLines, LogPosition, StatusReply,
+};
 use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
-use super::QueueError;
 use super::awaited::TaskIdMap;
 use super::live_output::{LiveChunk, WatchedOutput, WatchedTask};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::submission_log::LoggedSubmission;
-use super::{OutputDestination, TaskError};
+use super::{QueueError, TaskError};
 use crate::run::{MapCall, MapPlan};
-use crate::{ClientError, TaskRange, to_ranges};
+use crate::{ClientError, to_ranges};
 
 /// The shared state of a queue.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ pub struct PendingTask {
     pub destinations: Vec<OutputDestination>,
     /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
-    /// See [`NewTask::key`](super::NewTask::key).
+    /// See [`NewTask::key`](muster_describe::library::NewTask::key).
     pub key: Option<String>,
 }
 

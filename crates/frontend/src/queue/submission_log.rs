@@ -10,11 +10,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use muster_describe::destinations::OutputDestination;
 use muster_proto::TaskId;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use serde_json::{Value, json};
 
-use super::{OutputDestination, PendingTask};
+use super::PendingTask;
 
 /// The log entry of one task.
 #[derive(Clone, Debug, Default)]

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_describe::ensemble::is_session_variable;
+use muster_describe::task_options::identity_of;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
@@ -15,8 +17,6 @@ use muster_proto::{TaskId, tagged};
 use serde::Serialize;
 
 use super::PendingTask;
-use crate::describe::ensemble::is_session_variable;
-use crate::describe::task_options::identity_of;
 
 /// The keys of one queue.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_describe::destinations::Destinations;
 use muster_proto::outcome::{
     CapturedStream, DropReason, Outcome, OutcomeKind, ReturnedFile, RunResult,
 };
@@ -14,10 +15,9 @@ use muster_store::Durability;
 use muster_transfer::store_handle::blocking;
 
 use crate::connect::client::write_files::path_of;
-use crate::receive::destinations::Destinations;
-use crate::receive::result_places::{ResultPlaces, UnplacedResult, WorkerUlimit};
+use crate::places::{ResultFile, ResultPlaces, UnplacedResult, WorkerUlimit};
 use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
-use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
+use crate::{Client, ClientError, DownloadTarget, StreamContents};
 
 /// A task's stdout and stderr, and those of its outputs that arrived packed into one archive.
 #[derive(Debug, Default)]

@@ -7,56 +7,28 @@
 //! front end's [`Syntax`].
 
 mod dropped_files;
-mod expected_environment;
 mod missing_program;
-mod related_files;
-mod sandbox_notice;
 mod unsent_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
+use muster_describe::notes::{RelatedFiles, TaskFacts};
+use muster_describe::syntax::{Syntax, format_list, printable};
+use muster_history::expected_environment::ExpectedEnvironment;
+use muster_history::paths::local_path;
 use muster_proto::outcome::RunResult;
 use muster_proto::task_set::{TaskSet, describe_tasks};
-use muster_proto::text::escape::escape_control;
 use muster_proto::text::quantity::counted;
-use muster_proto::text::shell::single_quote;
 use muster_proto::{TaskId, os_text};
 
 use crate::StreamContents;
-use crate::describe::sandbox_path::local_path;
+
 use dropped_files::DiscardedFiles;
 pub use dropped_files::warn_of_discarded;
-pub use expected_environment::ExpectedEnvironment;
 pub use missing_program::MissingProgram;
-pub use related_files::{RelatedFiles, relative_words};
-pub use sandbox_notice::SandboxNotice;
 use unsent_files::{UnsentFiles, missing_file_lines};
-
-/// Information about a finished task that the front end provides.
-pub trait TaskFacts {
-    /// Whether the task is a shell command that should run in bash, if the worker has bash.
-    fn prefers_bash(&self) -> bool;
-    fn program(&self) -> String;
-    /// Returns the directory from which the task's files were uploaded, or `None` if the task ran
-    /// with `--in-place` or its files are unknown.
-    fn directory(&self) -> Option<&str>;
-    /// Returns the paths of the task's inputs that are outside `directory`.
-    fn outside_inputs(&self) -> Vec<String>;
-    /// Keeps only the paths that are neither inputs nor declared outputs of the task.
-    fn retain_unsent(&self, paths: &mut Vec<String>);
-}
-
-/// The syntax in which notes suggest options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Syntax {
-    /// `--input 'a'`
-    #[default]
-    CommandLine,
-    /// `inputs=['a']`
-    Python,
-}
 
 /// The notes about the tasks of one command.
 #[derive(Debug, Default)]
@@ -228,60 +200,30 @@ impl Occurrences {
     }
 }
 
-impl Syntax {
-    /// Formats the option that uploads a path or pattern.
-    pub(crate) fn input(self, path: &str) -> String {
-        self.option("input", &[path.to_owned()])
-    }
-
-    pub(crate) fn in_place(self) -> &'static str {
-        match self {
-            Syntax::CommandLine => "--in-place",
-            Syntax::Python => "in_place=True",
-        }
-    }
-
-    /// Formats the two alternatives to declaring each file: running in place, or transferring the
-    /// whole directory.
-    pub(crate) fn catch_all_options(self) -> &'static str {
-        match self {
-            Syntax::CommandLine => "--in-place, or --input . --output .",
-            Syntax::Python => r#"in_place=True, or input=".", output=".""#,
-        }
-    }
-
-    /// Formats a repeatable option with its quoted values.
-    fn option(self, name: &str, values: &[String]) -> String {
-        let values = values.iter().map(|value| printable(value));
-        match self {
-            Syntax::CommandLine => {
-                let with_name = |value: String| {
-                    // Use `=` before a value with a leading dash, which would otherwise be parsed
-                    // as an option.
-                    let separator = if value.starts_with('-') { '=' } else { ' ' };
-                    format!("--{name}{separator}{}", single_quote(&value))
-                };
-                Vec::from_iter(values.map(with_name)).join(" ")
-            }
-            Syntax::Python => format!("{name}s={:?}", Vec::from_iter(values)),
-        }
-    }
-}
-
-/// Escapes text from a user or task for display.
-pub(crate) fn printable(text: &str) -> String {
-    escape_control(&os_text::display(text))
-}
-
-/// Joins the first few names with commas, and adds `...` if there are more.
-pub fn format_list(names: &[String]) -> String {
-    let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| printable(name));
-    let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
-    Vec::from_iter(first.chain(rest)).join(", ")
+/// Returns a warning if the task's worker had a different environment.
+pub fn warn_of_environment(
+    expected: &ExpectedEnvironment,
+    run_result: &RunResult,
+    syntax: Syntax,
+) -> Option<String> {
+    let missing = expected.missing_in(run_result).into_iter();
+    let missing = Vec::from_iter(missing.map(|(kind, name)| format!("{kind} {}", printable(name))));
+    let (env_option, software_option) = match syntax {
+        Syntax::CommandLine => ("--env-all", "--software"),
+        Syntax::Python => ("env_all=True", "software="),
+    };
+    (!missing.is_empty()).then(|| {
+        format!(
+            "tasks ran in the environment of worker {}, not with your {}. With a shared disk, \
+             add {env_option} or {}; without one, send a packed environment with {software_option}",
+            printable(&run_result.worker),
+            missing.join(" and "),
+            syntax.in_place()
+        )
+    })
 }
 
 const LOG_EXTENSIONS: [&str; 4] = ["log", "err", "stderr", "errors"];
-const NAMES_SHOWN_MAX: usize = 5;
 /// Maximum number of names stored for one note.
 const NAMES_NOTED_MAX: usize = 20;
 /// Standard error up to this size is searched in full. Otherwise only its tail is searched.

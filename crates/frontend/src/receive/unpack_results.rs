@@ -6,17 +6,17 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_describe::destinations::Destinations;
 use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
 use muster_proto::{Digest, RelPath, TaskId};
 use muster_store::Durability;
 use tar::{Archive, Entry, EntryType};
 
+use crate::DownloadTarget;
 use crate::connect::client::write_files::{
     BATCH_FILES_MAX, DownloadDir, TempFile, path_of, publish_all,
 };
-use crate::receive::destinations::Destinations;
-use crate::receive::result_places::ResultPlaces;
-use crate::{DownloadTarget, ResultFile};
+use crate::places::{ResultFile, ResultPlaces};
 
 /// A file from an archive.
 #[derive(Clone, Debug)]

@@ -6,21 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use muster_history::paths::local_path;
+use muster_history::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
+use muster_history::records::submitted_tasks::RunPart;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;
-use muster_proto::wire::KnownState;
-use muster_proto::wire::{UpdateTasks, Updated};
+use muster_proto::wire::{KnownState, UpdateTasks, Updated};
 use muster_proto::{TaskId, tagged};
 
+use super::left_results::{UndeliveredResults, recovered_outcome};
 use super::{RunEvent, RunObserver, RunPlan};
 use crate::Client;
-use crate::describe::sandbox_path::local_path;
-use crate::records::left_results::{UndeliveredResults, recovered_outcome};
-use crate::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
-use crate::records::submitted_tasks::RunPart;
 
 /// What a resume has decided to do with earlier tasks. The `u64` keys are task numbers in the new
 /// run.

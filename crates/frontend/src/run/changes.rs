@@ -17,21 +17,23 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::rc::Rc;
 
+use muster_describe::ensemble::{Ensemble, Fingerprinter};
+use muster_history::dependency::TaskDependency;
+use muster_history::digest::truncate_digest;
+use muster_history::earlier_runs::{EarlierRuns, Submitted, Write};
+use muster_history::file_time::{FileTime, is_after};
+use muster_history::fingerprint;
+use muster_history::fingerprint::{
+    FileSet, InputState, InputsByPath, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
+};
+use muster_history::paths::with_directories;
+use muster_history::records::run_record::{RunStart, TaskEntry};
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 use muster_proto::task_set::TaskSet;
 
+use super::legacy::OldVersions;
 use super::{ResumeNotes, RunPlan};
-use crate::describe::command_files::with_directories;
-use crate::describe::ensemble::TaskDependency;
-use crate::describe::ensemble::{Ensemble, Fingerprinter};
-use crate::receive::result_places::{FileTime, is_after};
-use crate::records::earlier_runs::{EarlierRuns, Submitted, Write};
-use crate::records::fingerprint::{
-    self, FileSet, InputState, InputsByPath, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
-};
-use crate::records::legacy::OldVersions;
-use crate::records::run_record::{RunStart, TaskEntry, truncate_digest};
 
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {

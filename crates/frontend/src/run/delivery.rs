@@ -9,13 +9,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_describe::ensemble::EnsembleTask;
+use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;
-use muster_transport::runtime::spawn_blocking;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::Mutex;
 
 use super::adoption::AdoptedTask;
@@ -24,11 +26,9 @@ use super::origins::{Origins, Route};
 use super::submitter::Submitter;
 use super::unplaced::{UnplacedResults, fallback_dir};
 use super::{DeliveredTask, RunEvent, RunObserver, RunPolicy, RunReport};
-use crate::describe::ensemble::EnsembleTask;
+use crate::places::{PlacedFile, ResultPlaces};
 use crate::receive::download::download;
-use crate::receive::result_places::{PlacedFile, ResultPlaces};
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::submit::submit_ensemble::join_blocking;
+use crate::studies::await_records;
 use crate::{Client, MasterUse};
 
 /// Delivers the results of one command.
@@ -71,7 +71,7 @@ impl<'a> Delivery<'a> {
     /// Registers the directories from which `tasks` were submitted.
     pub async fn register_origins(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         let records = &mut self.recorder.lock().await.records;
-        self.origins.directories.extend(records.origins(self.client, tasks)?);
+        self.origins.directories.extend(records.origins(&self.client.known_numbering(), tasks)?);
         Ok(())
     }
 
@@ -144,8 +144,11 @@ impl<'a> Delivery<'a> {
                 let copies = unplaced_copies.flatten().filter(|_| outcome.is_done());
                 recorder.add(route.place, &task, &streams, files, copies.or(unstored));
             }
-            let submit =
-                task.row.is_none().then(|| recorder.records.description(client, id)).flatten();
+            let submit = task
+                .row
+                .is_none()
+                .then(|| recorder.records.description(&client.known_numbering(), id))
+                .flatten();
             observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
             submitter.iter_mut().for_each(|submitter| submitter.rows.mark_ended(id));
             self.received.insert(id);
@@ -172,7 +175,7 @@ impl<'a> Delivery<'a> {
             Some(row) => row.ensemble.returns_whole_directory(),
             None => recorder
                 .records
-                .description(self.client, id)
+                .description(&self.client.known_numbering(), id)
                 .is_some_and(|(_, submit)| submit.returns_whole_directory),
         };
         // With `--output .`, move away the files that collided with another task's files.
@@ -194,7 +197,7 @@ impl<'a> Delivery<'a> {
             (&mut recorder.records, BTreeMap::new(), TaskSet::default());
         if submitter.is_none() {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
-            records.submitted.await_records(self.client, &tasks).await?;
+            await_records(&mut records.submitted, self.client, &tasks).await?;
             self.origins.add_signed(outcomes);
         }
         for outcome in outcomes {
@@ -240,9 +243,9 @@ impl<'a> Delivery<'a> {
         // Taking the lock also waits for outcomes that are still being written.
         let submitted = &mut self.recorder.lock().await.records.submitted;
         if self.policy.master_use == MasterUse::Shared
-            && submitted.await_records(self.client, &[]).await.is_ok()
+            && await_records(submitted, self.client, &[]).await.is_ok()
         {
-            submitted.note_received(self.client, &delivered_ranges.collect());
+            submitted.note_received(&self.client.known_numbering(), &delivered_ranges.collect());
         }
     }
 }

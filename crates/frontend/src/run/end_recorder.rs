@@ -7,6 +7,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
+use muster_history::records::submitted_tasks::RunPart;
+use muster_history::stream_store::{STREAM_BYTES_MAX, StreamWriter};
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::shell::quote_line;
@@ -16,12 +20,8 @@ use super::DeliveredTask;
 use super::final_scan::{FinalScan, RunEnd};
 use super::touched_files::{SharedFiles, TouchFinder};
 use crate::FileError;
+use crate::places::PlacedFile;
 use crate::receive::download::TaskStreams;
-use crate::receive::result_places::PlacedFile;
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
-use crate::records::stream_store::StreamWriter;
-use crate::records::submitted_tasks::RunPart;
 
 /// Collects task outcomes, and writes them in batches.
 pub(super) struct EndRecorder {
@@ -95,7 +95,11 @@ impl EndRecorder {
             kept: unwritten.map(Box::new),
             ..TaskEntry::default()
         };
-        match self.streams.as_mut().map(|store| store.add(streams, entry.failure.is_none())) {
+        let add_streams = |store: &mut StreamWriter| {
+            let stdout = streams.stdout.read_end(STREAM_BYTES_MAX)?;
+            store.add([stdout, streams.stderr.read_end(STREAM_BYTES_MAX)?], entry.failure.is_none())
+        };
+        match self.streams.as_mut().map(add_streams) {
             Some(Ok(location)) => entry.streams = location,
             Some(Err(error)) => {
                 self.warnings.push(format!(

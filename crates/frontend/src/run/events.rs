@@ -3,15 +3,15 @@
 
 use std::path::Path;
 
+use muster_describe::ensemble::{Ensemble, EnsembleTask};
+use muster_describe::notes::TaskFacts;
+use muster_history::records::submitted_tasks::SubmitDescription;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 
-use crate::describe::ensemble::{Ensemble, EnsembleTask};
 use crate::receive::download::TaskStreams;
-use crate::receive::notes::TaskFacts;
-use crate::records::submitted_tasks::SubmitDescription;
 
 /// Receives the events of a run.
 pub trait RunObserver {

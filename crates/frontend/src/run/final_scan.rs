@@ -11,18 +11,19 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use muster_history::file_time::{FileTime, is_after};
+use muster_history::fingerprint::{Listing, MISSING, UNCOMPARED};
+use muster_history::records::recorded_run::{Detail, RecordedRun};
+use muster_history::records::recorded_tasks::TaskInRun;
+use muster_history::records::run_record::{RecordWriter, RunEntry, RunStart};
+use muster_history::records::snapshots;
+use muster_history::records::snapshots::DirectoryChanges;
+use muster_history::records::submitted_tasks::RunPart;
+use muster_history::study::Study;
 use muster_proto::diagnostic::CommandError;
 
 use super::touched_files::{CLOCK_SKEW_MS, SharedFiles, TouchFinder};
 use crate::FileError;
-use crate::receive::result_places::{FileTime, is_after};
-use crate::records::fingerprint::{Listing, MISSING, UNCOMPARED};
-use crate::records::recorded_run::{Detail, RecordedRun};
-use crate::records::recorded_tasks::TaskInRun;
-use crate::records::run_record::{RecordWriter, RunEntry, RunStart};
-use crate::records::snapshots::{self, DirectoryChanges};
-use crate::records::study::Study;
-use crate::records::submitted_tasks::RunPart;
 
 /// Scans one or more runs. Runs in the same directory share one listing.
 #[derive(Default)]

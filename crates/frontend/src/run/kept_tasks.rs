@@ -5,6 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, PathBuf};
 
+use muster_describe::syntax::format_list;
+use muster_history::dirs;
+use muster_history::paths::local_path;
+use muster_history::study::Settlements;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
@@ -12,10 +16,6 @@ use muster_transport::clock::wall_ms;
 
 use super::UnnamedChanges;
 use crate::FileError;
-use crate::describe::sandbox_path::local_path;
-use crate::receive::notes::format_list;
-use crate::records::dirs;
-use crate::records::study::Settlements;
 
 /// What the user has to know about the tasks that a resume does not run.
 #[derive(Clone, Debug, Default)]

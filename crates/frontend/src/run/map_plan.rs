@@ -8,21 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_describe::ensemble::MapSpec;
+use muster_describe::failed_outputs::warn_of_failed_outputs;
+use muster_describe::task_options::TaskHosts;
+use muster_history::dirs;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::{PlannedTask, RunStart, TaskEntry};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task::InPlace;
 use muster_transport::clock::wall_ms;
-use muster_transport::runtime::spawn_blocking;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::{LoggedEnds, MapRun, Resume, RunEvent, RunObserver, RunPlan, adoption};
 use crate::Client;
-use crate::describe::ensemble::MapSpec;
-use crate::describe::task_options::TaskHosts;
-use crate::records::dirs;
-use crate::records::failed_outputs::warn_of_failed_outputs;
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::run_record::{PlannedTask, RunStart, TaskEntry};
-use crate::submit::submit_ensemble::join_blocking;
 
 /// A call of `muster.map`.
 #[derive(Debug)]

@@ -8,27 +8,28 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::{Ensemble, EnsembleTask, MapSpec};
+use muster_history::records::last_submit::LastSubmit;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::{RecordWriter, RunEntry, RunStart};
+use muster_history::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
+};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
-use muster_transport::runtime::spawn_blocking;
+use muster_proto::task_set::TaskRange;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;
 use super::submitter::{create_record, merge_consecutive};
-use super::{DeliveredTask, PlanRecorder, RunPlan, UnplacedResults};
-use crate::describe::arguments::PlaceholderText;
-use crate::describe::ensemble::{Ensemble, EnsembleTask, MapSpec};
+use super::{DeliveredTask, RunPlan, UnplacedResults};
+use crate::places::{PlacedFile, UnplacedResult};
 use crate::receive::download::TaskStreams;
-use crate::receive::result_places::{PlacedFile, UnplacedResult};
-use crate::records::last_submit::LastSubmit;
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::run_record::{RecordWriter, RunEntry, RunStart};
-use crate::records::submitted_tasks::{
-    RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
-};
-use crate::submit::submit_ensemble::join_blocking;
-use crate::{Client, MasterUse, TaskRange, to_ranges};
+use crate::submit::plan_recorder::PlanRecorder;
+use crate::{Client, MasterUse, to_ranges};
 
 /// The record of one `muster.map` call. Each unfinished task holds a reference, and dropping the
 /// last one writes the final entry.
@@ -87,7 +88,7 @@ impl MapRun {
         if plan.start.tasks == 0 {
             record.discard();
         } else {
-            record.add(&[RunEntry::Map(Box::new(spec.clone()))])?;
+            record.add(&[RunEntry::Map(spec.to_stored())])?;
             let mut recorder = PlanRecorder::new(
                 RunPart::of(record.number),
                 &plan.start,
@@ -126,7 +127,8 @@ impl MapRun {
     /// Starts indexing the tasks if the master is shared, so that other commands can find them.
     pub(super) fn begin_index(&self, client: &Client) -> Result<(), CommandError> {
         if self.master_use() == MasterUse::Shared {
-            let mut index = SubmitRecorder::begin(client, &self.start.master, client.master_id())?;
+            let mut index =
+                SubmitRecorder::begin(client.master_id(), &self.start.master, client.address())?;
             index.describe(SubmitDescription {
                 category: self.ensemble.category().to_owned(),
                 ..SubmitDescription::default()
@@ -155,9 +157,9 @@ impl MapRun {
         let Writers { index: Some(index), task_ranges, .. } = &mut *self.lock() else {
             return Ok(());
         };
-        add_to_run(client, RunPart::of(self.number), tasks.iter().copied())?;
+        add_to_run(&client.known_numbering(), RunPart::of(self.number), tasks.iter().copied())?;
         for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
-            index.add(client, range, |_| None)?;
+            index.add(&client.known_numbering(), range, |_| None)?;
         }
         task_ranges.extend(merge_consecutive(tasks));
         if task_ranges.is_empty() {
@@ -165,7 +167,7 @@ impl MapRun {
         }
         let mut last = LastSubmit::of(&self.start, &self.start.master);
         last.select(task_ranges);
-        last.write(client)
+        last.write(&client.known_numbering())
     }
 
     /// Records results, and returns the tasks whose outputs could not be saved.

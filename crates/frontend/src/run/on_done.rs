@@ -4,19 +4,20 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_history::digest::short_digest;
+use muster_history::dirs;
+use muster_history::file_time::FileTime;
+use muster_history::records::run_record::{PlannedTask, RecordWriter, RunEntry};
+use muster_history::records::submitted_tasks::{RunPart, add_to_run};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::task::{Argv, Command, Dependency, DependencyKind, InPlace, TaskBody, Template};
+use muster_proto::task_set::TaskRange;
 use muster_proto::text::shell::quote_line;
 use muster_proto::{Resources, TaskId, os_text};
 
 use super::RunPlan;
-use crate::describe::ensemble::short_digest;
-use crate::describe::in_place::{DirectoryMarker, MarkerLifetime};
-use crate::receive::result_places::FileTime;
-use crate::records::dirs;
-use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry};
-use crate::records::submitted_tasks::{RunPart, add_to_run};
-use crate::{Client, FileError, TaskRange};
+use crate::{Client, FileError};
 
 /// An `--on-done` task that is going to be submitted.
 #[derive(Clone, Debug)]
@@ -92,7 +93,7 @@ impl OnDoneTask {
             };
             RecordWriter::reopen(&dirs::state()?, run)?.add(&[RunEntry::Planned(planned)])?;
             add_to_run(
-                client,
+                &client.known_numbering(),
                 RunPart { run, read_at: Some(self.read_at) },
                 [(task, self.number)],
             )?;

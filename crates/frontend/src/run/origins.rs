@@ -7,20 +7,19 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use muster_describe::destinations::{Destinations, OutputDestination};
+use muster_history::paths::{local_path, text_of};
+use muster_history::records::deliveries::ResultSource;
+use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_history::records::submitted_tasks::RunPart;
+use muster_history::signer::{Signer, locate};
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::escape::escape_control;
 
 use super::submitter::Submitter;
-use crate::describe::sandbox_path::local_path;
-use crate::receive::destinations::{Destinations, OutputDestination};
-use crate::receive::replacement::{Provenance, TaskOrigin};
-use crate::records::deliveries::ResultSource;
-use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use crate::records::run_record::text_of;
-use crate::records::signer::{Signer, locate};
-use crate::records::submitted_tasks::RunPart;
+use crate::places::replacement::{Provenance, TaskOrigin};
 use crate::{Client, FileError};
 
 /// Chooses the output directories for the tasks that one command receives.
@@ -110,7 +109,7 @@ impl Origins {
     ) -> Result<Route, FileError> {
         let (task, has_succeeded) = (outcome.task, outcome.is_done());
         let place = submitter.map_or_else(
-            || records.submitted.place_in_run(client, task),
+            || records.submitted.place_in_run(&client.known_numbering(), task),
             |submitter| submitter.place_of(task),
         );
         let recorded_task = place.map(|place| records.find_at(place, task)).transpose()?.flatten();
@@ -140,14 +139,15 @@ impl Origins {
         let submit_dir = recorded_task
             .map(|recorded_task| recorded_task.run.start.directory.clone())
             .or_else(|| self.signed_directory(outcome));
-        origin.submitted = records.submitted.submit_time(client, task).or(origin.submitted);
+        origin.submitted =
+            records.submitted.submit_time(&client.known_numbering(), task).or(origin.submitted);
         let dir = self
             .output_dir_override
             .clone()
             .or_else(|| self.submitted_output_dir(outcome))
-            .or_else(|| records.submitted.output_dir(client, task));
+            .or_else(|| records.submitted.output_dir(&client.known_numbering(), task));
         let dir = dir.or_else(|| self.submit_dir_as_destination(outcome, submit_dir.as_deref()?));
-        origin.provenance = match records.submitted.description(client, task) {
+        origin.provenance = match records.submitted.description(&client.known_numbering(), task) {
             _ if dir.is_none()
                 && submit_dir.is_some_and(|directory| directory != self.current_dir) =>
             {

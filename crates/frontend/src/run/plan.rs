@@ -6,22 +6,24 @@
 
 use std::sync::Arc;
 
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
+use muster_describe::sandbox_path::is_current_dir;
+use muster_history::dirs;
+use muster_history::expected_environment::ExpectedEnvironment;
+use muster_history::records::last_submit::LastSubmit;
+use muster_history::records::run_index::RunIndex;
+use muster_history::records::run_record::RunStart;
+use muster_history::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_store::glob::is_pattern;
 
 use super::OnDoneTask;
 use super::adoption::Adoption;
+use super::left_results::UndeliveredResults;
 use super::unfinished::RestOfRun;
-use crate::describe::arguments::PlaceholderText;
-use crate::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
-use crate::describe::sandbox_path::is_current_dir;
-use crate::receive::notes::ExpectedEnvironment;
-use crate::records::dirs;
-use crate::records::last_submit::LastSubmit;
-use crate::records::left_results::UndeliveredResults;
-use crate::records::run_index::RunIndex;
-use crate::records::run_record::RunStart;
-use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
+use crate::run::left_results::ReadResults;
 
 /// The tasks of one command (its ensemble), with the metadata for the run's record.
 #[derive(Debug)]
@@ -87,7 +89,7 @@ impl RunPlan {
         let files = (!start.master.is_empty()).then(|| ensemble.declared_files(RECORDED_FILES_MAX));
         start.description = Some(SubmitDescription {
             category: ensemble.category().to_owned(),
-            patterns: OutputPatterns::of_spec(spec),
+            patterns: output_patterns(spec),
             prefers_bash: ensemble.prefers_bash(),
             files: Some(start.directory.clone()).zip(files.flatten()),
             is_foreign_retry: false,
@@ -127,10 +129,10 @@ impl RunPlan {
     /// Finds the results that the workers of a killed run have left. Must be called before this
     /// command creates its scratch directory, which also deletes the directories of killed
     /// commands.
-    pub fn find_undelivered_results(&mut self) {
+    pub fn find_undelivered_results(&mut self, read_results: ReadResults) {
         if !self.adoption.recoverable.is_empty() {
             self.adoption.killed_run_results =
-                UndeliveredResults::find(&self.start.locate(&self.start.job_log));
+                UndeliveredResults::find(&self.start.locate(&self.start.job_log), read_results);
         }
     }
 
@@ -203,6 +205,23 @@ impl RunPlan {
     /// Returns the number of planned tasks that no master has yet.
     pub fn new_task_count(&self) -> u64 {
         self.ensemble.task_count() - self.adoption.to_adopt.len() as u64
+    }
+}
+
+/// Returns the output patterns of an ensemble.
+fn output_patterns(spec: &EnsembleSpec) -> OutputPatterns {
+    let patterns = |lists: &[&Vec<String>]| {
+        let names = lists.iter().copied().flatten();
+        names.filter(|name| is_pattern(name)).cloned().collect()
+    };
+    OutputPatterns {
+        on_success: patterns(&[
+            &spec.options.output,
+            &spec.options.output_on_success,
+            &spec.options.output_at_site,
+        ]),
+        on_failure: patterns(&[&spec.options.output_on_failure]),
+        in_place: spec.settings.in_place.as_ref().map(|settings| settings.directory.clone()),
     }
 }
 

@@ -11,25 +11,25 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
+use muster_describe::ensemble::TaskIdentities;
+use muster_history::dirs;
+use muster_history::earlier_runs::EarlierRuns;
+use muster_history::records::recorded_run::{Detail, EntryReader, RecordedRun};
+use muster_history::records::submitted_tasks::SubmittedTasks;
+use muster_history::study::{Row, Study, Try};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
-use muster_transport::runtime::spawn_blocking;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::final_scan::read_scanned_study;
 use super::stored_outputs::{CheckedOutputs, check_outputs};
-use super::{ResumeNotes, RunPlan};
-use crate::describe::ensemble::TaskIdentities;
+use super::{ResumeNotes, RunPlan, legacy};
 use crate::receive::overlaps::find_overlapped;
-use crate::records::earlier_runs::EarlierRuns;
-use crate::records::recorded_run::{Detail, EntryReader, RecordedRun};
-use crate::records::study::{Row, Study, Try};
-use crate::records::submitted_tasks::SubmittedTasks;
-use crate::records::{dirs, legacy};
-use crate::submit::submit_ensemble::join_blocking;
+use crate::studies::join_master;
 use crate::{Client, FileError};
 
 /// The task outcomes in a job log.
@@ -147,7 +147,7 @@ impl Resume {
         client: &Client,
         plan: &RunPlan,
     ) -> Result<(), CommandError> {
-        self.study.join(client).await?;
+        join_master(client, &mut self.study).await?;
         self.fixed_options =
             client.supports_updates().then(|| plan.ensemble.fixed_options_digest());
         if plan.start.is_in_place && !self.planned_identities.is_empty() {
@@ -155,7 +155,9 @@ impl Resume {
         }
         let index = SubmittedTasks::read(client.master_id())?;
         self.predecessor_runs = (plan.ensemble.predecessors().tasks())
-            .filter_map(|task| Some((task, index.place_in_run(client, task)?.0.run)))
+            .filter_map(|task| {
+                Some((task, index.place_in_run(&client.known_numbering(), task)?.0.run))
+            })
             .collect();
         self.find_interrupted(client, plan).await?;
         self.legacy_tasks = legacy::find_open_tasks(
@@ -220,7 +222,7 @@ impl Resume {
     /// # Errors
     /// Fails if the master cannot be reached.
     pub async fn store_kept_outputs(&mut self, client: &Client) -> Result<(), CommandError> {
-        self.study.join(client).await?;
+        join_master(client, &mut self.study).await?;
         let tasks = TaskSet::of(self.planned_rows().filter_map(Row::task_to_retry));
         super::store_again(client, &tasks).await.map(drop)
     }
@@ -240,7 +242,7 @@ impl Resume {
             return Ok(());
         };
         let mut there = Study::from_records(&run.start.directory, Detail::States)?;
-        there.join(client).await?;
+        join_master(client, &mut there).await?;
         let is_at_work = |one: &&Try| one.is_pending && !one.is_unsuccessful();
         let open = Vec::from_iter(
             self.open_elsewhere()

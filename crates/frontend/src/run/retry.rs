@@ -15,6 +15,12 @@ mod read_again;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::remembered_submits::RememberedSubmit;
+use muster_history::records::run_record::RunStart;
+use muster_history::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -26,10 +32,6 @@ use muster_proto::wire::OptionChanges;
 use muster_transport::runtime::Runtime;
 
 use super::{OnDoneTask, RunPlan, describe_stored_again, store_again};
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::remembered_submits::RememberedSubmit;
-use crate::records::run_record::RunStart;
-use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
 use crate::{Client, to_ranges};
 
 pub use predecessors::{Predecessors, redirect};
@@ -209,7 +211,9 @@ impl Retry<'_> {
         let (mut on_done, mut others) = (BTreeMap::new(), Vec::new());
         let mut records = self.records.borrow_mut();
         for record in tasks.values() {
-            let found = record.is_on_done.then(|| records.find(self.client, record.task));
+            let found = record
+                .is_on_done
+                .then(|| records.find(&self.client.known_numbering(), record.task));
             let repeat = found.transpose()?.flatten().and_then(|found| {
                 Some(OnDoneTask {
                     command: found.planned?.on_done.clone()?,
@@ -320,8 +324,11 @@ impl Retry<'_> {
         if tasks.is_empty() {
             return Ok(NewNumbers::new());
         }
-        let mut recorder =
-            SubmitRecorder::begin(self.client, self.master_name, self.client.master_id())?;
+        let mut recorder = SubmitRecorder::begin(
+            self.client.master_id(),
+            self.master_name,
+            self.client.address(),
+        )?;
         recorder.hold_results();
         // List the links and the resubmitted tasks first, because the master must know them before
         // it runs their successors.
@@ -382,15 +389,20 @@ impl Retry<'_> {
         index.read_new_lines()?;
         let (mut entries, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
         for (new, task) in original_by_new {
-            let submit = index.description(client, *task).map(|(first, _)| first);
-            entries.push((*new, *task, (submit, index.output_dir(client, *task))));
-            if let Some((run, number)) = index.place_in_run(client, *task) {
+            let submit =
+                index.description(&client.known_numbering(), *task).map(|(first, _)| first);
+            entries.push((
+                *new,
+                *task,
+                (submit, index.output_dir(&client.known_numbering(), *task)),
+            ));
+            if let Some((run, number)) = index.place_in_run(&client.known_numbering(), *task) {
                 let run = if amended.contains_key(task) { self.retry_part(run) } else { run };
                 runs.entry(run).or_default().push((*new, number));
             }
         }
         for (run, tasks) in runs {
-            add_to_run(client, run, tasks)?;
+            add_to_run(&client.known_numbering(), run, tasks)?;
         }
         // Group consecutive tasks that have the same submit and output directory.
         let groups = entries.chunk_by(|(task, _, origin), (next, _, next_origin)| {
@@ -398,13 +410,15 @@ impl Retry<'_> {
         });
         for group in groups {
             let (first, task, (_, dir)) = &group[0];
-            let recorded = index.description(client, *task);
+            let recorded = index.description(&client.known_numbering(), *task);
             let foreign_description =
                 || SubmitDescription { is_foreign_retry: true, ..SubmitDescription::default() };
             recorder.describe(
                 recorded.map_or_else(foreign_description, |(_, description)| description.clone()),
             );
-            recorder.add(client, (*first, group[group.len() - 1].0), |_| dir.clone())?;
+            recorder.add(&client.known_numbering(), (*first, group[group.len() - 1].0), |_| {
+                dir.clone()
+            })?;
         }
         Ok(())
     }

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
+use muster_history::records::run_record::TaskEntry;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{StorageCheck, WriteFailure};
 
-use crate::records::run_record::TaskEntry;
 use crate::{Client, ClientError};
 
 /// The current state of the outputs that earlier tasks wrote to site storage.

@@ -7,28 +7,30 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::Ensemble;
+use muster_history::dirs;
+use muster_history::paths::local_path;
+use muster_history::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_history::records::remembered_submits::RememberedSubmit;
+use muster_history::records::run_record::{RecordWriter, RunEntry};
+use muster_history::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+};
+use muster_history::records::updates::EncodedChanges;
+use muster_history::signer::{Signer, random_key};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_transport::runtime::spawn_blocking;
+use muster_proto::task_set::TaskRange;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::adoption::AdoptedTask;
-use super::{PlanRecorder, RunPlan, RunPolicy};
-use crate::describe::arguments::PlaceholderText;
-use crate::describe::ensemble::Ensemble;
-use crate::describe::sandbox_path::local_path;
-use crate::records::dirs;
-use crate::records::last_submit::{LastSubmit, SubmitProgress};
-use crate::records::remembered_submits::RememberedSubmit;
-use crate::records::run_record::{RecordWriter, RunEntry};
-use crate::records::signer::{Signer, random_key};
-use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
-use crate::records::updates::EncodedChanges;
-use crate::submit::submit_ensemble::{
-    SubmitOptions, SubmittedPart, join_blocking, submit_ensemble,
-};
+use super::{RunPlan, RunPolicy};
+use crate::submit::plan_recorder::PlanRecorder;
+use crate::submit::submit_ensemble::{SubmitOptions, SubmittedPart, submit_ensemble};
 use crate::submit::task_rows::TaskRows;
-use crate::{Client, FileError, MasterUse, TaskRange};
+use crate::{Client, FileError, MasterUse};
 
 /// The tasks that a command submits or has adopted.
 pub(super) struct Submitter {
@@ -83,8 +85,11 @@ impl Submitter {
         let (mut index, mut last) = (None, None);
         let indexes_dirs = plan.has_output_dir && !client.stores_submits();
         if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
-            let index =
-                index.insert(SubmitRecorder::begin(client, &start.master, client.master_id())?);
+            let index = index.insert(SubmitRecorder::begin(
+                client.master_id(),
+                &start.master,
+                client.address(),
+            )?);
             index.describe(SubmitDescription {
                 category: ensemble.category().to_owned(),
                 ..SubmitDescription::default()
@@ -140,7 +145,11 @@ impl Submitter {
             {
                 let files = recorder.read(&self.ensemble, position..position + 1);
                 recorder.write(&self.ensemble, files)?;
-                add_to_run(client, run, [(adopted_task.task, adopted_task.number)])?;
+                add_to_run(
+                    &client.known_numbering(),
+                    run,
+                    [(adopted_task.task, adopted_task.number)],
+                )?;
             }
         }
         Ok(())
@@ -189,10 +198,12 @@ impl Submitter {
         let (ranges, numbered) = (batch.ranges.clone(), batch.numbered(&self.ensemble));
         self.rows.add(batch);
         self.task_ranges.extend(merge_consecutive(&numbered));
-        add_to_run(client, run, numbered)?;
+        add_to_run(&client.known_numbering(), run, numbered)?;
         let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
         let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
-        Ok(ranges.into_iter().try_for_each(|range| index.add(client, range, dir))?)
+        Ok(ranges
+            .into_iter()
+            .try_for_each(|range| index.add(&client.known_numbering(), range, dir))?)
     }
 
     /// Records that submitting has finished, possibly with an error.
@@ -252,7 +263,7 @@ impl Submitter {
         };
         last.select(&mut self.task_ranges);
         last.progress = progress;
-        last.write(client)
+        last.write(&client.known_numbering())
     }
 }
 

@@ -12,15 +12,16 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
-use crate::describe::command_files::Listings;
-use crate::describe::ensemble::short_digest;
-use crate::describe::sandbox_path::is_pattern;
-use crate::receive::result_places::{FileTime, PlacedFile, is_after};
-use crate::records::fingerprint::{
-    self, FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED,
-};
-use crate::records::recorded_tasks::TaskInRun;
-use crate::records::run_record::TaskEntry;
+use muster_describe::command_files::Listings;
+use muster_history::digest::short_digest;
+use muster_history::file_time::{FileTime, is_after};
+use muster_history::fingerprint;
+use muster_history::fingerprint::{FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED};
+use muster_history::records::recorded_tasks::TaskInRun;
+use muster_history::records::run_record::TaskEntry;
+use muster_store::glob::is_pattern;
+
+use crate::places::PlacedFile;
 
 /// Finds and fingerprints the files that finished tasks have written.
 #[derive(Default)]

@@ -6,17 +6,17 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use muster_describe::ensemble::MapSpec;
+use muster_history::dirs;
+use muster_history::records::recorded_run::{Detail, RecordedRun};
+use muster_history::records::run_record::RunStart;
+use muster_history::records::submitted_tasks::RunPart;
+use muster_history::study::{Row, Study};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
 
 use super::RunPlan;
-use crate::describe::ensemble::MapSpec;
-use crate::records::dirs;
-use crate::records::recorded_run::{Detail, RecordedRun};
-use crate::records::run_record::RunStart;
-use crate::records::study::{Row, Study};
-use crate::records::submitted_tasks::RunPart;
 
 /// A recorded run, and the rows of it that are to run again.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl UnfinishedRun {
         Ok(UnfinishedRun {
             number,
             start,
-            map: map_run.flatten().and_then(|run| run.files.map),
+            map: map_run.flatten().and_then(|run| run.files.map).map(|map| MapSpec::read(&map)),
             wanted: wanted.map(|row| row.identity).collect(),
             unlisted: unlisted.map(|count| UnlistedTasks {
                 count,

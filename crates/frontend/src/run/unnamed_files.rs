@@ -12,18 +12,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use muster_describe::ensemble::Fingerprinter;
+use muster_history::dirs;
+use muster_history::earlier_runs::EarlierRuns;
+use muster_history::file_time::{FileTime, is_after};
+use muster_history::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
+use muster_history::paths::with_directories;
+use muster_history::records::recorded_run::RecordedRun;
+use muster_history::records::snapshots;
+use muster_history::records::submitted_tasks::RunPart;
 use muster_proto::diagnostic::CommandError;
 
 use super::RunPlan;
 use crate::FileError;
-use crate::describe::command_files::with_directories;
-use crate::describe::ensemble::Fingerprinter;
-use crate::receive::result_places::{FileTime, is_after};
-use crate::records::earlier_runs::EarlierRuns;
-use crate::records::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
-use crate::records::recorded_run::RecordedRun;
-use crate::records::submitted_tasks::RunPart;
-use crate::records::{dirs, snapshots};
 
 /// The unnamed files that have changed since the kept tasks were submitted.
 #[derive(Clone, Debug, Default)]

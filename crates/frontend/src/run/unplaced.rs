@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_history::dirs;
+use muster_history::paths::text_of;
+use muster_history::records::run_record::KeptOutputs;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
@@ -12,9 +15,7 @@ use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;
 
 use crate::connect::client::write_files::path_of;
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
-use crate::records::dirs;
-use crate::records::run_record::{KeptOutputs, text_of};
+use crate::places::{ResultPlaces, UnplacedResult};
 use crate::{Client, FileError, MasterUse};
 
 /// The results that could not be written to their destinations.

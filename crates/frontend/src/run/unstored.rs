@@ -7,6 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_history::records::run_record::KeptOutputs;
+use muster_history::records::submitted_tasks::{RunPart, add_to_run};
+use muster_history::study::{History, Standings};
 use muster_proto::diagnostic::{CommandError, Diagnostic as _, ExitCode};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{
@@ -18,10 +22,7 @@ use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
 use muster_proto::{Resources, TaskId, tagged};
 
 use crate::Client;
-use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use crate::records::run_record::KeptOutputs;
-use crate::records::study::{History, Standings};
-use crate::records::submitted_tasks::{RunPart, add_to_run};
+use crate::studies::load_standings;
 
 /// Returns the outputs to record for a task that failed only because they could not be written to
 /// site storage.
@@ -49,10 +50,10 @@ pub async fn store_again(
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
     let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
     // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
-    let unplaced = records.submitted.unplaced(client, tasks);
+    let unplaced = records.submitted.unplaced(&client.known_numbering(), tasks);
     let unstored = TaskSet::from_iter(unplaced.iter().flat_map(|(tasks, _)| tasks.ranges()));
     let (mut standings, mut failed_by_latest) = (Standings::default(), BTreeMap::new());
-    standings.load(client, &unstored, History::Recent).await?;
+    load_standings(&mut standings, client, &unstored, History::Recent).await?;
     for task in unstored.difference(&standings.dismissed).tasks() {
         let latest = standings
             .successor(task)
@@ -60,7 +61,7 @@ pub async fn store_again(
         failed_by_latest.extend(latest.map(|latest| (latest, task)));
     }
     for (latest_task, failed) in failed_by_latest {
-        let Some(recorded) = records.find(client, latest_task)? else {
+        let Some(recorded) = records.find(&client.known_numbering(), latest_task)? else {
             continue;
         };
         let Some((template, body)) = build_store_task(recorded) else {
@@ -74,11 +75,11 @@ pub async fn store_again(
             submitted => submitted?[0].0,
         };
         add_to_run(
-            client,
+            &client.known_numbering(),
             RunPart { run: recorded.run.number, read_at: recorded.read_at },
             [(new_task, recorded.number)],
         )?;
-        records.submitted.note_retried(client, &[latest_task])?;
+        records.submitted.note_retried(&client.known_numbering(), &[latest_task])?;
         retries.insert(failed, new_task);
     }
     Ok(retries)

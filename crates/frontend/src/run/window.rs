@@ -1,10 +1,11 @@
 //! Limits the number of submitted but unfinished tasks, so that the memory use of the client and
 //! the master does not grow with the size of the run.
 
-use crate::describe::ensemble::Ensemble;
-use crate::{Client, ClientError};
+use muster_describe::ensemble::Ensemble;
 use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
+
+use crate::{Client, ClientError};
 
 /// A sliding window over a run's tasks, which are indexed by row. Whenever any task finishes, one
 /// more row may be submitted, so a slow task does not block the window.

@@ -13,14 +13,15 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use muster_describe::ensemble::{Ensemble, RowRequest};
 use muster_proto::TaskId;
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::task::{TaskBody, Template};
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::TaskGroup;
 
 use super::submit_ensemble::{SubmitOptions, SubmittedPart};
-use crate::describe::ensemble::{Ensemble, RowRequest};
-use crate::{Client, ClientError, NewTasks, TaskRange};
+use crate::{Client, ClientError, NewTasks};
 
 /// Unsubmitted tasks, each with its position in the ensemble. Holds at most one frame's worth.
 pub(super) type UnsubmittedRows = VecDeque<(u64, TaskBody)>;

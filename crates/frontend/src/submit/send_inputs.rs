@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use muster_history::dirs;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, SourceUrl};
 use muster_transfer::stream::{RefusalReason, TransferError};
 
-use crate::records::dirs;
 use crate::{Client, ClientError};
 
 /// Uploads the files that the master lacks, with their source URLs if any. Returns an error for

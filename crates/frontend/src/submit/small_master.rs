@@ -7,12 +7,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
+use muster_describe::ensemble::{EnsembleError, ReadableTasks};
 use muster_proto::Digest;
 use muster_proto::task::{FileRef, TaskBody, Template};
 use muster_proto::task_set::TaskSet;
 
 use super::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, GroupedTasks, InputGroups};
-use crate::describe::ensemble::{EnsembleError, ReadableTasks};
 use crate::{Client, ClientError};
 
 /// Tracks a run's uploads, in case the master's disk is too small for all of them at once.

@@ -9,22 +9,22 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_describe::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;
-use muster_proto::task_set::tasks_of;
+use muster_proto::task_set::{TaskRange, tasks_of};
 use muster_proto::{Digest, Span, TaskId};
 use muster_transport::clock::Clock;
-use muster_transport::runtime::{BlockingTask, spawn_blocking};
+use muster_transport::runtime::{BlockingTask, join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::input_groups::InputGroups;
+use super::plan_recorder::PlanRecorder;
 use super::row_submitter::{RowSubmitter, UnsubmittedRows};
 use super::send_inputs::send_inputs;
 use super::small_master::InputBudget;
-use crate::describe::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
-use crate::run::PlanRecorder;
-use crate::{Client, ClientError, TaskRange};
+use crate::{Client, ClientError};
 
 /// A submitted part of an ensemble.
 #[derive(Debug, Default)]
@@ -317,14 +317,6 @@ fn prepare(
         Ok(tasks)
     };
     spawn_blocking(move || (read(&mut input_files), input_files))
-}
-
-/// Waits for a blocking task, and propagates its panic.
-pub(crate) async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
-    match task.await {
-        Ok(value) => value,
-        Err(error) => std::panic::resume_unwind(Box::new(error)),
-    }
 }
 
 /// Size of the first part: enough to give every worker of a small federation its first task.

@@ -3,8 +3,8 @@
 //! For example, `muster run echo ::: a b c` has rows 0 to 2, which may get task ids 5, 6 and 20.
 
 use muster_proto::TaskId;
+use muster_proto::task_set::TaskRange;
 
-use crate::TaskRange;
 use crate::submit::submit_ensemble::SubmittedPart;
 
 /// A run-length encoded map from task id to row.

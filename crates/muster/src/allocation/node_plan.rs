@@ -5,14 +5,13 @@
 //! therefore writes its instructions to a private directory shared by all nodes, where `muster
 //! __node-worker` reads them.
 
-use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::pools::is_job_variable;
 use serde::{Deserialize, Serialize};
 

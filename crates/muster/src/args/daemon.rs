@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::{DaemonError, DaemonOptions, Discovery, ShareDir};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::Durability;

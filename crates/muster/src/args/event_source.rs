@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_frontend::connect::find_master::state_dir_here;
-use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
+use muster_history::dirs;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::wire::LogPosition;

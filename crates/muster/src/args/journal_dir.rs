@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
 
 /// Returns the state directory that a project's master uses if `--state-dir` is not given.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::Authority;
 

@@ -7,12 +7,13 @@
 use std::sync::Arc;
 
 use clap::Args;
+use muster_describe::ensemble::{EnsembleSpec, InputFiles};
+use muster_describe::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::Client;
-use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles, TaskDependency};
-use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
+use muster_history::dependency::TaskDependency;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::RunStart;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task_set::TaskSet;
@@ -160,7 +161,11 @@ impl PlanningArgs {
         if !after.is_empty() {
             master.with_client(async |client| {
                 let mut records = RecordedTasks::open(client.numbering().await?.master)?;
-                plan.ensemble_mut().find_passed_files(client, &mut records)
+                plan.ensemble_mut().find_passed_files(
+                    &client.known_numbering(),
+                    &mut records,
+                    client.supports_overlays(),
+                )
             })?;
         }
         Ok(kept_tasks)

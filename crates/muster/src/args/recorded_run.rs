@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use clap::Args;
-use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_run::RecordedRun;
-use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers};
+use muster_history::dirs;
+use muster_history::records::recorded_run::RecordedRun;
+use muster_history::records::run_record::{RunRecord, TaskEntry, run_numbers};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 
 use super::MasterAddressArgs;

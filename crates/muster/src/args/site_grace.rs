@@ -1,7 +1,7 @@
 //! The option that sets how long a master or foreman waits for a disconnected site.
 
 use clap::Args;
-use muster_frontend::describe::task_options::values::{parse_name, parse_time};
+use muster_describe::task_options::values::{parse_name, parse_time};
 use muster_node::daemon::SiteGrace;
 use muster_proto::Span;
 

@@ -1,10 +1,11 @@
 //! The options of `muster submit`. `muster retry` also uses them to parse a recorded command line.
 
 use clap::Args;
-use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
-use muster_frontend::records::remembered_submits::SubmitContext;
-use muster_frontend::records::run_record::RunStart;
+use muster_describe::ensemble::EnsembleSpec;
 use muster_frontend::run::{RunPlan, table_digest};
+use muster_history::dependency::TaskDependency;
+use muster_history::records::remembered_submits::SubmitContext;
+use muster_history::records::run_record::RunStart;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_proto::task::InPlace;

@@ -9,21 +9,23 @@
 //! records of its submits. The parameter `name`, a project name or an address, selects the master
 //! whose records are read.
 
-use muster_frontend::records::last_submit::{LastSubmit, SubmitProgress};
-use muster_frontend::records::last_wait::LastWaits;
-use muster_frontend::records::run_record::text_of;
-use muster_frontend::records::study::Study;
-use muster_frontend::records::submitted_tasks::SubmitHistory;
-use muster_frontend::{Client, TaskRange};
+use muster_frontend::Client;
+use muster_frontend::studies::{complete_last_submit, read_study_of};
+use muster_history::paths::text_of;
+use muster_history::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_history::records::last_wait::LastWaits;
+use muster_history::records::submitted_tasks::SubmitHistory;
+use muster_history::study::Study;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
-use muster_proto::task_set::TaskSet;
-pub use muster_proto::task_set::describe_tasks;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_report::escape::escape_control;
 
 use super::MasterAddressArgs;
+
+pub use muster_proto::task_set::describe_tasks;
 
 /// A selection of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,11 +99,11 @@ impl TaskSelector {
         if submit.progress == SubmitProgress::Begun {
             master.with_client(async |client| {
                 client.numbering().await?;
-                submit.complete(client).await?;
+                complete_last_submit(client, &mut submit).await?;
                 if submit.ranges.is_empty() {
                     return Err(BadSelector::EmptyLast.into());
                 }
-                submit.write(client)
+                submit.write(&client.known_numbering())
             })?;
         }
         let is_from_other_directory =
@@ -171,7 +173,7 @@ impl TaskSelector {
 /// Fails if no task was submitted from this directory, a record is unreadable, or the master is
 /// unreachable.
 pub async fn read_study(client: &Client, name: &str) -> Result<Study, CommandError> {
-    let study = Study::read(client, &current_directory()).await?;
+    let study = read_study_of(client, &current_directory()).await?;
     let nothing = || BadSelector::NoLast { name: name.to_owned(), word: ".", origin: "directory" };
     Ok(study.is_in_project().then_some(study).ok_or_else(nothing)?)
 }

@@ -1,9 +1,9 @@
 //! Parses option values: names, cores (`1.5`), sizes (`2GiB`) and durations (`1h30m`).
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-
-pub use muster_frontend::describe::task_options::values::parse_name;
 use muster_proto::os_text;
+
+pub use muster_describe::task_options::values::parse_name;
 pub use muster_proto::text::quantity::{
     parse_bytes as parse_size, parse_cores, parse_memory, parse_span,
 };

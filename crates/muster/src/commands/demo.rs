@@ -10,8 +10,8 @@ use muster_demo::run::Run;
 use muster_demo::tasks::DemoTasks;
 use muster_demo::{Exchange, ensemble, federation, page, summary};
 use muster_frontend::FileError;
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, command_scratch};
+use muster_local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
 

@@ -15,7 +15,8 @@ use muster_deploy::pool_site::{Site, remove_pools};
 use muster_deploy::services::{self, Manager, own_catalog};
 use muster_frontend::connect::find_master::projects_here;
 use muster_frontend::connect::joined;
-use muster_node::daemon::{StoppedMaster, read_spool};
+use muster_frontend::connect::stopped_master::StoppedMaster;
+use muster_node::daemon::read_spool;
 use muster_node::pools::PoolDir;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
@@ -146,7 +147,8 @@ fn may_have_standby(master: &Daemon) -> bool {
         primary::status(&primary::of_project(&master.name))
             .is_some_and(|status| status.standby.is_some())
     };
-    StoppedMaster::is_paired(&master.state_dir) || joined::catalog(None).is_some() && has_standby()
+    muster_node::daemon::is_paired(&master.state_dir)
+        || joined::catalog(None).is_some() && has_standby()
 }
 
 /// Returns the shell command that brings back the services and pools with all their options.

@@ -6,24 +6,22 @@ use std::path::Path;
 
 use clap::Args;
 use include_dir::{Dir, include_dir};
-use muster_frontend::records::dirs;
-use muster_frontend::{Client, FileError, TaskRange};
+use muster_frontend::{Client, FileError};
+use muster_history::dirs;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::TaskEntry;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::ExplainSubject;
-use muster_proto::{Digest, TaskId};
+use muster_proto::{Digest, Span, TaskId, os_text};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
 
-use crate::args::MasterAddressArgs;
-use crate::args::RecordedRunArgs;
-use crate::output::local_time;
-use crate::output::{print, shell_quote};
+use crate::args::{MasterAddressArgs, RecordedRunArgs};
+use crate::output::{local_time, print, shell_quote};
 use crate::own_tunnels::with_own_tunnels;
 use crate::task_list::TaskFilter;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::run_record::TaskEntry;
-use muster_proto::{Span, os_text};
 
 /// The documentation pages for error codes, one file per code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");
@@ -65,7 +63,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
                 let outcome =
                     format!("{outcome} at {} after {}", entry.worker, Span::millis(entry.wall_ms));
                 return print(&to_text(&[
-                    muster_frontend::records::run_record::with_shell(
+                    muster_history::records::run_record::with_shell(
                         &entry.command,
                         entry.is_in_bash,
                     ),
@@ -108,7 +106,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
             lines.insert(last, format!("{}{retry}", describe_end(record)));
         }
         if let Some((run, entry)) =
-            RecordedTasks::open(client.master_id())?.find_end(client, *first)?
+            RecordedTasks::open(client.master_id())?.find_end(&client.known_numbering(), *first)?
         {
             lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &entry));
         }

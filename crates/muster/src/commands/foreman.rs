@@ -3,7 +3,7 @@
 use clap::Args;
 use muster_deploy::defaults::{FOREMAN_PORT, cache_bytes};
 use muster_frontend::connect::address::given_address;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, pools_of};

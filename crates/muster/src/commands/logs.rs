@@ -10,12 +10,11 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::FileError;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
-use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::run_record::TaskEntry;
-use muster_frontend::{Client, DownloadTarget, OutcomeStream};
+use muster_frontend::scratch::{Cleanup, command_scratch};
+use muster_frontend::{Client, DownloadTarget, FileError, OutcomeStream};
+use muster_history::dirs;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::TaskEntry;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
@@ -273,7 +272,7 @@ impl OutputReader<'_> {
     async fn print_rest(&mut self) -> Result<(), CommandError> {
         let Some(outcome) = self.outcome().await? else {
             let records = RecordedTasks::open(self.client.master_id())?;
-            return match records.find_end(self.client, self.task)? {
+            return match records.find_end(&self.client.known_numbering(), self.task)? {
                 Some((run, entry)) => print_recorded(self.task, &self.source, run, &entry, self.printed_bytes),
                 None => Err(self.no_output(
                     "its result was delivered to a library client or another computer, or discarded",

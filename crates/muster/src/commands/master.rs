@@ -14,9 +14,9 @@ use std::{env, fs, thread};
 
 use clap::{Args, Subcommand};
 use muster_deploy::defaults::MASTER_PORT;
+use muster_describe::task_options::values::parse_resource;
 use muster_frontend::FileError;
-use muster_frontend::describe::task_options::values::parse_resource;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use muster_frontend::connect::address::resolve_address;
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::issue_user_credentials;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{CloseCode, Frame, Status};

@@ -14,7 +14,7 @@ use std::thread;
 use clap::{Args, Subcommand};
 use muster_deploy::pool_site::{POLL_INTERVAL, PoolError, Site, dry_run_job, wait_for_removal};
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::pools::{PoolDir, describe};
 use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, ExitCode};

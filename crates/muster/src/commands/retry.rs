@@ -14,17 +14,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use clap::Args;
-use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
+use muster_describe::ensemble::MapSpec;
+use muster_describe::task_options::values::{parse_memory, parse_time};
 use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::records::last_submit::LastSubmit;
-use muster_frontend::records::legacy;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::remembered_submits::RememberedSubmit;
-use muster_frontend::records::run_record::{RunStart, describe_command};
-use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_frontend::run::UnfinishedRun;
 use muster_frontend::run::retry::{EndedTask, NewNumbers, Records, Retry};
+use muster_frontend::studies::fetch_submits;
 use muster_frontend::{Client, to_ranges};
+use muster_history::records::last_submit::LastSubmit;
+use muster_history::records::legacy;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::remembered_submits::RememberedSubmit;
+use muster_history::records::run_record::{RunStart, describe_command};
+use muster_history::records::submitted_tasks::SubmittedTasks;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::{TaskSet, tasks_of};
@@ -42,6 +44,7 @@ use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, print_note, she
 use crate::receive::{People, WaitSelection, Waiter, worse};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
+
 use dependencies::Dependencies;
 use recorded_commands::RecordedCommands;
 use selection::{Chosen, RetrySelection};
@@ -179,7 +182,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     // Start with the records that earlier releases wrote. Current records are added below.
     let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
     if selection.chosen == Chosen::State {
-        already_retried.extend(records.submitted.retried(&client));
+        already_retried.extend(records.submitted.retried(&client.known_numbering()));
         scope = scope.difference(&TaskSet::of(already_retried));
     }
     let scope = scope.difference(&download_only);
@@ -191,8 +194,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         eprintln!(" no tasks to retry");
     }
     runtime.block_on(client.check_room(QueueSize::of(selected.len(), 0)))?;
-    submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
-    submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
+    submits.extend(runtime.block_on(fetch_submits(&client, &selected))?);
+    submits.extend(RememberedSubmit::of_runs(&client.known_numbering(), &mut records, &selected)?);
     if args.run.is_none() {
         print_commands(&submits, &selected);
         let is_unselected = |task| !selected.contains(task);
@@ -238,7 +241,7 @@ async fn download_pending_results(
     scope: &TaskSet,
 ) -> Result<(TaskSet, ExitCode), CommandError> {
     let submitted_tasks = SubmittedTasks::read(client.master_id())?;
-    let undownloaded = submitted_tasks.unplaced(client, scope);
+    let undownloaded = submitted_tasks.unplaced(&client.known_numbering(), scope);
     let states = client
         .task_states(&undownloaded.iter().flat_map(|(tasks, _)| tasks.ranges()).collect())
         .await?;
@@ -268,7 +271,8 @@ fn print_commands(submits: &[RememberedSubmit], tasks: &TaskSet) {
     }
     for (index, tasks) in by_submit {
         let submit = &submits[index];
-        let (command, arguments) = match &submit.map {
+        let map = submit.map.as_deref().map(MapSpec::read);
+        let (command, arguments) = match &map {
             Some(map) => ("map", &map.command),
             None if submit.is_run => ("run", &submit.arguments),
             None => ("submit", &submit.arguments),
@@ -386,7 +390,7 @@ fn report_retries(
     if !new_ids.is_empty() {
         let (old_ids, new_ids) = (to_ranges(old_ids), to_ranges(new_ids));
         LastSubmit { ranges: new_ids.clone(), ..LastSubmit::of(&retry.start, retry.master_name) }
-            .write(retry.client)?;
+            .write(&retry.client.known_numbering())?;
         eprintln!(" retrying {} as {}", describe_tasks(&old_ids), describe_tasks(&new_ids));
         print(&format!("{}\n", format_ranges(&new_ids)))?;
     }

@@ -15,28 +15,27 @@ mod supervisor;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::args::failure_limit::{
-    AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt,
-};
 use clap::Args;
-use job_log::{JobLog, JobLogPath};
-use muster_frontend::describe::ensemble::EnsembleSpec;
-use muster_frontend::describe::in_place::MarkerLifetime;
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::receive::notes::{RunNotes, Syntax};
+use muster_describe::ensemble::EnsembleSpec;
+use muster_describe::in_place::MarkerLifetime;
+use muster_describe::syntax::Syntax;
+use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::records::dirs;
-use muster_frontend::records::left_results::note_job_log;
-use muster_frontend::records::run_record::RunStart;
+use muster_frontend::run::left_results::note_job_log;
 use muster_frontend::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
+use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::{Client, MasterUse};
+use muster_history::dirs;
+use muster_history::paths::local_path;
+use muster_history::records::run_record::RunStart;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_transport::clock::Clock;
-use result_files::ResultFiles;
 
+use crate::args::failure_limit::{
+    AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt,
+};
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
     AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs,
@@ -48,6 +47,10 @@ use crate::output::{
     run_on_done, warn_of_late_option, warn_of_variables, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
+
+use job_log::{JobLog, JobLogPath};
+use result_files::ResultFiles;
+
 use supervisor::{Completion, RunOutput, Supervisor};
 
 /// Run a program for many inputs. Put options first, then -- and the command, then ::: and the
@@ -172,7 +175,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             master.with_client(async |client| {
                 // `write` needs the master's ID and task numbering, which this request fetches.
                 client.numbering().await?;
-                skipped.write(client)
+                skipped.write(&client.known_numbering())
             })?;
         }
         if !args.quiet {
@@ -212,7 +215,7 @@ async fn execute(
 ) -> Result<ExitCode, CommandError> {
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
     let log = job_log.open(args.planning.tasks_to_skip())?;
-    plan.find_undelivered_results();
+    plan.find_undelivered_results(muster_node::task_runner::read_left_results);
     if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {
         halt.add_to(&mut plan);
     }

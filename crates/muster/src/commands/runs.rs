@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_frontend::Client;
-use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_run::{Detail, EntryReader, RecordedRun};
-use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
-use muster_frontend::records::study::{Study, Try};
+use muster_frontend::studies::join_master;
+use muster_history::dirs;
+use muster_history::records::recorded_run::{Detail, EntryReader, RecordedRun};
+use muster_history::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
+use muster_history::study::{Study, Try};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::wire::KnownState;
@@ -101,7 +102,7 @@ impl StudyReader {
         });
         if let Some(client) = client {
             // If the master stops answering, show what the records know.
-            self.runtime.block_on(study.join(client)).ok();
+            self.runtime.block_on(join_master(client, &mut study)).ok();
         }
         Ok(study)
     }
@@ -275,7 +276,7 @@ impl RunSummary<'_> {
     }
 
     fn command_line(&self) -> String {
-        muster_frontend::records::run_record::describe_command(&self.run.start.words)
+        muster_history::records::run_record::describe_command(&self.run.start.words)
     }
 
     fn to_json(&self) -> Value {

@@ -10,7 +10,7 @@ use std::{env, fs};
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_executor::{find_kept_sandbox, kept_variables_path, remove_expired};
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
 

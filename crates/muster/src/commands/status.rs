@@ -10,8 +10,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json;
-use muster_frontend::records::running_runs::running_runs;
-use muster_frontend::records::study::{History, Standings};
+use muster_frontend::studies::load_standings;
+use muster_history::running_runs::running_runs;
+use muster_history::study::{History, Standings};
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -173,7 +174,7 @@ async fn group_open_failures(
     let (failed, mut standings) =
         (states.iter().map(|entry| entry.range).collect(), Standings::default());
     // Without readable records, all tasks count as external.
-    standings.load(client, &failed, History::Recent).await.ok();
+    load_standings(&mut standings, client, &failed, History::Recent).await.ok();
     let open = TaskSet::difference(&failed, &standings.obsolete());
     let (mut groups, mut next_task, mut count) = (BTreeMap::new(), TaskId(1), open.len());
     for _ in 0..FAILURE_PAGES_MAX {

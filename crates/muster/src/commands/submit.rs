@@ -2,12 +2,13 @@
 
 use std::io::{self, Write};
 
-use muster_frontend::describe::in_place::MarkerLifetime;
-use muster_frontend::receive::notes::Syntax;
+use muster_describe::in_place::MarkerLifetime;
+use muster_describe::syntax::Syntax;
+use muster_frontend::Client;
 use muster_frontend::run::{LoggedEnds, RunPlan};
-use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::{Argv, TaskBody};
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::QueueSize;
 use serde_json::json;
 

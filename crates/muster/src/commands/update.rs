@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use clap::{ArgGroup, Args};
+use muster_describe::task_options::{OptionValue, parse_update};
 use muster_frontend::Client;
-use muster_frontend::describe::task_options::{OptionValue, parse_update};
-use muster_frontend::records::updates::{UpdateReach, record_update};
+use muster_frontend::studies::{UpdateReach, record_update};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::reason::NoteKind;
 use muster_proto::task::TaskChanges;

@@ -5,18 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use crate::args::values::parse_span;
-use crate::args::{CatalogAddressArgs, MasterAddressArgs};
-use crate::error::{EarlierMaster, InvalidOptions};
-use crate::known_projects::known_projects;
-use crate::output::print;
-use crate::output::print_warnings;
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::stored_projects;
-use muster_frontend::records::dirs;
-use muster_node::daemon::read_task_log;
-use muster_node::daemon::task_log_files;
+use muster_history::dirs;
+use muster_node::daemon::{read_task_log, task_log_files};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::site_task::SiteTask;
@@ -25,6 +18,12 @@ use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
 use muster_report::table::Table;
 use muster_transport::clock::wall_ms;
+
+use crate::args::values::parse_span;
+use crate::args::{CatalogAddressArgs, MasterAddressArgs};
+use crate::error::{EarlierMaster, InvalidOptions};
+use crate::known_projects::known_projects;
+use crate::output::{print, print_warnings};
 
 /// Summarize the usage of sites: tasks, core hours and GPU hours by person, project or program
 #[derive(Args, Debug)]

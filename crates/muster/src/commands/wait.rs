@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::records::study::{History, Study};
-use muster_frontend::records::submitted_tasks::SubmittedTasks;
+use muster_frontend::studies::read_studies_of_runs;
 use muster_frontend::{Client, ClientError, to_ranges};
+use muster_history::records::submitted_tasks::SubmittedTasks;
+use muster_history::study::History;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::text::escape::escape_control;
@@ -150,7 +151,7 @@ async fn discard(
         }
     }
     let index = SubmittedTasks::read(numbering.master)?;
-    index.note_received(client, &discarded);
+    index.note_received(&client.known_numbering(), &discarded);
     if filter.is_study() {
         let study = read_study(client, master_name).await?;
         study.dismiss(|row| row.is_in_project && !row.is_replaced())?;
@@ -160,8 +161,8 @@ async fn discard(
         let unsuccessful =
             ended.filter(|entry| ![KnownState::Open, KnownState::Done].contains(&entry.state));
         discarded.extend(unsuccessful.map(|entry| entry.range));
-        let runs = index.runs_of(client, &discarded);
-        for study in Study::of_runs(client, &runs, History::Recent).await? {
+        let runs = index.runs_of(&client.known_numbering(), &discarded);
+        for study in read_studies_of_runs(client, &runs, History::Recent).await? {
             let directory = study.runs.first().map(|run| &run.start.directory);
             if let Some(directory) = directory.filter(|found| **found != current_directory()) {
                 let tasks = study.tasks_where(|_| true).intersection(&discarded).describe();

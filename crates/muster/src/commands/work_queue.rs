@@ -14,7 +14,7 @@ use std::fs;
 use clap::error::ErrorKind;
 use clap::{Args, Command};
 use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::work_queue::keys_of_password;
+use muster_local::work_queue::keys_of_password;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
 use rustix::process::{Signal, set_parent_process_death_signal};

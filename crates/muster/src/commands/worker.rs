@@ -20,11 +20,11 @@ use std::{env, fs};
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_deploy::task_protection::ProtectionArgs;
+use muster_describe::task_options::values::parse_resource;
 use muster_frontend::FileError;
 use muster_frontend::connect::address::{BadAddress, given_address};
 use muster_frontend::connect::joined;
-use muster_frontend::describe::task_options::values::parse_resource;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,

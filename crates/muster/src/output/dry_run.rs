@@ -5,10 +5,10 @@
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-use muster_frontend::describe::arguments::PlaceholderText;
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, InputFiles};
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::receive::notes::Syntax;
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::{Ensemble, EnsembleSpec, InputFiles};
+use muster_describe::syntax::Syntax;
+use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::task::{OutputLocation, ReturnWhen};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use muster_describe::task_options::host_list::describe_unknown;
 use muster_frontend::Client;
-use muster_frontend::describe::task_options::host_list::describe_unknown;
-use muster_frontend::local::own_workers::OwnWorkers;
+use muster_local::own_workers::OwnWorkers;
 use tokio::time::timeout;
 
 use super::print_warnings;

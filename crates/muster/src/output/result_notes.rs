@@ -5,9 +5,7 @@ use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::receive::result_places::{
-    RenameReason, RenamedResult, ResultNotes, WorkerUlimit,
-};
+use muster_frontend::places::{RenameReason, RenamedResult, ResultNotes, WorkerUlimit};
 use muster_frontend::run::UnplacedResults;
 use muster_proto::TaskId;
 use muster_proto::task_set::format_ranges;

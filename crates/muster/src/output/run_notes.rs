@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsFd as _;
 
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec};
+use muster_describe::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
 use rustix::fs::FileType;

@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
+use muster_describe::ensemble::{Ensemble, EnsembleTask};
+use muster_describe::syntax::Syntax;
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::{RunNotes, Syntax, warn_of_discarded};
-use muster_frontend::records::submitted_tasks::SubmitDescription;
+use muster_frontend::receive::notes::{RunNotes, warn_of_discarded, warn_of_environment};
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_frontend::{StreamContents, to_ranges};
+use muster_history::records::submitted_tasks::SubmitDescription;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::{OutcomeKind, RunResult};
@@ -304,7 +305,9 @@ impl RunPrinter {
                 submit.is_some_and(|submit| submit.returns_whole_directory),
                 &row.map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default(),
             ),
-            submit.and_then(|submit| submit.environment.compare(ran, Syntax::CommandLine)),
+            submit.and_then(|submit| {
+                warn_of_environment(&submit.environment, ran, Syntax::CommandLine)
+            }),
         ];
         for (warning, has_warned) in warnings.into_iter().zip(&mut self.has_warned) {
             if warning.is_some() && !std::mem::replace(has_warned, true) {

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::records::submitted_tasks::OutputPatterns;
+use muster_history::paths::local_path;
+use muster_history::records::submitted_tasks::OutputPatterns;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_report::escape::escape_control;

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use muster_describe::syntax::format_list;
 use muster_frontend::Client;
-use muster_frontend::receive::notes::format_list;
-use muster_frontend::records::dirs;
-use muster_frontend::records::last_wait::{LastWaits, WaitScope};
-use muster_frontend::records::run_index::RunIndex;
-use muster_frontend::records::study::{Row, RowStates, Study};
-use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_history::dirs;
+use muster_history::records::last_wait::{LastWaits, WaitScope};
+use muster_history::records::run_index::RunIndex;
+use muster_history::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_history::study::{Row, RowStates, Study};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
@@ -190,7 +190,7 @@ impl Waiter<'_> {
 fn remember_wait(client: &Client, name: &str, tasks: &TaskSet) -> Result<(), CommandError> {
     if !tasks.is_empty() {
         let (waits, mut other) = (LastWaits::read(client.master_id(), name), WaitScope::default());
-        other.add(client, &SubmittedTasks::read(client.master_id())?, tasks);
+        other.add(&client.known_numbering(), &SubmittedTasks::read(client.master_id())?, tasks);
         if other != waits.other {
             LastWaits { other, ..waits }.write(client.master_id());
         }
@@ -232,7 +232,11 @@ impl<'a> WaitForAll<'a> {
         }
         let mut waits =
             if self.waits.is_interrupted { self.waits.clone() } else { LastWaits::default() };
-        waits.all.add(self.client, &SubmittedTasks::read(self.client.master_id())?, tasks);
+        waits.all.add(
+            &self.client.known_numbering(),
+            &SubmittedTasks::read(self.client.master_id())?,
+            tasks,
+        );
         self.save(LastWaits { is_interrupted: true, other: WaitScope::default(), ..waits });
         Ok(())
     }

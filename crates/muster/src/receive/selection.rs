@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use muster_frontend::records::study::{History, RowStates, Study};
-use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_frontend::Client;
 use muster_frontend::run::{describe_stored_again, store_again};
-use muster_frontend::{Client, TaskRange};
+use muster_frontend::studies::read_studies_of_runs;
+use muster_history::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_history::study::{History, RowStates};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{KnownState, StateRange};
 use muster_proto::{Role, TaskId};
 
@@ -231,9 +232,10 @@ pub async fn warn_of_tasks_outside_retry(
         return Ok(());
     };
     let selected: TaskSet = retry.ranges.iter().copied().collect();
-    let runs = SubmittedTasks::read(client.master_id())?.runs_of(client, &selected);
+    let runs =
+        SubmittedTasks::read(client.master_id())?.runs_of(&client.known_numbering(), &selected);
     let mut states = RowStates::default();
-    for study in Study::of_runs(client, &runs, History::Recent).await? {
+    for study in read_studies_of_runs(client, &runs, History::Recent).await? {
         study.add_states_of_runs(&runs, &mut states);
     }
     let pending = states.pending.difference(&selected);

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_frontend::Client;
-use muster_frontend::records::last_wait::WaitScope;
-use muster_frontend::records::study::{History, RowStates, Standings, Study};
-use muster_frontend::records::submitted_tasks::SubmittedTasks;
+use muster_frontend::studies::{load_standings, read_studies_of_runs};
+use muster_history::records::last_wait::WaitScope;
+use muster_history::records::submitted_tasks::SubmittedTasks;
+use muster_history::study::{History, RowStates, Standings};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
@@ -52,7 +53,7 @@ impl Verdict {
     ) -> Result<Verdict, CommandError> {
         let runs = BTreeSet::from_iter(scopes.iter().flat_map(|scope| scope.runs.iter().copied()));
         let mut states = RowStates::default();
-        for study in Study::of_runs(client, &runs, History::Recent).await? {
+        for study in read_studies_of_runs(client, &runs, History::Recent).await? {
             study.add_states_of_runs(&runs, &mut states);
         }
         let mut verdict = Verdict::of_rows(client, states).await?;
@@ -195,7 +196,7 @@ pub async fn find_superseded(
         return Ok(TaskSet::default());
     }
     let mut standings = Standings::default();
-    standings.load(client, unsuccessful, History::Recent).await?;
+    load_standings(&mut standings, client, unsuccessful, History::Recent).await?;
     let is_selected = |later: Option<TaskId>| {
         selected.is_none_or(|tasks| later.is_some_and(|later| tasks.contains(later)))
     };
@@ -213,7 +214,9 @@ pub async fn find_superseded(
 /// destination could not be written. Returns a failure code if there are any.
 fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
-    for (tasks, dir) in index.unplaced(client, tasks).iter().filter(|(_, dir)| !dir.is_empty()) {
+    for (tasks, dir) in
+        index.unplaced(&client.known_numbering(), tasks).iter().filter(|(_, dir)| !dir.is_empty())
+    {
         let (tasks, dir) = (tasks.describe(), escape_control(dir));
         eprintln!(" {tasks}: outputs could not be saved, and were kept in {dir}");
         exit = ExitCode::Failed;

@@ -13,6 +13,7 @@ use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::rng::mix;
 use muster_proto::served_people::OWNER;
 use muster_proto::{Lsn, Peer, Role};
+use muster_store::journal::JOURNAL_DIR;
 use muster_store::publish::{Durability, write_file};
 use muster_store::{Journal, Limits};
 use muster_transport::host::host_name;
@@ -22,8 +23,6 @@ use rustix::fs::StatVfsMountFlags;
 
 use super::{DaemonError, DaemonOptions};
 
-/// Name of the journal's subdirectory.
-pub(super) const JOURNAL_DIR: &str = "journal";
 /// The file that names the owner of a master's project.
 pub(super) const OWNER_FILE: &str = "owner";
 /// Size of one journal segment.

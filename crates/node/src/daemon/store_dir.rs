@@ -16,7 +16,7 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::text::failure_text::binary_bytes;
 use muster_store::content::{CompactionNeed, SmallFiles};
-use muster_store::journal::require_packed_object_support;
+use muster_store::journal::{JOURNAL_DIR, require_packed_object_support};
 use muster_store::publish::{create_dirs, sync};
 use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
 
@@ -73,7 +73,7 @@ pub(super) fn open_journaled_store(
 /// so the journal is marked to make those releases refuse to start. If the disk is too full for the
 /// mark, small files stay separate until the next start.
 fn allow_segments(dir: &Path) -> SmallFiles {
-    require_packed_object_support(&dir.join(state::JOURNAL_DIR))
+    require_packed_object_support(&dir.join(JOURNAL_DIR))
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 

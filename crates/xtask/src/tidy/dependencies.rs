@@ -27,7 +27,7 @@ pub const PURE: [&str; 12] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Workspace crates that do IO. No pure crate may depend on them.
-const IMPURE: [&str; 15] = [
+const IMPURE: [&str; 18] = [
     "muster-deploy",
     "muster-experiments",
     "muster-engine",
@@ -39,7 +39,10 @@ const IMPURE: [&str; 15] = [
     "muster-transfer",
     "muster-executor",
     "muster-node",
+    "muster-history",
+    "muster-describe",
     "muster-frontend",
+    "muster-local",
     "muster-client",
     "muster",
     "muster-python",
@@ -50,7 +53,7 @@ const EXTERNAL_IO_CRATES: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Async crates that only the packages in `ASYNC_ALLOWED` may depend on directly.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 14] = [
+const ASYNC_ALLOWED: [&str; 15] = [
     "muster-deploy",
     "muster-experiments",
     "muster-monitor",
@@ -59,6 +62,7 @@ const ASYNC_ALLOWED: [&str; 14] = [
     "muster-transfer",
     "muster-node",
     "muster-frontend",
+    "muster-local",
     "muster-client",
     "muster",
     "muster-demo",
@@ -68,9 +72,11 @@ const ASYNC_ALLOWED: [&str; 14] = [
 ];
 
 /// Pairs of a package and a crate that it must not link, even transitively.
-const UNLINKED: [(&str, &str); 6] = [
+const UNLINKED: [(&str, &str); 8] = [
     ("muster-engine", "clap"),
     ("muster-engine", "muster-sim"),
+    ("muster-frontend", "muster-executor"),
+    ("muster-frontend", "muster-node"),
     ("muster-monitor", "clap"),
     ("muster-monitor", "muster-sim"),
     ("muster-node", "muster-frontend"),

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::local::embedded::{ChildProcess, EmbeddedCatalog, EmbeddedError, ProcessSpec};
 use muster_frontend::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
+use muster_local::embedded::{ChildProcess, EmbeddedCatalog, EmbeddedError, ProcessSpec};
 use muster_monitor::CatalogFollower;
 use muster_monitor::web::{Access, ServedProjects, Server};
 use muster_proto::Role;

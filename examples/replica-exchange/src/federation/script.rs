@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use muster_frontend::ClientError;
-use muster_frontend::local::embedded::ChildProcess;
+use muster_local::embedded::ChildProcess;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::bytes;
 use muster_transport::catalog::find_project::find_project;

@@ -6,12 +6,12 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
-use muster_proto::MasterId;
-use muster_proto::task::{DataPlace, FileRef, InputKind, SiteDestination};
+use muster_describe::site_storage::SiteStorage;
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::wire::{
     DataUnavailable, FindData, Frame, StorageCheck, TENTH_VERSION, WriteData, WriteFailure,
 };
-use muster_proto::{Peer, RelPath};
+use muster_proto::{MasterId, Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
 
 use super::ClientError;
@@ -25,12 +25,6 @@ pub struct DataFinder {
 }
 
 impl DataFinder {
-    /// Looks up a task input in site storage. A directory is returned as an archive.
-    pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
-        find_site_input(place, |place| self.request_file(&place.site, place.path.as_str()))?
-            .map_err(io::Error::other)
-    }
-
     /// Looks up a file in a site's storage. Blocks until the site has read the file.
     ///
     /// # Errors
@@ -38,7 +32,9 @@ impl DataFinder {
     pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
         self.request_file(site, path)?.map_err(io::Error::other)
     }
+}
 
+impl SiteStorage for DataFinder {
     fn request_file(&self, site: &str, path: &str) -> io::Result<Result<FileRef, DataUnavailable>> {
         if !self.user.role.may_submit() {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -58,22 +54,6 @@ impl DataFinder {
         self.requests.blocking_send(request).map_err(|_| connection_lost())?;
         receiver.blocking_recv().map_err(|_| connection_lost())
     }
-}
-
-/// Looks up `place` as a file. If there is no such file, looks it up as a directory, which the site
-/// returns as an archive.
-///
-/// The outer error means that the request failed. The inner result is the site's answer.
-pub(crate) fn find_site_input<E>(
-    place: &DataPlace,
-    look_up: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,
-) -> Result<Result<(FileRef, InputKind), DataUnavailable>, E> {
-    Ok(match (look_up(place.clone())?, place.all_below()) {
-        (Err(DataUnavailable::NoFile), Some(directory)) => {
-            look_up(directory)?.map(|file| (file, InputKind::Archive))
-        }
-        (found, _) => found.map(|file| (file, InputKind::Data)),
-    })
 }
 
 impl super::Client {

@@ -29,9 +29,9 @@ use super::local_store::LocalStore;
 use super::master_address::MasterAddress;
 use super::receive_files::Download;
 use super::send_files::{Uploads, send_missing};
-use super::write_files::{ResultFile, path_of};
+use super::write_files::path_of;
 use super::{ClientError, ClientOptions};
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::places::{ResultFile, ResultPlaces, UnplacedResult};
 
 /// A client's bulk connection, opened on the first transfer and reopened when it breaks.
 #[derive(Debug)]

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread;
 
+use muster_describe::library::is_buffer;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, CLEAN_REQUEST_FILE, READ_BYTES};
@@ -18,7 +19,8 @@ use muster_store::helper_threads::in_parallel;
 use muster_transfer::store_handle::blocking;
 use muster_transport::runtime::{BlockingTask, spawn_blocking};
 
-use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, publish_all};
+use super::write_files::{DownloadDir, TempFile, next_batch, publish_all};
+use crate::places::ResultFile;
 
 /// The store of a master on this host.
 #[derive(Clone, Debug)]
@@ -168,17 +170,6 @@ fn copy_group(
     in_parallel(group, group.len(), |target| copy_from_store(store, root, target))
 }
 
-/// Returns the file name for an in-memory buffer that is written to disk. Buffer files are never
-/// modified, so the store links them instead of copying.
-pub(crate) fn buffer_name(digest: Digest) -> String {
-    format!("{digest}.{BUFFER_EXTENSION}")
-}
-
-/// Whether `path` is named like a buffer file. Python's `put` uses the same naming.
-pub(crate) fn is_buffer(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == BUFFER_EXTENSION)
-}
-
 fn copy_from_store(
     store: &ContentStore,
     root: &DownloadDir,
@@ -195,7 +186,6 @@ fn copy_from_store(
     Ok(file)
 }
 
-const BUFFER_EXTENSION: &str = "muster-buffer";
 /// Maximum number of files copied in parallel.
 const THREADS_MAX: usize = 4;
 /// Minimum file size for a parallel copy. At this size, copying takes much longer than starting a
@@ -211,7 +201,7 @@ mod tests {
 
     use super::*;
     use crate::DownloadTarget;
-    use crate::receive::result_places::ResultPlaces;
+    use crate::places::ResultPlaces;
 
     #[tokio::test]
     async fn parallel_copy_keeps_order_and_stops_at_first_missing_file() {

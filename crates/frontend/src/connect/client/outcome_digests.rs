@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use muster_history::digest::short_digest;
 use muster_proto::TaskId;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task_set::TaskSet;
-
-use crate::describe::ensemble::short_digest;
 
 /// Detects redelivered outcomes whose outputs have changed.
 #[derive(Debug, Default)]

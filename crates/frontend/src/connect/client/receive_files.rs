@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::RelPath;
+use muster_describe::parallel_files;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};
@@ -26,18 +26,8 @@ use muster_transport::endpoint::{Link, RateLimiter, on_transfer_thread};
 use super::ClientError;
 use super::files::{TransferFailure, file_error};
 use super::local_store::LocalStore;
-use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, path_of, publish_all};
-use crate::parallel_files;
-use crate::receive::result_places::ResultPlaces;
-
-/// A file to download.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DownloadTarget {
-    /// The path relative to the target directory.
-    pub name: RelPath,
-    pub file: FileRef,
-    pub executable: bool,
-}
+use super::write_files::{DownloadDir, TempFile, next_batch, path_of, publish_all};
+use crate::places::{ResultFile, ResultPlaces};
 
 /// Files that are being downloaded into one directory.
 pub(super) struct Download<'a> {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use muster_describe::parallel_files;
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_proto::task::FileRef;
@@ -21,18 +22,15 @@ use muster_transfer::carrier::{Sink, Source, Streams};
 use muster_transfer::fetch::send_request;
 use muster_transfer::ranges::{accept_range, is_sent_in_ranges};
 use muster_transfer::store_handle::blocking;
-use muster_transfer::stream::ReadStatus;
-use muster_transfer::stream::{self, RefusalReason, TransferError};
+use muster_transfer::stream::{self, ReadStatus, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, SMALL_BYTES};
 use muster_transport::endpoint::{Link, RateLimiter, on_transfer_thread};
-use muster_transport::runtime::spawn_blocking;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 use rustix::fs::OFlags;
 
 use super::ClientError;
 use super::files::{TransferFailure, file_error};
 use super::local_store::LocalStore;
-use crate::parallel_files;
-use crate::submit::submit_ensemble::join_blocking;
 
 /// State shared by all uploads of one client.
 #[derive(Debug, Default)]

@@ -6,16 +6,16 @@
 
 use std::sync::Arc;
 
+use muster_describe::task_options::identity_of;
 use muster_proto::legacy::{LAST_VERSION, capabilities_of};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
-use muster_proto::wire::{CallingTask, UPDATES_VERSION, UpdateTasks, Updated};
-use muster_proto::wire::{KEYS_VERSION, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup};
-use muster_proto::{Capabilities, TaskId};
-use muster_proto::{MasterId, TaskKey};
-
-use crate::describe::task_options::identity_of;
+use muster_proto::wire::{
+    CallingTask, KEYS_VERSION, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup,
+    UPDATES_VERSION, UpdateTasks, Updated,
+};
+use muster_proto::{Capabilities, MasterId, TaskId, TaskKey};
 
 use super::session::ReplySender;
 use super::task_limits::check_weighed;
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Returns whether the master can overlay an input directory with the outputs of earlier steps.
-    pub(crate) fn supports_overlays(&self) -> bool {
+    pub fn supports_overlays(&self) -> bool {
         muster_proto::legacy::capabilities_of(self.identity.version())
             .contains(muster_proto::Capabilities::OVERLAYS)
     }

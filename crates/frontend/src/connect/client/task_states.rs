@@ -47,6 +47,11 @@ impl Client {
         self.identity.with_numbering(|numbering| numbering.identify(task))?
     }
 
+    /// Returns the ids that the master is known to have issued, without asking it.
+    pub fn known_numbering(&self) -> Numbering {
+        self.identity.with_numbering(Numbering::clone).unwrap_or_default()
+    }
+
     /// Returns the master's id, once it has answered a request.
     pub fn master_id(&self) -> MasterId {
         self.identity.with_numbering(|numbering| numbering.master).unwrap_or_default()

@@ -19,6 +19,7 @@ use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use muster_describe::parallel_files;
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
 use muster_store::FileSystem;
@@ -28,22 +29,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::DownloadTarget;
-use crate::parallel_files;
-use crate::receive::result_places::ResultPlaces;
-
-/// A result file to write, with its metadata.
-#[derive(Clone, Debug)]
-pub struct ResultFile {
-    pub target: DownloadTarget,
-    /// The task that produced the file.
-    pub task: TaskId,
-    /// The file's permissions and time, or `None` to use the defaults for a new file.
-    pub attributes: Option<FileAttributes>,
-    /// The local path, if the file is a direct output: a local worker left it on this host instead
-    /// of sending it to the master.
-    pub direct_path: Option<PathBuf>,
-}
+use crate::places::{DownloadTarget, ResultFile, ResultPlaces};
 
 /// A directory for downloaded files. Symbolic links in its path and inside it are followed, because
 /// the user controls them.
@@ -315,7 +301,7 @@ impl TempFile {
 
     /// Whether the file is too large to be fingerprinted by its digest.
     fn is_large(&self) -> bool {
-        self.bytes > crate::records::fingerprint::CONTENTS_BYTES_MAX
+        self.bytes > muster_history::fingerprint::CONTENTS_BYTES_MAX
     }
 
     /// Whether the written bytes have this digest.

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_describe::syntax::Syntax;
 use muster_proto::outcome::{DropReason, RunResult};
 
-use super::{Occurrences, Syntax};
+use super::Occurrences;
 
 /// The discarded files of one command's tasks.
 #[derive(Debug, Default)]
@@ -61,7 +62,7 @@ pub fn warn_of_discarded(
     };
     Some(format!(
         "files that a task wrote in its sandbox were discarded: {}. {remedy}",
-        super::format_list(&names)
+        muster_describe::syntax::format_list(&names)
     ))
 }
 

@@ -3,11 +3,11 @@
 use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 
+use muster_describe::command_files::Listings;
+use muster_describe::notes::TaskFacts;
+use muster_describe::syntax::printable;
+use muster_history::paths::local_path;
 use muster_proto::outcome::{Failure, RunResult};
-
-use super::{TaskFacts, printable};
-use crate::describe::command_files::Listings;
-use crate::describe::sandbox_path::local_path;
 
 /// A program that a task did not find.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_describe::command_files::Listings;
+use muster_describe::notes::TaskFacts;
+use muster_describe::syntax::Syntax;
+use muster_history::paths::local_path;
 use muster_proto::outcome::RunResult;
+use muster_store::glob::is_pattern;
 
-use super::{Occurrences, Syntax, TaskFacts};
-use crate::describe::command_files::Listings;
-use crate::describe::sandbox_path::{is_pattern, local_path};
+use super::Occurrences;
 
 /// The local files that tasks complained about because they were not uploaded.
 #[derive(Debug, Default)]
@@ -83,7 +86,7 @@ impl UnsentFiles {
 
     fn describe_files(&self, syntax: Syntax) -> Option<String> {
         let names = Vec::from_iter(self.files.names.iter().cloned());
-        let inputs = if names.len() > super::NAMES_SHOWN_MAX {
+        let inputs = if names.len() > muster_describe::syntax::NAMES_SHOWN_MAX {
             generalize_to_patterns(&names)
         } else {
             names

@@ -2,6 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use muster_history::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
+use muster_history::records::recorded_run::EntryReader;
+use muster_history::records::run_record::Settlement;
+use muster_history::records::submitted_tasks::RunPart;
+use muster_history::records::updates::{EncodedChanges, RunUpdate};
+use muster_history::study::{Row, Try};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
@@ -9,17 +15,11 @@ use muster_proto::wire::KnownState;
 
 use super::{LoggedEnds, Resume, is_mistake, last_planned};
 use crate::FileError;
-use crate::records::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
-use crate::records::recorded_run::EntryReader;
-use crate::records::run_record::Settlement;
-use crate::records::study::{Row, Try};
-use crate::records::submitted_tasks::RunPart;
-use crate::records::updates::{EncodedChanges, RunUpdate};
 use crate::run::adoption::{AdoptedTask, Adoption};
 use crate::run::changes::Comparison;
-use crate::run::plan_recorder::{options_of, recorded_command};
 use crate::run::unnamed_files::KeptCounts;
 use crate::run::{OnDoneTask, ResumeNotes, RunPlan, UnnamedChanges};
+use crate::submit::plan_recorder::{options_of, recorded_command};
 
 /// Decides about all tasks, and changes `plan` accordingly.
 pub(super) fn decide(

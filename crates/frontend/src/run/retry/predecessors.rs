@@ -1,6 +1,9 @@
 //! Finds the tasks that stand for the predecessors of retried tasks now, and points dependencies
 //! to them.
 
+use muster_history::dependency::TaskDependency;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::study::{History, Standings};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
@@ -8,9 +11,7 @@ use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
 
 use super::NewNumbers;
-use crate::describe::ensemble::TaskDependency;
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::study::{History, Standings};
+use crate::studies::load_standings;
 use crate::{Client, to_ranges};
 
 /// What has become of some predecessors.
@@ -36,7 +37,7 @@ impl Predecessors {
         standings: &mut Standings,
         records: &mut RecordedTasks,
     ) -> Result<Predecessors, CommandError> {
-        standings.load(client, tasks, History::Whole).await?;
+        load_standings(standings, client, tasks, History::Whole).await?;
         let mut changed = find_unsuccessful(client, tasks).await?;
         changed.extend(standings.superseded.intersection(tasks).ranges());
         let (retries, mut found) = (client.find_retries(&changed).await?, Predecessors::default());
@@ -66,7 +67,10 @@ impl Predecessors {
             .unsuccessful
             .extend(latest_tasks.into_iter().map(|(task, latest)| (task, Some(latest))));
         for task in tasks.difference(&changed).tasks() {
-            if records.find(client, task)?.is_some_and(|recorded| recorded.has_edited_output()) {
+            if records
+                .find(&client.known_numbering(), task)?
+                .is_some_and(|recorded| recorded.has_edited_output())
+            {
                 found.replaced.insert(task);
             }
         }

@@ -8,6 +8,13 @@ use std::collections::BTreeMap;
 use std::env;
 use std::path::{Path, PathBuf};
 
+use muster_describe::ensemble::{Ensemble, InputFiles};
+use muster_history::paths::local_path;
+use muster_history::records::recorded_run::RecordedRun;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::remembered_submits::RememberedSubmit;
+use muster_history::records::submitted_tasks::{RunPart, SubmittedTasks};
+use muster_history::records::updates::{EncodedChanges, RunUpdate};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskChanges;
@@ -18,14 +25,7 @@ use muster_proto::wire::OptionChanges;
 use super::predecessors::redirect;
 use super::{EndedTask, NewNumbers, Retry, RetryCommand};
 use crate::FileError;
-use crate::describe::ensemble::{Ensemble, InputFiles};
-use crate::describe::sandbox_path::local_path;
-use crate::receive::result_places::ResultPlaces;
-use crate::records::recorded_run::RecordedRun;
-use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::remembered_submits::RememberedSubmit;
-use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
-use crate::records::updates::{EncodedChanges, RunUpdate};
+use crate::places::ResultPlaces;
 use crate::run::{Repeat, ResumeNotes, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
 /// What a retry reads again and sends to the master.
@@ -91,7 +91,11 @@ impl Retry<'_> {
             // Reload the submitted tasks, because this retry may just have added predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.replaced_predecessors.clone());
-            ensemble.find_passed_files(self.client, &mut records)?;
+            ensemble.find_passed_files(
+                &self.client.known_numbering(),
+                &mut records,
+                self.client.supports_overlays(),
+            )?;
             ensemble.find_saved_files()?;
         }
         let selected_tasks = select_rows(ensemble, submit, &tasks, arguments_digest, self.command);
@@ -103,7 +107,7 @@ impl Retry<'_> {
         }
         let run = records
             .submitted
-            .place_in_run(self.client, selected_tasks[0])
+            .place_in_run(&self.client.known_numbering(), selected_tasks[0])
             .map(|(run, _)| self.retry_part(run));
         let is_amendment = matches!(reading, Reading::Files);
         plan.repeat = Some(Repeat { run, tasks: selected_tasks.clone(), is_amendment });
@@ -114,7 +118,7 @@ impl Retry<'_> {
             self.command.warn(warning);
         }
         if !self.client.stores_submits() {
-            records.submitted.note_retried(self.client, &selected_tasks)?;
+            records.submitted.note_retried(&self.client.known_numbering(), &selected_tasks)?;
         }
         Ok(sent)
     }
@@ -133,7 +137,7 @@ impl Retry<'_> {
     ) -> Result<(), CommandError> {
         let (mut updates, mut same, mut other_run) = (BTreeMap::new(), Vec::new(), None);
         for record in tasks.drain(..) {
-            let Some(found) = records.find(self.client, record.task)? else {
+            let Some(found) = records.find(&self.client.known_numbering(), record.task)? else {
                 same.push(record);
                 continue;
             };

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use muster_frontend::connect::joined;
 use muster_frontend::queue::catalog_addresses;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::{self, CatalogOptions};
 use muster_proto::diagnostic::CommandError;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_deploy::task_protection::batch_job_state_dir;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
 use muster_node::host;
 use muster_proto::diagnostic::CommandError;

@@ -9,7 +9,7 @@ use clap::Args;
 use muster_deploy::replace_host::Deployment;
 use muster_deploy::replace_keys::{check_replaceable, set_aside};
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};

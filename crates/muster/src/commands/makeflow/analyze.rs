@@ -1,14 +1,13 @@
 //! `makeflow_analyze`: checks a workflow, and lists its input and output files.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use clap::Args;
 use muster_engine::makeflow::{default_log, read_workflow};
 use muster_frontend::FileError;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::Shape;
 

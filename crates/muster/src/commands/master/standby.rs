@@ -3,7 +3,7 @@
 
 use clap::Args;
 use muster_deploy::cluster::primary;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::{Digest, Role};

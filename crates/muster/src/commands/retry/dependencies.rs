@@ -5,15 +5,16 @@
 //! predecessors and the dependents are linked to the tasks that stand for them now. The master
 //! would otherwise wait for an earlier try, or run an abandoned command again.
 
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::study::History;
+use muster_frontend::Client;
 use muster_frontend::run::retry::{EndedTask, NewNumbers, Predecessors, Records};
-use muster_frontend::{Client, TaskRange};
+use muster_frontend::studies::load_standings;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::study::History;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::DependencyKind;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::KnownState;
 
 use super::selection::{Chosen, RetrySelection, print_task_note};
@@ -136,7 +137,8 @@ impl Dependencies {
         };
         client.visit_tasks(&states.iter().map(|entry| entry.range).collect(), add).await?;
         let standings = &mut selection.standings;
-        standings.load(client, &TaskSet::of(dependents.keys().copied()), History::Whole).await?;
+        load_standings(standings, client, &TaskSet::of(dependents.keys().copied()), History::Whole)
+            .await?;
         for (task, record) in dependents {
             let is_doubtful =
                 selection.chosen != Chosen::Numbers && standings.doubtful.contains(task);
@@ -160,7 +162,8 @@ fn predecessors_of(
     records: &mut RecordedTasks,
 ) -> Result<Vec<TaskRange>, CommandError> {
     let mut ranges = Vec::from_iter(record.prevented_by.map(|task| (task, task)));
-    if let Some((part, number)) = records.submitted.place_in_run(client, record.task)
+    if let Some((part, number)) =
+        records.submitted.place_in_run(&client.known_numbering(), record.task)
         && let Some(start) = records.start_of(part.run)?.filter(|_| !record.is_on_done)
     {
         let dependencies =

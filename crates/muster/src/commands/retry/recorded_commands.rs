@@ -6,14 +6,15 @@
 
 use std::io;
 
+use muster_describe::ensemble::{EnsembleSpec, MapSpec};
+use muster_describe::in_place::MarkerLifetime;
 use muster_frontend::FileError;
-use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
-use muster_frontend::describe::in_place::MarkerLifetime;
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
-use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::RunPlan;
 use muster_frontend::run::retry::{Reading, RetryCommand};
+use muster_history::dependency::TaskDependency;
+use muster_history::paths::local_path;
+use muster_history::records::remembered_submits::{RememberedSubmit, SubmitContext};
+use muster_history::records::run_record::RunStart;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 
@@ -87,7 +88,7 @@ impl RetryCommand for RecordedCommands<'_> {
         let args: SubmitArgs = parse(&submit.arguments)?;
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
         // `submit.map` is set if the tasks came from a library's `map` call, not a command line.
-        let mut spec = match &submit.map {
+        let mut spec = match submit.map.as_deref().map(MapSpec::read) {
             Some(map) if !map.is_repeatable => return Ok(None),
             Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
             None => args.spec(in_place),

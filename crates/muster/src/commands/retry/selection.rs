@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_frontend::Client;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::study::{History, Replacement, Row, Standings, Study};
 use muster_frontend::run::UnfinishedRun;
 use muster_frontend::run::retry::{EndedTask, Records};
+use muster_frontend::studies::load_standings;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::study::{History, Replacement, Row, Standings, Study};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
@@ -99,7 +100,13 @@ impl RetrySelection {
         records: &mut RecordedTasks,
     ) -> Result<(), CommandError> {
         let (candidates, of_others) = self.find_candidates(client, scope, filter).await?;
-        self.standings.load(client, &candidates.difference(&of_others), History::Whole).await?;
+        load_standings(
+            &mut self.standings,
+            client,
+            &candidates.difference(&of_others),
+            History::Whole,
+        )
+        .await?;
         // Drop the obsolete tasks at once if nothing else selects them, to fetch fewer records.
         let obsolete = match self.chosen {
             Chosen::State => candidates.intersection(&self.standings.obsolete()),
@@ -120,12 +127,12 @@ impl RetrySelection {
         if self.chosen != Chosen::Numbers {
             self.skip_doubtful(client, records)?;
             print_task_note(
-                &records.submitted.external(client, &self.to_set()),
+                &records.submitted.external(&client.known_numbering(), &self.to_set()),
                 "submitted through a library or from another computer, so Muster cannot tell whether a later run has succeeded; `wait` downloads the new outputs to its current directory, and does not overwrite files",
             );
         }
         if filter.state() == Some(TaskState::Failed) {
-            let runs = records.submitted.runs_of(client, &self.to_set());
+            let runs = records.submitted.runs_of(&client.known_numbering(), &self.to_set());
             let cancelled = runs.iter().filter_map(|run| self.standings.cancelled.get(run));
             print_task_note(
                 &cancelled.flat_map(TaskSet::ranges).collect(),
@@ -293,7 +300,7 @@ impl RetrySelection {
         for (task, _) in
             self.tasks.extract_if(.., |task, _| self.standings.doubtful.contains(*task))
         {
-            let place = records.submitted.place_in_run(client, task);
+            let place = records.submitted.place_in_run(&client.known_numbering(), task);
             by_run.entry(place.map_or(0, |(part, _)| part.run)).or_default().insert(task);
         }
         for (run, tasks) in by_run {

@@ -10,15 +10,16 @@ use std::env;
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_frontend::describe::ensemble::TaskDependency;
 use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::records::dirs;
-use muster_frontend::records::recorded_run::Detail;
-use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::run_record::RunRecord;
-use muster_frontend::records::study::{Row, Standings, Study, Try};
 use muster_frontend::run::UnfinishedRun;
 use muster_frontend::run::retry::{Predecessors, redirect};
+use muster_frontend::studies::{join_master, read_study_of};
+use muster_history::dependency::TaskDependency;
+use muster_history::dirs;
+use muster_history::records::recorded_run::Detail;
+use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::RunRecord;
+use muster_history::study::{Row, Standings, Study, Try};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
@@ -60,7 +61,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         return run_command(parse_arguments(arguments)?, prepare_replay(args, run, &master)?);
     }
     let mut submit = as_submit::<Run>(&run)?;
-    submit.master.with_client(async |client| study.join(client).await)?;
+    submit.master.with_client(async |client| join_master(client, &mut study).await)?;
     let unsuccessful =
         Vec::from_iter(last_tries(&study, number).filter(|one| one.is_unsuccessful()));
     let is_at_master = |one: &&Try| one.task.is_some() && one.state != KnownState::Forgotten;
@@ -80,7 +81,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         return Ok(retry_exit);
     }
     submit.master.with_client(async |client| {
-        let study = Study::read(client, &start.directory).await?;
+        let study = read_study_of(client, &start.directory).await?;
         let pending = last_tries(&study, number).filter(|one| one.is_pending && !one.is_on_done);
         let tasks = TaskSet::of(pending.filter_map(|one| one.task)).ranges().collect();
         drop(study);
@@ -154,7 +155,7 @@ fn prepare_replay(
 /// task wrote to the same directory at once. The master knows which tasks are affected.
 fn warn_of_overlaps(args: &RetryArgs, record: &RunRecord) -> Result<(), CommandError> {
     args.master.named(&record.start.master).with_client(async |client| {
-        let study = Study::read(client, &record.start.directory).await?;
+        let study = read_study_of(client, &record.start.directory).await?;
         let latest = TaskSet::of(last_tries(&study, record.number).filter_map(|one| one.task));
         report_overlaps(client, ExitCode::Success, |task| latest.contains(task), print_note).await;
         Ok(())

@@ -13,11 +13,11 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 use std::{env, io};
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan, site_name};
-use muster_frontend::local::scratch::{Cleanup, Scratch};
-use muster_frontend::records::dirs;
+use muster_describe::ensemble::Ensemble;
+use muster_frontend::scratch::{Cleanup, Scratch};
 use muster_frontend::{Client, FileError};
+use muster_history::dirs;
+use muster_local::embedded::{EmbeddedFederation, FederationPlan, site_name};
 use muster_node::daemon::DaemonError;
 use muster_node::host::Pinning;
 use muster_proto::Span;

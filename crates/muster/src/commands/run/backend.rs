@@ -1,15 +1,15 @@
 //! Starts or connects to the federation (a master, its foremen and their workers) that executes a
 //! `muster run`.
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::describe::task_options::{InheritedVariables, select_variables};
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
-use muster_frontend::local::scratch::Scratch;
-use muster_frontend::receive::result_places::ResultPlaces;
-use muster_frontend::records::left_results::DIRECT_DIR;
+use muster_describe::ensemble::Ensemble;
+use muster_describe::task_options::{InheritedVariables, select_variables};
+use muster_frontend::places::ResultPlaces;
 use muster_frontend::run::RunPlan;
+use muster_frontend::run::left_results::DIRECT_DIR;
+use muster_frontend::scratch::Scratch;
 use muster_frontend::{Client, MasterUse};
+use muster_history::paths::local_path;
+use muster_local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_node::host::Pinning;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;

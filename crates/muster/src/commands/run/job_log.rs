@@ -13,11 +13,11 @@ use std::io::{self, BufRead, BufReader, Read as _, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use muster_describe::arguments::plain_text;
+use muster_describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::FileError;
-use muster_frontend::describe::arguments::plain_text;
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
-use muster_frontend::records::dirs;
 use muster_frontend::run::{DeliveredTask, LoggedEnds};
+use muster_history::dirs;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, OutcomeKind};
@@ -314,7 +314,7 @@ const HEADER: &str = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\t
 
 #[cfg(test)]
 mod tests {
-    use muster_frontend::describe::ensemble::EnsembleSpec;
+    use muster_describe::ensemble::EnsembleSpec;
 
     use super::*;
 

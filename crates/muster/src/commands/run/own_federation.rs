@@ -1,9 +1,9 @@
 //! Chooses the number and size of the workers that a local `muster run` starts.
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::local::embedded::FederationPlan;
-use muster_frontend::local::own_workers::{OwnWorkers, check_own_workers};
-use muster_frontend::records::signer::random_key;
+use muster_describe::ensemble::Ensemble;
+use muster_history::signer::random_key;
+use muster_local::embedded::FederationPlan;
+use muster_local::own_workers::{OwnWorkers, check_own_workers};
 use muster_proto::diagnostic::CommandError;
 
 use super::RunArgs;

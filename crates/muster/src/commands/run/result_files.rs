@@ -7,11 +7,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::describe::arguments::PlaceholderText;
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::describe::sandbox_path::local_path;
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::Ensemble;
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::{FileError, StreamContents};
+use muster_history::paths::local_path;
 use muster_store::publish::{self, Durability};
 
 /// Writes the `--results` files.

@@ -1,7 +1,7 @@
 //! Prints the summary at the end of a `muster run`, and how to continue an interrupted run.
 
-use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{ResumeNotes, count_older_results};
+use muster_history::records::run_record::RunStart;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::text::quantity::counted;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_experiments::{Repeats, SimError, Simulation, simulate_all};
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::Record;

@@ -22,9 +22,8 @@ use muster_experiments::{
     SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
 };
 use muster_frontend::FileError;
-use muster_frontend::local::embedded::site_name;
-use muster_frontend::local::scratch::Scratch;
-use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
+use muster_local::embedded::site_name;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::replay::WorkerChoice;
 use muster_sim::scenario::{ParsedJob, Scenario};

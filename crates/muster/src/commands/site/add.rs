@@ -19,7 +19,7 @@ use muster_deploy::services::Manager;
 use muster_deploy::step::Step;
 use muster_deploy::{private_file, tunnel};
 use muster_frontend::connect::find_master::projects_here;
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Role, Span};

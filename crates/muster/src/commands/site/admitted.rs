@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use muster_frontend::records::dirs;
+use muster_history::dirs;
 use muster_node::daemon::{ForemanRules, read_spool};
 use muster_proto::certificates::PEOPLE;
 use muster_proto::served_people::OWNER;

@@ -1,7 +1,7 @@
 //! `work_queue_factory`: starts workers for one manager (Work Queue's term for a master) on demand,
 //! on this host or as batch jobs.
 
-use std::fs::{self};
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser as _};
+use muster_describe::task_options::values::parse_resource;
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
-use muster_frontend::describe::task_options::values::parse_resource;
 use muster_node::daemon::DaemonError;
 use muster_pool::BatchSystem;
 use muster_proto::diagnostic::{CommandError, ExitCode};

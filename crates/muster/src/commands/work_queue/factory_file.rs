@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_frontend::describe::arguments::plain_text;
+use muster_describe::arguments::plain_text;
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use serde_json::Value;
 

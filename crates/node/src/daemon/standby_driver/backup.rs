@@ -185,7 +185,7 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
 fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
     let mut names =
         fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-    names.sort_by_key(|name| name == crate::daemon::state::JOURNAL_DIR);
+    names.sort_by_key(|name| name == muster_store::journal::JOURNAL_DIR);
     names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
     File::open(to)?.sync_all()
 }

@@ -1,13 +1,13 @@
 //! A standby's state directory, which holds a mirror: a continuously updated copy of the primary's
 //! journal and files. All calls block.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use muster_proto::wire::copies::{CopyItem, MirrorPosition, MirrorStart, Progress};
 use muster_proto::{Digest, Epoch, MasterId};
 use muster_standby::LocalCopy;
+use muster_store::journal::JOURNAL_DIR;
 use tokio::sync::watch;
 
 use super::copy_role::{CopyRole, RoleFile};
@@ -196,8 +196,7 @@ impl MirrorDir {
             .keep();
         self.role.begin_snapshot()?;
         self.journal_identity = None;
-        for name in
-            [state::JOURNAL_DIR, crate::daemon::STORE_DIR, event_log::FILE_NAME, state::OWNER_FILE]
+        for name in [JOURNAL_DIR, crate::daemon::STORE_DIR, event_log::FILE_NAME, state::OWNER_FILE]
         {
             match fs::rename(dir.join(name), old_state_dir.join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

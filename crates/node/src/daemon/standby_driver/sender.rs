@@ -12,6 +12,7 @@ use std::time::Duration;
 use muster_proto::wire::copies::{CopyItem, ProjectSettings};
 use muster_proto::{Digest, Lsn, Span};
 use muster_standby::{Cursor, Step};
+use muster_store::journal::JOURNAL_DIR;
 use muster_store::{ContentError, journal};
 use muster_transfer::CHUNK_BYTES;
 use muster_transport::clock::wall_ms;
@@ -20,7 +21,6 @@ use super::items::ItemWriter;
 use super::log_tail::LogTail;
 use super::pipe::PipeWriter;
 use super::primary::PrimaryContext;
-use crate::daemon::state;
 
 /// Sends a backup. The caller must prevent file deletions until this returns.
 pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::Result<()> {
@@ -107,7 +107,7 @@ impl Sender<'_> {
         drop(state);
         let mut error = io::Error::other("the journal ends too early");
         for _ in 0..READ_TRIES {
-            let read = journal::read(&self.context.dir.join(state::JOURNAL_DIR))
+            let read = journal::read(&self.context.dir.join(JOURNAL_DIR))
                 .and_then(Iterator::collect::<Result<Vec<_>, _>>);
             match read.map(|records| (records.last().map(|(lsn, _)| *lsn), records)) {
                 Ok((Some(last_record), records)) if last_record >= required_lsn => {

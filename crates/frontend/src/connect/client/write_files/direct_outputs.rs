@@ -16,7 +16,8 @@ use muster_store::content::BUFFER_BYTES;
 use rustix::fs::{CWD, Mode, renameat};
 use rustix::io::Errno;
 
-use super::{DownloadDir, ResultFile, TempFile, WrittenContents, path_of, random_name};
+use super::{DownloadDir, TempFile, WrittenContents, path_of, random_name};
+use crate::places::ResultFile;
 
 impl DownloadDir {
     /// Moves or copies `origin` to a temporary name in the destination directory of `file`. Returns
@@ -108,4 +109,4 @@ fn has_new_file_attributes(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<b
     Ok(gid == new_gid && default_acl.is_err_and(is_absent) && has_no_xattrs)
 }
 
-static UMASK: LazyLock<u32> = LazyLock::new(|| crate::describe::in_place::umask().into());
+static UMASK: LazyLock<u32> = LazyLock::new(|| muster_describe::in_place::umask().into());

@@ -10,7 +10,8 @@ use std::os::unix::fs::MetadataExt;
 
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, flock, openat, statat, unlinkat};
 
-use super::{DownloadDir, ResultFile, TempFile, WrittenContents};
+use super::{DownloadDir, TempFile, WrittenContents};
+use crate::places::ResultFile;
 
 impl DownloadDir {
     /// Like [`DownloadDir::create_file`], but continues the partial file of an interrupted download

@@ -1,0 +1,769 @@
+//! An ensemble: the tasks that one `muster run` or `muster submit` command line expands to.
+//!
+//! For example, `gzip {} ::: a b c` has three *rows* of arguments, and each row becomes a task.
+//! Rows have fixed *numbers*, counted from 1. A task's *position* is its current index: if only `c`
+//! is selected, its task has number 3 and position 0.
+//!
+//! The *template* holds what all tasks share. The rest is built in batches, to bound memory use.
+//!
+//! A task runs in a *sandbox*, a fresh directory with copies of its inputs, or else *in place*, in
+//! the user's own directory. An argument that names an existing file makes that file an input;
+//! `command_files` and `sandbox_name` have the rules.
+
+mod argument_names;
+mod argument_sources;
+mod command;
+mod command_roles;
+mod destinations;
+mod direct_inputs;
+pub mod directory_files;
+mod error;
+pub(crate) mod generated_files;
+mod in_submit;
+mod input;
+mod input_files;
+pub(crate) mod made_inputs;
+mod map_spec;
+mod options;
+mod passed_files;
+mod planned_files;
+mod row_requests;
+mod sandbox_files;
+mod saved_files;
+mod site_inputs;
+mod spec;
+mod step_overlays;
+mod task_identities;
+mod task_versions;
+
+use std::collections::{BTreeSet, HashSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use muster_history::dependency::TaskDependency;
+use muster_history::paths::local_path;
+use muster_history::records::deliveries::Deliveries;
+use muster_proto::task::{
+    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    TaskBody, Template,
+};
+use muster_proto::task_set::TaskSet;
+use muster_proto::{Digest, Resources, SourceUrl, os_text};
+use muster_store::glob::{ExcludedPaths, declared_need, is_pattern};
+use rustix::fs::Access;
+
+use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
+use crate::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
+use crate::sandbox_name::{outside_relative_name, parse_name};
+use crate::syntax::Syntax;
+use crate::task_options::default_category;
+use crate::task_options::host_list::check_excluded;
+
+pub use error::EnsembleError;
+pub use in_submit::{TaskDigests, is_session_variable};
+pub(crate) use input::{split_input, strip_archive_extension};
+pub use input_files::InputFiles;
+pub use map_spec::MapSpec;
+pub use planned_files::{EnsembleTask, PlannedInput};
+pub use row_requests::{RowOption, RowRequest};
+pub use spec::{ArgumentOptions, EnsembleSpec};
+pub use task_identities::TaskIdentities;
+pub use task_versions::Fingerprinter;
+
+use argument_names::name_arguments;
+use argument_sources::parse_arguments;
+use command::ParsedCommand;
+use direct_inputs::DirectInputs;
+use input::InputOption;
+use options::{check_placeholders, input_options, output_options, parse_variables};
+use row_requests::PerRowOption;
+use sandbox_files::SandboxFiles;
+
+/// The tasks that one command line expands to.
+#[derive(Debug)]
+pub struct Ensemble {
+    sources: ArgumentSources,
+    /// The command's words, with file paths replaced by their sandbox names.
+    command: Vec<String>,
+    command_pattern: CommandPattern,
+    /// The files that the command names and that all tasks share.
+    command_files: Vec<NamedFile>,
+    file_finder: CommandFiles,
+    /// The outputs of all tasks, computed lazily.
+    declared_outputs: OnceLock<DeclaredOutputs>,
+    /// Warnings that have not been shown yet.
+    warnings: Mutex<Vec<String>>,
+    /// The template's inputs, set when the template is built.
+    shared_inputs: Mutex<Vec<InputFile>>,
+    /// The digests of the inputs in site storage that have been looked up so far.
+    site_inputs: Mutex<std::collections::BTreeMap<String, muster_proto::Digest>>,
+    /// Inputs that workers on this host get straight from the local file system, without an upload.
+    direct_inputs: Option<Mutex<DirectInputs>>,
+    /// The input options: `--input`, `--unpack` and so on. Empty for in-place tasks.
+    inputs: Vec<InputOption>,
+    excluded_paths: Arc<ExcludedPaths>,
+    /// The input options of in-place tasks. Their files are checked for changes, not uploaded.
+    inputs_in_place: Vec<InputOption>,
+    outputs: Vec<OutputOption>,
+    /// The output name and destination path of each `--output-to`.
+    destinations: Vec<[PlaceholderText; 2]>,
+    /// The template, without its command and its files.
+    settings: Template,
+    /// Variables whose values have placeholders. Each task's command is prefixed with `env
+    /// NAME=VALUE` to set them.
+    per_task_environment: Vec<(String, PlaceholderText)>,
+    /// The options for resources and time that have placeholders.
+    row_options: Vec<PerRowOption>,
+    /// The updates of the tasks' earlier tries, which override `settings` and `row_options`.
+    inherited_updates: Vec<muster_history::records::updates::RunUpdate>,
+    /// The number of tasks that a master already has. These tasks are ordered last.
+    submitted_count: u64,
+    dependencies: Vec<TaskDependency>,
+    /// The input files that come from predecessors, the tasks on which these tasks depend.
+    passed_files: passed_files::PassedFiles,
+    /// The tasks of earlier runs on which these tasks depend, directly or indirectly.
+    steps: step_overlays::StepGraph,
+    /// Predecessors that need not succeed, for example because a rerun has replaced them.
+    skipped_predecessors: TaskSet,
+    /// Set if the ensemble comes from Python's `map` instead of a command line.
+    map: Option<Arc<MapSpec>>,
+    /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
+    /// checkpoints.
+    deliveries: Option<(PathBuf, Deliveries)>,
+    /// Set only if the output directory differs per task.
+    per_task_output_dirs: Option<in_submit::PerTaskOutputDirs>,
+}
+
+/// Tasks, split by whether their files could be read. Each is paired with its position.
+#[derive(Debug, Default)]
+pub struct ReadableTasks {
+    pub tasks: Vec<(u64, TaskBody)>,
+    /// The tasks that cannot run, each with its error.
+    pub unreadable: Vec<(u64, EnsembleError)>,
+}
+
+/// An output option: `--output` and its variants.
+#[derive(Debug)]
+struct OutputOption {
+    name: PlaceholderText,
+    /// Whether the output is required. Applies only if `name` is not a pattern.
+    need: OutputNeed,
+    when: ReturnWhen,
+    location: OutputLocation,
+}
+
+/// Tasks or a template, and the files that must be sent before they are submitted.
+#[derive(Debug)]
+pub struct Prepared<T> {
+    /// The tasks, or the template.
+    pub value: T,
+    /// The digest and local path of each file to upload.
+    pub files: Vec<(Digest, PathBuf)>,
+    /// URLs from which sites can fetch some of these files.
+    pub source_urls: Vec<(FileRef, SourceUrl)>,
+}
+
+impl Ensemble {
+    /// Creates the ensemble that `spec` describes, reading any argument files.
+    ///
+    /// # Errors
+    /// Fails if `spec` is invalid, or an argument file cannot be read.
+    pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
+        check_excluded(&spec.settings.excluded)?;
+        let argument_sources::ParsedArguments { words, sources, mut warnings } =
+            parse_arguments(spec)?;
+        let entries = match spec.settings.in_place {
+            Some(_) => LocalEntries::none(),
+            None => LocalEntries::of_current_dir(),
+        };
+        let command = ParsedCommand::new(spec, &words, &sources, &entries);
+        if !spec.is_verbatim && spec.map.is_none() {
+            warnings.extend(check_placeholders(spec, &command.given, &sources)?);
+            warnings.extend(command.warning);
+        }
+        let category = spec.options.category.clone();
+        let row_options = spec.row_options.iter();
+        let row_options =
+            row_options.map(|(option, text)| PerRowOption::new(*option, text, &sources));
+        let mut ensemble = Ensemble {
+            row_options: row_options.collect::<Result<_, _>>()?,
+            command: command.words,
+            command_files: command.renamed_files,
+            file_finder: CommandFiles::new(entries, Syntax::CommandLine),
+            declared_outputs: OnceLock::new(),
+            warnings: Mutex::new(warnings),
+            shared_inputs: Mutex::default(),
+            site_inputs: Mutex::default(),
+            direct_inputs: None,
+            inputs: input_options(spec, &sources),
+            excluded_paths: Arc::new(ExcludedPaths::new(&spec.settings.excluded_paths)),
+            inputs_in_place: Vec::new(),
+            outputs: output_options(spec, &sources),
+            destinations: options::destination_options(spec, &sources),
+            per_task_environment: parse_variables(spec, &sources, true).collect(),
+            settings: Template {
+                environment: parse_variables(spec, &sources, false)
+                    .map(|(name, value)| (name, value.fill(&Row::empty())))
+                    .collect(),
+                category: category.unwrap_or_else(|| default_category(&command.program)),
+                prefers_bash: command.pattern.prefers_bash(),
+                ..spec.settings.clone()
+            },
+            command_pattern: command.pattern,
+            dependencies: Vec::new(),
+            passed_files: passed_files::PassedFiles::default(),
+            steps: step_overlays::StepGraph::default(),
+            skipped_predecessors: TaskSet::default(),
+            deliveries: None,
+            map: spec.map.clone(),
+            per_task_output_dirs: None,
+            inherited_updates: Vec::new(),
+            submitted_count: 0,
+            sources,
+        };
+        if ensemble.in_place().is_some() {
+            ensemble.inputs_in_place = std::mem::take(&mut ensemble.inputs);
+        }
+        ensemble.check_row_requests()?;
+        ensemble.command_pattern.check_values(ensemble.first_rows())?;
+        ensemble.prefetch_arguments();
+        let mut named_files = ensemble.find_shared_files(&command.given);
+        named_files.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
+        ensemble.command_files.extend(named_files);
+        Ok(ensemble)
+    }
+
+    /// Returns whether the tasks are shell commands for the default shell, preferably Bash.
+    pub fn prefers_bash(&self) -> bool {
+        self.settings.prefers_bash
+    }
+
+    /// Returns the variables that the tasks' scripts use and do not set.
+    pub fn unassigned_variables(&self) -> BTreeSet<String> {
+        self.command_pattern.unassigned_variables()
+    }
+
+    /// Keeps only the tasks at these positions, in this order. The tasks keep their numbers.
+    pub fn select(&mut self, positions: Vec<u64>) {
+        self.sources.select(positions);
+    }
+
+    /// Leaves out the tasks at these positions, counted from 0. The other tasks keep their numbers.
+    pub fn skip(&mut self, positions: BTreeSet<u64>) {
+        self.sources.skip(positions, Vec::new());
+    }
+
+    /// Returns the category of the ensemble's tasks.
+    pub fn category(&self) -> &str {
+        &self.settings.category
+    }
+
+    /// Returns the position, counted from 0, of the task with this number.
+    pub fn position_of(&self, number: u64) -> Option<u64> {
+        self.sources.position_of(number)
+    }
+
+    /// Marks the tasks at these positions as already submitted, and moves them to the end. Returns
+    /// the new position of the first of them.
+    pub fn mark_submitted(&mut self, positions: &[u64]) -> u64 {
+        self.sources.skip(positions.iter().copied().collect(), positions.to_vec());
+        self.submitted_count = positions.len() as u64;
+        self.unsubmitted_count()
+    }
+
+    /// Returns the number of tasks that have to be submitted. They come first.
+    pub fn unsubmitted_count(&self) -> u64 {
+        self.task_count() - self.submitted_count
+    }
+
+    /// Puts the tasks in random order. They keep their numbers.
+    pub fn shuffle(&mut self) {
+        self.sources.shuffle();
+    }
+
+    /// Returns whether the command or a variable uses `{%}`, the worker's slot number.
+    pub fn uses_slot_number(&self) -> bool {
+        let variables = self.per_task_environment.iter();
+        self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
+    }
+
+    /// Returns the row number of the task at `position`. Selection and shuffling do not change row
+    /// numbers.
+    pub fn number_of(&self, position: u64) -> u64 {
+        self.sources.row(position).map_or(position + 1, |row| row.number)
+    }
+
+    /// Returns the arguments of the task at `position`, counted from 0.
+    pub fn arguments_of(&self, position: u64) -> Vec<String> {
+        self.sources.row(position).map_or_else(Vec::new, |row| row.values)
+    }
+
+    /// Returns the arguments of the task at `position`, each labelled with its column's name or number.
+    pub fn named_arguments_of(&self, position: u64) -> Vec<(String, String)> {
+        let values = self.arguments_of(position).into_iter().enumerate();
+        let column_label = |column: usize| match self.sources.name_of(column) {
+            Some(name) => name.to_owned(),
+            None => (column + 1).to_string(),
+        };
+        values.map(|(column, value)| (column_label(column), value)).collect()
+    }
+
+    pub fn task_count(&self) -> u64 {
+        self.sources.len()
+    }
+
+    /// Returns the hosts, workers and sites at which the tasks must not run.
+    pub fn excluded(&self) -> &[String] {
+        &self.settings.excluded
+    }
+
+    /// Returns how many of the ensemble's tasks may run at once.
+    pub fn running_max(&self) -> Option<u32> {
+        self.settings.running_max
+    }
+
+    /// Returns whether the ensemble has no arguments, and therefore one task.
+    pub fn is_single(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// Whether the ensemble had any tasks before selection.
+    pub fn has_rows(&self) -> bool {
+        self.sources.len_before_selection() > 0
+    }
+
+    /// Limits how many of the ensemble's tasks run at once.
+    pub fn limit_running(&mut self, count: u32) {
+        self.settings.running_max = Some(count);
+    }
+
+    /// Returns whether the master limits the concurrency or the start rate of the tasks.
+    pub fn has_shared_limits(&self) -> bool {
+        self.settings.running_max.is_some() || self.settings.start_interval.is_some()
+    }
+
+    /// Returns the default resources of a task. Rows may override them; see
+    /// [`Ensemble::request_of`].
+    pub fn resources(&self) -> &Resources {
+        &self.settings.resources
+    }
+
+    /// Parses the placeholders in `text` against this ensemble's argument sources.
+    pub fn parse_placeholders(&self, text: &str) -> PlaceholderText {
+        PlaceholderText::new(text, &self.sources)
+    }
+
+    /// Refuses outputs that several tasks would write to the same path.
+    ///
+    /// # Errors
+    /// Returns an error that names the first conflicting output.
+    pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
+        self.check_destinations()?;
+        if self.task_count() <= 1 || self.map.is_some() || self.settings.in_place.is_some() {
+            return Ok(());
+        }
+        let downloaded_outputs = self.outputs.iter();
+        let downloaded_outputs =
+            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        for output in downloaded_outputs
+            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
+        {
+            // Yields the output's directory and name, unless it is a pattern or a directory.
+            let single_file_of = |row: &Row, dir: String| {
+                let name = output.name.fill_with(row, escape_pattern);
+                let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
+                is_file.then_some((dir, name))
+            };
+            let conflict_error = |number, name: &str| EnsembleError::SharedOutput {
+                number,
+                name: os_text::display(name).into_owned(),
+            };
+            // Without placeholders, all tasks use the same path. Only a directory can be shared.
+            if !output.name.has_placeholders() && !output_dir.has_placeholders() {
+                match single_file_of(&Row::empty(), self.fill(output_dir, 0)) {
+                    Some((_, name)) => return Err(conflict_error(0, &name)),
+                    None => continue,
+                }
+            }
+            let mut seen = HashSet::new();
+            for position in 0..self.task_count().min(CHECKED_ROWS_MAX) {
+                let Some(row) = self.sandbox_row(position) else {
+                    break;
+                };
+                if let Some((dir, name)) = single_file_of(&row, self.fill(output_dir, position))
+                    && !seen.insert(blake3::hash(format!("{dir}/{name}").as_bytes()))
+                {
+                    return Err(conflict_error(row.number, &name));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an output is known to be a directory, which several tasks may share. Any of
+    /// three signs is enough: the name ends in a slash, a local directory has this name, or the
+    /// command names a path below this name.
+    fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
+        let local_dir = local_path(output_dir).join(local_path(name));
+        let dir_prefix = format!("{}/", name.trim_end_matches('/'));
+        let command = self.command_pattern.fill(row);
+        name.ends_with('/')
+            || command.iter().any(|word| word.contains(&dir_prefix))
+            || self.file_finder.entries().is_directory(&local_dir)
+    }
+
+    /// Rejects outputs that cannot be written because another entry is in the way or the directory
+    /// is not writable.
+    ///
+    /// # Errors
+    /// Returns an error that names the first path that cannot be written.
+    pub fn check_outputs_writable(
+        &self,
+        output_dir: &PlaceholderText,
+    ) -> Result<(), EnsembleError> {
+        let mut seen = HashSet::new();
+        let downloaded_outputs = self.outputs.iter();
+        let downloaded_outputs =
+            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
+        for output in downloaded_outputs.filter(|_| self.settings.in_place.is_none()) {
+            for (position, row) in (0..CHECKED_OUTPUT_DIRS_MAX)
+                .map_while(|position| Some((position, self.sandbox_row(position)?)))
+            {
+                let path = local_path(&self.fill(output_dir, position))
+                    .join(local_path(&output.name.fill(&row)));
+                if let Some(dir) = path.parent()
+                    && seen.insert(dir.to_owned())
+                {
+                    check_directory(dir)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the user's directory in which the tasks run, if they do not run in sandboxes.
+    pub fn in_place(&self) -> Option<&InPlace> {
+        self.settings.in_place.as_ref()
+    }
+
+    /// Returns the template of all tasks, with its files hashed.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or a name is invalid.
+    pub fn template(
+        &self,
+        input_files: &mut InputFiles,
+    ) -> Result<Prepared<Template>, EnsembleError> {
+        let row = Row::empty();
+        // Row number 0 stands for the template.
+        let mut sandbox_files = SandboxFiles::new(0, &self.excluded_paths);
+        for NamedFile { path, name } in &self.command_files {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
+        }
+        let predecessor_files = self.shared_passed_files()?;
+        for option in self.inputs.iter().filter(|option| {
+            !option.has_placeholders()
+                && !option.is_only_from_predecessors(&row, &predecessor_files)
+        }) {
+            sandbox_files.add_explicit(|files| option.add_to(files, input_files, &row, &row))?;
+        }
+        self.note_site_inputs(input_files);
+        let outputs = self.output_files(&row, Placeholders::Without)?;
+        self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
+        // If there are arguments, each task carries its own command line. The template's command is
+        // then only shown when the master's journal is displayed.
+        let words = if self.sources.is_empty() {
+            self.command_pattern.fill(&row)
+        } else {
+            self.command.clone()
+        };
+        let argv = Argv::new(&words);
+        let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
+        let software = sandbox_files.software.take();
+
+        let inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
+        let shared = self.shared_inputs.lock();
+        shared.unwrap_or_else(PoisonError::into_inner).clone_from(&inputs);
+        let template = Template {
+            command: Command::Exec(argv),
+            inputs,
+            outputs,
+            software,
+            ..self.settings.clone()
+        };
+        Ok(Prepared::new(template, input_files))
+    }
+
+    /// Returns the tasks of `range`, counted from 0, with their files hashed. Blocks while files are read.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or a name is invalid.
+    pub fn tasks(
+        &self,
+        input_files: &mut InputFiles,
+        range: Range<u64>,
+    ) -> Result<Prepared<Vec<TaskBody>>, EnsembleError> {
+        let mut tasks = Vec::new();
+        for row in range.filter_map(|position| self.sources.row(position)) {
+            tasks.push(self.task(input_files, &row)?);
+        }
+        Ok(Prepared::new(tasks, input_files))
+    }
+
+    /// Returns the tasks of `range`, counted from 0. An unreadable file fails only the tasks that
+    /// use it.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid, or a command line too long.
+    pub fn readable_tasks(
+        &self,
+        input_files: &mut InputFiles,
+        range: Range<u64>,
+    ) -> Result<Prepared<ReadableTasks>, EnsembleError> {
+        let mut batch = ReadableTasks::default();
+        for position in range {
+            let Some(row) = self.sources.row(position) else {
+                break;
+            };
+            match self.task(input_files, &row) {
+                Ok(task) => batch.tasks.push((position, task)),
+                Err(error @ EnsembleError::File { .. }) => batch.unreadable.push((position, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Prepared::new(batch, input_files))
+    }
+
+    /// Builds the task for `row`. `sandbox_files` gathers the names and paths of this task's files,
+    /// and `input_files` hashes them and queues them for upload with the whole batch.
+    fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
+        let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
+        let (sandbox_row, mut named_files) = name_arguments(row, self.file_finder.entries())?;
+        named_files.extend(self.find_row_files(row, &sandbox_row));
+        for NamedFile { path, name } in &named_files {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
+        }
+        let mut predecessor_files = self.row_passed_files(row, &sandbox_row)?;
+        predecessor_files.extend(self.directory_updates(row, &predecessor_files)?);
+        for option in self.inputs.iter().filter(|option| {
+            option.has_placeholders() && !option.is_only_from_predecessors(row, &predecessor_files)
+        }) {
+            sandbox_files
+                .add_explicit(|files| option.add_to(files, input_files, row, &sandbox_row))?;
+        }
+        self.note_site_inputs(input_files);
+        let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
+        self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
+        let argv = if self.sources.is_empty() {
+            Argv::default()
+        } else {
+            self.command_pattern.check_values(std::iter::once(&sandbox_row).cloned())?;
+            Argv::new(&self.words_with_variables(row, &sandbox_row))
+                .map_err(|source| EnsembleError::Argv { number: row.number, source })?
+        };
+        let software = sandbox_files.software.take();
+
+        let direct_inputs = self.take_direct_inputs(&mut sandbox_files);
+        let mut inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
+        // Drop inputs that the template already provides, because an argument may name a shared
+        // file.
+        let template_inputs = self.shared_inputs.lock().unwrap_or_else(PoisonError::into_inner);
+        inputs.retain(|input| !template_inputs.contains(input));
+        drop(template_inputs);
+        Ok(TaskBody {
+            argv,
+            inputs: inputs.into(),
+            outputs: outputs.into(),
+            dependencies: self.dependencies_of(row.number).chain(predecessor_files).collect(),
+            software,
+            output_dir: self.output_dir_of(row, &sandbox_row),
+            progress: None,
+            direct_inputs: direct_inputs.into(),
+            destinations: self.destinations_of(&sandbox_row)?.into(),
+        })
+    }
+
+    /// Returns the command line of the task at `position` as the master has it, which includes the
+    /// variables that differ between tasks.
+    pub fn submitted_command_of(&self, position: u64) -> Vec<String> {
+        let rows = self.sources.row(position).zip(self.sandbox_row(position));
+        rows.map_or_else(Vec::new, |(row, sandbox_row)| {
+            self.words_with_variables(&row, &sandbox_row)
+        })
+    }
+
+    fn words_with_variables(&self, row: &Row, sandbox_row: &Row) -> Vec<String> {
+        let mut words = self.command_pattern.fill(sandbox_row);
+        if !self.per_task_environment.is_empty() && !self.sources.is_empty() {
+            // Start the program through `sh` if its name contains `=`, which `env` would take for
+            // an assignment.
+            if words[0].contains('=') {
+                words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
+            }
+            let variables = self.per_task_environment.iter();
+            let variables = variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
+            words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
+        }
+        words
+    }
+
+    /// If an output is an existing local directory, creates that directory in the sandbox too,
+    /// because the program expects to write into it.
+    fn add_output_directories(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        outputs: &[OutputFile],
+    ) -> Result<(), EnsembleError> {
+        for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
+            let path = local_path(output.name.as_str());
+            if self.file_finder.entries().is_directory(&path) {
+                sandbox_files.add_empty_directory(input_files, &output.name, &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the command line of the task at `position`, counted from 0; empty past the end.
+    pub fn command_of(&self, position: u64) -> Vec<String> {
+        let row = self.sandbox_row(position);
+        row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Returns a task's command line for display. The default shell is shown as `bash`.
+    pub fn shown_command_of(&self, position: u64) -> Vec<String> {
+        let mut words = self.command_of(position);
+        if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
+            "bash".clone_into(shell);
+        }
+        words
+    }
+
+    /// Returns a task's command line with the arguments as the user gave them, instead of their
+    /// sandbox names.
+    pub fn given_command_of(&self, position: u64) -> Vec<String> {
+        let row = self.sources.row(position);
+        row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Expands a local path, parsed with [`Ensemble::parse_placeholders`], for the task at `position`.
+    pub fn fill(&self, text: &PlaceholderText, position: u64) -> String {
+        if !text.has_placeholders() {
+            return text.fill(&Row::empty());
+        }
+        let rows = self.sources.row(position).zip(self.sandbox_row(position));
+        rows.map_or_else(String::new, |(row, sandbox_row)| self.fill_path(text, &row, &sandbox_row))
+    }
+
+    fn fill_path(&self, text: &PlaceholderText, row: &Row, sandbox_row: &Row) -> String {
+        match self.map {
+            // Python's `map` uses the original values in paths, not their sandbox names.
+            Some(_) => text.fill(row),
+            None => text.fill_local(row, sandbox_row),
+        }
+    }
+
+    /// Returns the names and patterns of the outputs that the task at `position` stores at `location` if
+    /// it succeeds.
+    pub fn results_of(&self, position: u64, location: OutputLocation) -> Vec<String> {
+        let outputs = self.outputs.iter().filter(|output| output.location == location);
+        let outputs = outputs
+            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success));
+        let row = || self.sandbox_row(position).unwrap_or_else(Row::empty);
+        outputs.map(|output| output.name.fill_with(&row(), escape_pattern)).collect()
+    }
+
+    /// Expands an output name or pattern for the task at `position`.
+    pub fn fill_output(&self, name: &str, position: u64) -> String {
+        let row = self.sandbox_row(position).unwrap_or_else(Row::empty);
+        self.parse_placeholders(name).fill_with(&row, escape_pattern)
+    }
+
+    /// Returns the row at `position`, with file paths replaced by their names in the sandbox.
+    fn sandbox_row(&self, position: u64) -> Option<Row> {
+        let row = self.sources.row(position)?;
+        Some(name_arguments(&row, self.file_finder.entries()).map_or(row, |(row, _)| row))
+    }
+
+    /// Returns the outputs of the template (without placeholders) or of a task (with them).
+    fn output_files(
+        &self,
+        row: &Row,
+        placeholders: Placeholders,
+    ) -> Result<Vec<OutputFile>, EnsembleError> {
+        let has_placeholders = placeholders == Placeholders::With;
+        let outputs = self.outputs.iter();
+        outputs
+            .filter(|output| output.name.has_placeholders() == has_placeholders)
+            .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
+            .collect()
+    }
+}
+
+impl OutputOption {
+    fn to_output_file(&self, row: &Row, in_place: bool) -> Result<OutputFile, EnsembleError> {
+        let text = self.name.fill_with(row, escape_pattern);
+        // Some outputs are optional, because a pattern may match nothing and a failed task may not
+        // have written every file.
+        let need = match self.when {
+            _ if is_pattern(&text) && !in_place => declared_need(&text),
+            ReturnWhen::Failure | ReturnWhen::Checkpoint => OutputNeed::Optional,
+            ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
+            ReturnWhen::Always | ReturnWhen::Success => self.need,
+        };
+        let in_place_name = outside_relative_name(&text).filter(|_| in_place);
+        Ok(OutputFile {
+            name: in_place_name.map_or_else(|| parse_name(&text), Ok)?,
+            need,
+            when: self.when,
+            location: self.location,
+        })
+    }
+}
+
+/// Escapes wildcard characters in an argument that becomes part of an output name.
+fn escape_pattern(value: &str) -> String {
+    let is_special = |character| matches!(character, '*' | '?' | '[');
+    os_text::encode_except(&os_text::decode(value), is_special).into_owned()
+}
+
+/// Checks that `dir`, or else its nearest existing ancestor, is a writable directory.
+fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
+    let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
+    let existing = existing.unwrap_or(Path::new("."));
+    let nearest_dir = if existing.as_os_str().is_empty() { Path::new(".") } else { existing };
+    let access = Access::WRITE_OK | Access::EXEC_OK;
+    let error = match nearest_dir.metadata() {
+        Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
+        Ok(_) => rustix::fs::access(nearest_dir, access).err().map(Into::into),
+        Err(error) => Some(error),
+    };
+    let to_error = |source| EnsembleError::Place { path: nearest_dir.to_owned(), source };
+    error.map_or(Ok(()), |source| Err(to_error(source)))
+}
+
+/// Maximum number of tasks whose output directories are checked before submission.
+const CHECKED_OUTPUT_DIRS_MAX: u64 = 1_000;
+/// Maximum number of tasks checked for conflicting outputs before submission. Conflicting outputs
+/// of later tasks are renamed when they are downloaded.
+const CHECKED_ROWS_MAX: u64 = 100_000;
+
+impl<T> Prepared<T> {
+    fn new(value: T, input_files: &mut InputFiles) -> Prepared<T> {
+        Prepared {
+            value,
+            files: input_files.take_files(),
+            source_urls: input_files.take_source_urls(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placeholders {
+    With,
+    Without,
+}
+
+#[cfg(test)]
+mod tests;

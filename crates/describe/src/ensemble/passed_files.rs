@@ -1,0 +1,467 @@
+//! Infers which files a task should get from the tasks that it depends on, its *predecessors*.
+//!
+//! A user submits a pipeline in *steps*, one command each, without waiting for results in between.
+//! Suppose that step 1 declares the output `a.bam`, and step 2 runs `samtools index a.bam`. The
+//! local `a.bam` is still missing or stale, so step 2 must get the file directly from step 1.
+//!
+//! Such a file is called *passed*. The command or `--input` must name the file, and a direct or
+//! indirect predecessor must declare it as an output. The declared outputs come from this
+//! computer's records of earlier steps.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::env;
+use std::path::{Path, PathBuf};
+
+use muster_history::dependency::TaskDependency;
+use muster_history::paths::{local_path, normalize, with_directories};
+use muster_history::records::deliveries::Deliveries;
+use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::PREDECESSORS_MAX;
+use muster_proto::numbering::Numbering;
+use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::{RelPath, TaskId, os_text};
+use muster_store::glob::{PathPattern, is_pattern};
+
+use super::step_overlays::StepGraph;
+use super::{Ensemble, EnsembleError};
+use crate::arguments::{CommandWord, Row};
+use crate::command_files::parts_of;
+use crate::syntax::printable;
+
+/// The predecessors' outputs that have not been downloaded to the current directory yet.
+#[derive(Debug, Default)]
+pub(super) struct PassedFiles {
+    /// The outputs of the predecessors that all tasks share.
+    common: OutputIndex,
+    /// The outputs of each `--after-each` predecessor. With that option, the nth new task depends
+    /// only on the nth predecessor.
+    per_task: BTreeMap<TaskId, OutputIndex>,
+    /// The task in `per_task` that writes each path; `None` if several tasks do.
+    writers: HashMap<String, Option<TaskId>>,
+    /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
+    ancestors: OutputIndex,
+    /// The files that earlier runs downloaded, to tell old results from the user's own files.
+    /// Loaded only if a predecessor declares a pattern or `--output .`.
+    earlier_downloads: Deliveries,
+    current_dir: PathBuf,
+}
+
+/// Outputs, by the paths under which a command may name them.
+#[derive(Debug, Default)]
+struct OutputIndex {
+    /// Outputs by the path to which they will be downloaded, relative to the current directory.
+    by_destination: BTreeMap<String, Output>,
+    /// Outputs by their name in the task's own directory, its *sandbox*. The value is `None` if
+    /// several tasks declare the name.
+    by_name: BTreeMap<String, Option<Output>>,
+    /// The tasks that declare each `(directory, pattern)`. `--output-dir out --output '*.bam'` has
+    /// two keys: `("out/", "*.bam")` for the destination, and `("", "*.bam")` for the sandbox.
+    patterns: BTreeMap<(String, String), Vec<TaskId>>,
+}
+
+#[derive(Clone, Debug)]
+struct Output {
+    task: TaskId,
+    name: String,
+}
+
+impl Ensemble {
+    /// Reads the predecessors' declared outputs from this computer's records.
+    /// `supports_overlays` says whether the master can merge their outputs into input directories.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read.
+    pub fn find_passed_files(
+        &mut self,
+        numbering: &Numbering,
+        records: &mut RecordedTasks,
+        supports_overlays: bool,
+    ) -> Result<(), CommandError> {
+        let mut passed = PassedFiles {
+            current_dir: env::current_dir().unwrap_or_default(),
+            ..PassedFiles::default()
+        };
+        let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
+        for dependency in &self.dependencies {
+            let is_common = matches!(dependency, TaskDependency::Common(_));
+            let tasks = dependency.required_predecessors().into_iter().flat_map(tasks_of);
+            for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
+                let Some(recorded_task) = records
+                    .find(numbering, task)?
+                    .filter(|recorded_task| recorded_task.planned.is_some())
+                else {
+                    unrecorded_tasks.insert(task);
+                    continue;
+                };
+                let index = if is_common {
+                    &mut passed.common
+                } else {
+                    passed.per_task.entry(task).or_default()
+                };
+                index.add(task, recorded_task, &passed.current_dir);
+                if recorded_task.run.start.is_in_place && recorded_task.end.is_none() {
+                    in_place_task = Some(task);
+                }
+            }
+        }
+        self.steps =
+            StepGraph::read(numbering, records, &self.predecessors(), &passed.current_dir)?;
+        self.steps.supports_overlays = supports_overlays;
+        if self.steps.has_pending_directory()
+            || passed
+                .per_task
+                .values()
+                .chain([&passed.common])
+                .any(|index| !index.patterns.is_empty())
+        {
+            passed.earlier_downloads =
+                Deliveries::of_directory(records.state(), &passed.current_dir)?;
+        }
+        passed.index_writers();
+        passed.ancestors = self.index_ancestors(numbering, records, &passed.current_dir)?;
+        self.passed_files = passed;
+        self.warn_of_local_copies(&unrecorded_tasks, in_place_task);
+        Ok(())
+    }
+
+    /// Warns if tasks get local files although a predecessor may write newer versions.
+    /// `in_place_task` is an unfinished predecessor that runs directly in the user's directory.
+    fn warn_of_local_copies(&self, unrecorded_tasks: &TaskSet, in_place_task: Option<TaskId>) {
+        // Warn only if tasks have uploaded inputs, because otherwise they cannot read a stale file.
+        let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
+        if let Some((first, _)) = unrecorded_tasks.ranges().next().filter(|_| has_files) {
+            self.file_finder.warn(format!(
+                "this computer has no record of the outputs of {first}, so the local files are \
+                 sent as they are; use --input-from {}:NAME to take a file from that task",
+                first.0
+            ));
+        }
+        if let Some(task) = in_place_task.filter(|_| has_files) {
+            self.file_finder.warn(format!(
+                "{task} runs in place, and the local files are sent as they are now: if the new \
+                 tasks read what {task} writes, wait for it first, or let both steps run in place"
+            ));
+        }
+        if self.in_place().is_some() && self.steps.has_pending_directory() {
+            self.file_finder.warn("an earlier step has --output ., and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
+        }
+    }
+
+    /// Returns the sandbox paths of all passed files.
+    pub(super) fn passed_names(&self) -> BTreeSet<String> {
+        if self.dependencies.is_empty() {
+            return BTreeSet::new();
+        }
+        let passed =
+            self.first_rows().flat_map(|row| self.row_passed_files(&row, &row).unwrap_or_default());
+        passed.filter_map(|dependency| Some(dependency.input_name()?.to_string())).collect()
+    }
+
+    /// Indexes the indirect predecessors' outputs that belong below `current_dir` but have not been
+    /// downloaded. If several steps declare a path, the last step wins.
+    fn index_ancestors(
+        &self,
+        numbering: &Numbering,
+        records: &mut RecordedTasks,
+        current_dir: &Path,
+    ) -> Result<OutputIndex, CommandError> {
+        let (direct_predecessors, mut index) = (self.predecessors(), OutputIndex::default());
+        for task in records.with_ancestors(numbering, &direct_predecessors)? {
+            let Some((recorded_task, planned)) = records
+                .find(numbering, task)?
+                .and_then(|recorded_task| Some((recorded_task, recorded_task.planned?)))
+            else {
+                continue;
+            };
+            let Some(dir) =
+                relative_prefix(&recorded_task.run.start.locate(&planned.place), current_dir)
+            else {
+                continue;
+            };
+            // Direct predecessors have their own indexes, and in-place tasks write local files.
+            let is_passed = !direct_predecessors.contains(task)
+                && !self.skipped_predecessors.contains(task)
+                && !recorded_task.run.start.is_in_place;
+            // Ordinary outputs are downloaded when the task's `end` is recorded. Outputs that are
+            // kept at a site are never downloaded.
+            let master_outputs =
+                planned.outputs.iter().map(|name| (name, recorded_task.end.is_none()));
+            let outputs =
+                master_outputs.chain(planned.site_outputs.iter().map(|name| (name, true)));
+            for (name, is_not_downloaded) in outputs.filter(|(name, _)| !is_pattern(name)) {
+                let name = normalize(name);
+                if is_passed && is_not_downloaded {
+                    index.by_destination.insert(format!("{dir}{name}"), Output { task, name });
+                } else {
+                    index.by_destination.remove(&format!("{dir}{name}"));
+                }
+            }
+        }
+        Ok(index)
+    }
+
+    /// Returns the passed files that all tasks share, which are named without placeholders.
+    pub(super) fn shared_passed_files(&self) -> Result<Vec<Dependency>, EnsembleError> {
+        let passed = &self.passed_files;
+        self.match_words(&[&passed.common, &passed.ancestors], || {
+            let inputs = self.inputs.iter().filter(|input| !input.has_placeholders());
+            inputs
+                .filter_map(|input| input.as_word(&Row::empty()))
+                .chain(self.command_pattern.shared_words())
+                .collect()
+        })
+    }
+
+    /// Returns the passed files of the task whose arguments are `row`. `sandbox_row` holds the same
+    /// arguments, with file paths as they appear in the sandbox.
+    pub(super) fn row_passed_files(
+        &self,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<Vec<Dependency>, EnsembleError> {
+        let passed = &self.passed_files;
+        let own_predecessor_indexes = self.dependencies_of(sandbox_row.number);
+        let own_predecessor_indexes = own_predecessor_indexes.filter_map(|dependency| {
+            passed.per_task.get(&dependency.last).filter(|_| dependency.first == dependency.last)
+        });
+        let collect_words = || -> Vec<CommandWord> {
+            let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
+            let row_words = self.command_pattern.row_words(sandbox_row).into_iter();
+            row_words
+                .chain(values)
+                .chain(self.inputs.iter().filter_map(|input| input.as_word(row)))
+                .chain(self.command_pattern.shared_words())
+                .collect()
+        };
+        // With `--after-each`, the two steps may have different argument lists. New task 1 may then
+        // name a file that predecessor 2 writes, so also search every predecessor that writes a
+        // named file.
+        let words = if passed.writers.is_empty() { Vec::new() } else { collect_words() };
+        let paths = words
+            .iter()
+            .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
+        let writers =
+            BTreeSet::from_iter(paths.filter_map(|path| *passed.writers.get(&normalize(path))?));
+        let writer_indexes = writers.iter().map(|writer| &passed.per_task[writer]);
+        let indexes = Vec::from_iter(
+            own_predecessor_indexes
+                .chain([&passed.common])
+                .chain(writer_indexes)
+                .chain([&passed.ancestors]),
+        );
+        self.match_words(&indexes, || {
+            self.warn_of_stale_inputs(&indexes, row);
+            collect_words()
+        })
+    }
+
+    /// Warns if an input option renames, unpacks or takes a byte range of a predecessor's output.
+    /// Such an input cannot be passed, so the task gets the stale local file.
+    fn warn_of_stale_inputs(&self, indexes: &[&OutputIndex], row: &Row) {
+        for path in self.inputs.iter().filter_map(|input| input.converted_path(row)) {
+            if let Some(output) =
+                indexes.iter().find_map(|index| index.by_destination.get(&normalize(&path)))
+            {
+                self.file_finder.warn(format!(
+                    "the local {} is sent as it is now, although {} will write a new one: wait \
+                     for that task first, or use --input-from",
+                    printable(&path),
+                    output.task
+                ));
+            }
+        }
+    }
+
+    /// Returns a dependency on each output in `indexes` that a word of the command names.
+    fn match_words(
+        &self,
+        indexes: &[&OutputIndex],
+        collect_words: impl FnOnce() -> Vec<CommandWord>,
+    ) -> Result<Vec<Dependency>, EnsembleError> {
+        if indexes.iter().all(|index| {
+            index.by_destination.is_empty() && index.by_name.is_empty() && index.patterns.is_empty()
+        }) {
+            return Ok(Vec::new());
+        }
+        let mut outputs_by_path: BTreeMap<String, Output> = BTreeMap::new();
+        for word in collect_words().iter().filter(|word| !word.is_overwritten) {
+            // Later matches overwrite earlier ones. Iterate in reverse, so that the first index
+            // (the task's own predecessor) wins.
+            for index in indexes.iter().rev() {
+                if let Some(wildcard) = &word.pattern {
+                    outputs_by_path.extend(index.matching(wildcard.trim_start_matches("./")));
+                }
+                let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
+                for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
+                    let exact_matches = index.at_or_below(&path);
+                    let pattern_match =
+                        exact_matches.is_empty().then(|| self.match_patterns(index, &path));
+                    outputs_by_path
+                        .extend(exact_matches.into_iter().chain(pattern_match.flatten()));
+                }
+            }
+        }
+        // Skip a path that the task already gets from `--input-from` or inside a passed directory.
+        // Task number 0 selects the dependencies that all tasks share.
+        let explicit_inputs = self.dependencies_of(0);
+        let explicit_inputs = BTreeSet::from_iter(
+            explicit_inputs.filter_map(|dependency| Some(dependency.input_name()?.to_string())),
+        );
+        let is_covered = |path: &str| {
+            with_directories(path).any(|ancestor| {
+                explicit_inputs.contains(ancestor)
+                    || ancestor != path && outputs_by_path.contains_key(ancestor)
+            })
+        };
+        let needed_outputs = outputs_by_path.iter().filter(|(path, _)| !is_covered(path));
+        let dependencies = Vec::from_iter(needed_outputs.filter_map(|(path, output)| {
+            let kind = DependencyKind::of_output(
+                RelPath::new(&output.name).ok()?,
+                RelPath::new(path).ok()?,
+            );
+            Some(Dependency { first: output.task, last: output.task, kind })
+        }));
+        match dependencies.first() {
+            Some(first) if self.in_place().is_some() => Err(EnsembleError::PassedInPlace {
+                task: first.last,
+                name: first.input_name().map(ToString::to_string).unwrap_or_default(),
+            }),
+            _ if dependencies.len() >= PREDECESSORS_MAX => Err(EnsembleError::ManyPassedFiles),
+            _ => Ok(dependencies),
+        }
+    }
+
+    /// Matches `path` against the predecessors' output patterns. An existing local file that no run
+    /// has downloaded belongs to the user, and is never matched.
+    fn match_patterns(&self, index: &OutputIndex, path: &str) -> Option<(String, Output)> {
+        let mut matching = index.patterns.iter().filter_map(|((dir, pattern), tasks)| {
+            let name = path.strip_prefix(dir.as_str())?;
+            PathPattern::new(pattern).covers(name).then_some((name, tasks))
+        });
+        let (name, tasks) = matching.next()?;
+        if local_path(path).exists() && !self.passed_files.is_earlier_result(path) {
+            return None;
+        }
+        let has_single_writer = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
+        // Do not guess if several predecessors could write the file, if `path` is itself a pattern,
+        // or if the new tasks declare `path` as their own output.
+        if !has_single_writer || is_pattern(path) || self.declared_outputs().covers(path) {
+            self.file_finder.warn(format!(
+                "{} is not taken from {}, which declares only a pattern for it: name the file in \
+                 that task's --output, or use --input-from",
+                printable(path),
+                tasks[0]
+            ));
+            return None;
+        }
+        Some((path.to_owned(), Output { task: tasks[0], name: name.to_owned() }))
+    }
+}
+
+impl PassedFiles {
+    /// Returns whether a recorded run has downloaded the file at this relative path.
+    pub(super) fn is_earlier_result(&self, path: &str) -> bool {
+        !self.earlier_downloads.to(&self.current_dir.join(local_path(path))).is_empty()
+    }
+
+    fn index_writers(&mut self) {
+        for (task, index) in &self.per_task {
+            for destination in index.by_destination.keys() {
+                self.writers
+                    .entry(destination.clone())
+                    .and_modify(|writer| *writer = None)
+                    .or_insert(Some(*task));
+            }
+        }
+    }
+}
+
+impl OutputIndex {
+    /// Adds the outputs of a task, unless they are already in the directory `current_dir`.
+    fn add(&mut self, task: TaskId, recorded_task: TaskInRun<'_>, current_dir: &Path) {
+        let (start, Some(planned)) = (&recorded_task.run.start, recorded_task.planned) else {
+            return;
+        };
+        let dir = relative_prefix(&start.locate(&planned.place), current_dir);
+        let delivered =
+            recorded_task.end.filter(|end| end.failure.is_none()).map(|end| &end.delivered);
+        let mut delivered_paths =
+            delivered.into_iter().flatten().map(|(path, _)| start.locate(path));
+        if start.is_in_place || delivered_paths.any(|path| path.starts_with(current_dir)) {
+            // Still add the outputs that are kept at a site, because they are never downloaded.
+            return planned.site_outputs.iter().for_each(|name| self.add_name(task, name, None));
+        }
+        for name in planned.outputs.iter().chain(&planned.site_outputs) {
+            self.add_name(task, name, dir.as_deref());
+        }
+    }
+
+    /// Indexes one declared output name or pattern. `dir` is the prefix of its destination, or
+    /// `None` if it is not downloaded below the current directory.
+    fn add_name(&mut self, task: TaskId, name: &str, dir: Option<&str>) {
+        if is_pattern(name) {
+            // Ignore catch-all patterns, which would match every word of the command.
+            let dirs = BTreeSet::from_iter(dir.into_iter().chain([""]));
+            for dir in dirs.into_iter().filter(|_| !name.trim_matches(['*', '/']).is_empty()) {
+                self.patterns.entry((dir.to_owned(), name.to_owned())).or_default().push(task);
+            }
+            return;
+        }
+        let output = Output { task, name: normalize(name) };
+        if let Some(dir) = dir {
+            self.by_destination.insert(format!("{dir}{}", output.name), output.clone());
+        }
+        let entry = self.by_name.entry(output.name.clone());
+        entry.and_modify(|existing| *existing = None).or_insert(Some(output));
+    }
+
+    /// Returns the outputs whose paths start with `text`. Destination paths come last, so that they
+    /// override sandbox names.
+    fn beginning_with<'a>(
+        &'a self,
+        text: &'a str,
+    ) -> impl Iterator<Item = (&'a String, &'a Output)> {
+        let has_prefix = move |path: &String| path.starts_with(text);
+        let by_name =
+            self.by_name.range(text.to_owned()..).take_while(move |entry| has_prefix(entry.0));
+        let by_destination = self
+            .by_destination
+            .range(text.to_owned()..)
+            .take_while(move |entry| has_prefix(entry.0));
+        by_name.filter_map(|(path, output)| Some((path, output.as_ref()?))).chain(by_destination)
+    }
+
+    /// Returns the outputs that a wildcard of the command matches.
+    fn matching(&self, wildcard: &str) -> Vec<(String, Output)> {
+        let pattern = PathPattern::new(wildcard);
+        let candidates =
+            self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
+        let candidates = candidates.filter(|(path, _)| pattern.covers(path));
+        candidates.map(|(path, output)| (path.clone(), output.clone())).collect()
+    }
+
+    /// Returns the outputs at or below `path`. If `path` is `d/x` and a task declares the directory
+    /// `d`, the result has `d/x` as an output of that task.
+    fn at_or_below(&self, path: &str) -> Vec<(String, Output)> {
+        let enclosing = with_directories(path).find_map(|ancestor| {
+            let output = self
+                .by_destination
+                .get(ancestor)
+                .or_else(|| self.by_name.get(ancestor)?.as_ref())?;
+            let name = format!("{}{}", output.name, &path[ancestor.len()..]);
+            Some((path.to_owned(), Output { name, ..*output }))
+        });
+        let dir = format!("{path}/");
+        let nested = self.beginning_with(&dir).map(|(path, output)| (path.clone(), output.clone()));
+        enclosing.into_iter().chain(nested).collect()
+    }
+}
+
+/// Returns the path prefix for files in `destination`, or `None` if `destination` is outside `current_dir`.
+pub(super) fn relative_prefix(destination: &Path, current_dir: &Path) -> Option<String> {
+    let dir =
+        os_text::encode(destination.strip_prefix(current_dir).ok()?.as_os_str().as_encoded_bytes());
+    Some(if dir.is_empty() { String::new() } else { format!("{dir}/") })
+}

@@ -1,0 +1,66 @@
+//! The description of an ensemble, the set of tasks that one command expands to. It comes from
+//! command-line options or from a library client.
+
+use muster_proto::task::Template;
+
+use super::RowOption;
+use crate::arguments::TableOptions;
+use crate::task_options::TaskOptions;
+
+/// GNU parallel's options for reading and combining argument lists.
+#[derive(Clone, Debug, Default)]
+pub struct ArgumentOptions {
+    /// Whether list entries end with NUL instead of a line break.
+    pub is_null_separated: bool,
+    /// How to split lists and tables into columns, find their header, and read their values.
+    pub table: TableOptions,
+    /// Whether the extra placeholders of `--plus` are enabled.
+    pub has_plus: bool,
+    /// Whether the lists are zipped (`--link`) instead of forming all combinations.
+    pub is_linked: bool,
+    /// The number of arguments that each task takes, as set by `-N`.
+    pub arguments_per_task: Option<u64>,
+}
+
+/// Describes the tasks of an ensemble. Strings may contain placeholders, and use the encoding of
+/// [`muster_proto::os_text`].
+#[derive(Clone, Debug, Default)]
+pub struct EnsembleSpec {
+    /// The command, then `:::` and its arguments, as in GNU parallel.
+    pub command: Vec<String>,
+    /// A range of numbers, `FIRST-LAST[:STEP]`, with a task for each.
+    pub array: Option<String>,
+    /// A file whose lines each become a task; `-` is standard input.
+    pub each_line: Option<String>,
+    /// A table whose rows each become a task.
+    pub from_csv: Option<String>,
+    /// The output directory, followed by any other paths to which results are written.
+    pub result_paths: Vec<String>,
+    /// Resource and time options whose values differ per task, as in `--cores {threads}`. They
+    /// override `settings`.
+    pub row_options: Vec<(RowOption, String)>,
+    /// The options as the user gave them. They supply the files, the shell and the category.
+    pub options: TaskOptions,
+    /// The settings that all tasks share, except for the command, files and category. Those are
+    /// filled in when the ensemble is built.
+    pub settings: Template,
+    pub argument_options: ArgumentOptions,
+    /// Whether arguments may come from standard input.
+    pub may_read_stdin: bool,
+    /// Whether to run the command as is, without interpreting `:::` or placeholders.
+    pub is_verbatim: bool,
+    /// The Python `muster.map` call that supplies the arguments, if they do not come from the
+    /// command line.
+    pub map: Option<std::sync::Arc<super::MapSpec>>,
+}
+
+impl EnsembleSpec {
+    /// Iterates over the files from which arguments are read.
+    pub fn argument_files(&self) -> impl Iterator<Item = &String> {
+        // `:::` is followed by literal arguments, and `::::` by files that list arguments.
+        let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
+        let lists =
+            sources.filter(|source| source[0].starts_with("::::")).flat_map(|source| &source[1..]);
+        lists.chain(&self.each_line).chain(&self.from_csv)
+    }
+}

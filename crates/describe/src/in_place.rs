@@ -1,0 +1,136 @@
+//! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
+//!
+//! A worker on another host may see a different directory under the same path. To detect this, the
+//! submitting command creates a *marker*: a private directory outside the user's directory, but on
+//! the same file system. A worker checks that it can see the marker before it runs a task. Workers
+//! also record their running tasks in the marker.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use muster_history::dirs;
+use muster_proto::os_text;
+use muster_proto::task::InPlace;
+use rustix::process::{Resource, getrlimit};
+
+/// The marker for the current directory.
+#[derive(Debug)]
+pub struct DirectoryMarker {
+    path: PathBuf,
+    lifetime: MarkerLifetime,
+}
+
+/// How long a marker is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarkerLifetime {
+    /// The marker is removed when the command exits.
+    Command,
+    /// The marker is kept for queued tasks. There is one such marker per directory.
+    Queue,
+}
+
+impl DirectoryMarker {
+    /// Creates a marker for the current directory. Also returns the `InPlace` settings that tasks
+    /// carry.
+    ///
+    /// # Errors
+    /// Fails if no directory on the same file system can hold the marker.
+    pub fn create(lifetime: MarkerLifetime) -> io::Result<(DirectoryMarker, InPlace)> {
+        DirectoryMarker::create_for(&env::current_dir()?, lifetime)
+    }
+
+    /// Like [`DirectoryMarker::create`], for the absolute path `directory`.
+    ///
+    /// # Errors
+    /// Fails like [`DirectoryMarker::create`].
+    pub fn create_for(
+        directory: &Path,
+        lifetime: MarkerLifetime,
+    ) -> io::Result<(DirectoryMarker, InPlace)> {
+        // The name of the marker must not depend on a trailing slash.
+        let directory = PathBuf::from_iter(directory.components());
+        let metadata = fs::metadata(&directory)?;
+        let hash = blake3::hash(directory.as_os_str().as_encoded_bytes()).to_hex();
+        let name = match lifetime {
+            MarkerLifetime::Queue => hash[..16].to_owned(),
+            MarkerLifetime::Command => format!("{}-{}", &hash[..16], std::process::id()),
+        };
+        let state_base = dirs::state().ok().map(|state| state.join("in-place"));
+        // If the state directory is on another disk, use a hidden directory in an ancestor of the
+        // user's directory.
+        let ancestors = directory.ancestors().skip(1);
+        let fallback_bases = ancestors.map(|ancestor| ancestor.join(".muster-in-place"));
+        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
+        for base in state_base.into_iter().chain(fallback_bases) {
+            match create_private(&base, &name, metadata.dev()) {
+                Ok(path) => {
+                    let in_place = in_place_settings(&directory, metadata.ino(), &path);
+                    return Ok((DirectoryMarker { path, lifetime }, in_place));
+                }
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+}
+
+impl Drop for DirectoryMarker {
+    fn drop(&mut self) {
+        if self.lifetime == MarkerLifetime::Command {
+            // Remove recursively, because killed workers leave their records in the marker.
+            let _removed = fs::remove_dir_all(&self.path);
+            let _removed = self.path.parent().map(fs::remove_dir);
+        }
+    }
+}
+
+fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
+    let parent = base.ancestors().find(|path| path.is_dir());
+    let is_same_disk =
+        |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() == device);
+    if !parent.is_some_and(is_same_disk) {
+        return Err(io::ErrorKind::CrossesDevices.into());
+    }
+    let path = base.join(name);
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    Ok(path)
+}
+
+fn in_place_settings(directory: &Path, inode: u64, marker: &Path) -> InPlace {
+    let text = |path: &Path| os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
+    let limits = INHERITED_LIMITS.into_iter().map(|(resource, number)| {
+        let limit = getrlimit(resource);
+        let (soft, hard) = (limit.current, limit.maximum);
+        (number, soft.unwrap_or(u64::MAX), hard.unwrap_or(u64::MAX))
+    });
+    InPlace {
+        directory: text(directory),
+        inode,
+        marker: text(marker),
+        umask: umask(),
+        limits: limits.collect(),
+    }
+}
+
+/// Returns the umask of this process without changing it.
+pub fn umask() -> u16 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
+    let mask = line.and_then(|text| u16::from_str_radix(text.trim(), 8).ok());
+    mask.unwrap_or(0o022)
+}
+
+/// The resource limits that tasks inherit, with their Linux `RLIMIT_*` numbers.
+const INHERITED_LIMITS: [(Resource, u8); 9] = [
+    (Resource::Cpu, 0),
+    (Resource::Fsize, 1),
+    (Resource::Data, 2),
+    (Resource::Stack, 3),
+    (Resource::Core, 4),
+    (Resource::Nproc, 6),
+    (Resource::Nofile, 7),
+    (Resource::Memlock, 8),
+    (Resource::As, 9),
+];

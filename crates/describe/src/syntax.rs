@@ -1,0 +1,70 @@
+//! Formats options, names and lists for messages, in the syntax of each front end.
+
+use muster_proto::os_text;
+use muster_proto::text::escape::escape_control;
+use muster_proto::text::shell::single_quote;
+
+/// The syntax in which notes suggest options.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Syntax {
+    /// `--input 'a'`
+    #[default]
+    CommandLine,
+    /// `inputs=['a']`
+    Python,
+}
+
+impl Syntax {
+    /// Formats the option that uploads a path or pattern.
+    pub fn input(self, path: &str) -> String {
+        self.option("input", &[path.to_owned()])
+    }
+
+    pub fn in_place(self) -> &'static str {
+        match self {
+            Syntax::CommandLine => "--in-place",
+            Syntax::Python => "in_place=True",
+        }
+    }
+
+    /// Formats the two alternatives to declaring each file: running in place, or transferring the
+    /// whole directory.
+    pub fn catch_all_options(self) -> &'static str {
+        match self {
+            Syntax::CommandLine => "--in-place, or --input . --output .",
+            Syntax::Python => r#"in_place=True, or input=".", output=".""#,
+        }
+    }
+
+    /// Formats a repeatable option with its quoted values.
+    pub fn option(self, name: &str, values: &[String]) -> String {
+        let values = values.iter().map(|value| printable(value));
+        match self {
+            Syntax::CommandLine => {
+                let with_name = |value: String| {
+                    // Use `=` before a value with a leading dash, which would otherwise be parsed
+                    // as an option.
+                    let separator = if value.starts_with('-') { '=' } else { ' ' };
+                    format!("--{name}{separator}{}", single_quote(&value))
+                };
+                Vec::from_iter(values.map(with_name)).join(" ")
+            }
+            Syntax::Python => format!("{name}s={:?}", Vec::from_iter(values)),
+        }
+    }
+}
+
+/// Escapes text from a user or task for display.
+pub fn printable(text: &str) -> String {
+    escape_control(&os_text::display(text))
+}
+
+/// Joins the first few names with commas, and adds `...` if there are more.
+pub fn format_list(names: &[String]) -> String {
+    let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| printable(name));
+    let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
+    Vec::from_iter(first.chain(rest)).join(", ")
+}
+
+/// Maximum number of names that a note lists.
+pub const NAMES_SHOWN_MAX: usize = 5;

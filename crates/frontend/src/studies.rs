@@ -1,0 +1,188 @@
+//! Joins this computer's records with what a master knows. `muster-history` has the rules, and this
+//! module fetches the data for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use muster_history::dirs;
+use muster_history::records::last_submit::LastSubmit;
+use muster_history::records::remembered_submits::RememberedSubmit;
+use muster_history::records::run_record::{RecordWriter, RunEntry};
+use muster_history::records::submitted_tasks::SubmittedTasks;
+use muster_history::records::updates::{EncodedChanges, RunUpdate};
+use muster_history::signer::Signer;
+use muster_history::study::{History, MasterTasks, Standings, Study};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::submit::RowRun;
+use muster_proto::task::TaskChanges;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use tokio::time::sleep;
+
+use crate::{Client, ClientError, FileError};
+
+pub use killed_submits::complete_index;
+
+/// Returns the rows of `directory`, with the states at the master.
+///
+/// # Errors
+/// Fails if a record cannot be read, or the master cannot be reached. So do the other functions of
+/// this module.
+pub async fn read_study_of(client: &Client, directory: &str) -> Result<Study, CommandError> {
+    read_study_since(client, directory, 0).await
+}
+
+/// Returns the studies that `runs` belong to.
+pub async fn read_studies_of_runs(
+    client: &Client,
+    runs: &BTreeSet<u64>,
+    history: History,
+) -> Result<Vec<Study>, CommandError> {
+    let mut studies = Vec::new();
+    if !runs.is_empty() {
+        for (directory, first_run) in Study::first_runs(&client.known_numbering(), runs, history)? {
+            studies.push(read_study_since(client, &directory, first_run).await?);
+        }
+    }
+    Ok(studies)
+}
+
+async fn read_study_since(
+    client: &Client,
+    directory: &str,
+    first_run: u64,
+) -> Result<Study, CommandError> {
+    let mut study = Study::since(directory, first_run)?;
+    join_master(client, &mut study).await?;
+    study.find_replaced()?;
+    Ok(study)
+}
+
+/// Adds the master's tasks and their states to `study`. After an error, the study is unchanged.
+pub async fn join_master(client: &Client, study: &mut Study) -> Result<(), CommandError> {
+    let index = complete_index(client).await?;
+    let mut master = MasterTasks::new(&client.known_numbering(), &index, &study.runs);
+    drop(index);
+    master.states = client.task_states(&master.tasks()).await?;
+    master.reports_delivery = client.stores_submits();
+    study.join(&master)
+}
+
+/// Reads the studies that `tasks` belong to, unless `standings` has them already.
+pub async fn load_standings(
+    standings: &mut Standings,
+    client: &Client,
+    tasks: &TaskSet,
+    history: History,
+) -> Result<(), CommandError> {
+    if !tasks.is_empty() {
+        let runs = &complete_index(client).await?.runs_of(&client.known_numbering(), tasks)
+            - &standings.runs;
+        let studies = read_studies_of_runs(client, &runs, history).await?;
+        studies.iter().for_each(|study| standings.add(study));
+    }
+    Ok(())
+}
+
+/// Reads new index entries. While a submit is in progress, waits until all `tasks` are recorded or
+/// the submit has finished.
+pub async fn await_records(
+    index: &mut SubmittedTasks,
+    client: &Client,
+    tasks: &[TaskId],
+) -> Result<(), FileError> {
+    while !index.catch_up(&client.known_numbering(), tasks)? {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Completes the task list of an interrupted submit by asking the master.
+///
+/// # Errors
+/// Fails if the master cannot be reached.
+pub async fn complete_last_submit(
+    client: &Client,
+    last: &mut LastSubmit,
+) -> Result<(), CommandError> {
+    if let Some(key) = last.key {
+        let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs);
+        let tasks = row_ranges.iter().flatten().map(RowRun::range).chain(last.ranges.drain(..));
+        last.ranges = TaskSet::from_iter(tasks).ranges().collect();
+    }
+    Ok(())
+}
+
+/// Fetches the submits of `tasks` from the master, keeping only those whose notes this computer
+/// signed.
+///
+/// # Errors
+/// Fails if the master cannot be reached.
+pub async fn fetch_submits(
+    client: &Client,
+    tasks: &TaskSet,
+) -> Result<Vec<RememberedSubmit>, ClientError> {
+    let (mut submits, mut seen) = (Vec::new(), TaskSet::default());
+    let (Some(signer), Some((_, last))) = (Signer::read(), tasks.ranges().next_back()) else {
+        return Ok(submits);
+    };
+    for task in tasks.ranges().flat_map(tasks_of) {
+        if seen.contains(task) {
+            continue;
+        }
+        let Some(record) = client.submit_in((task, last)).await? else {
+            break;
+        };
+        // `record` is the first submit with tasks in `task..=last`. Do not ask again about its
+        // tasks, or about the tasks before its first task.
+        let first = record.runs.first().map_or(task, |run| run.first);
+        seen.extend(record.runs.iter().map(RowRun::range).chain([(task, first.max(task))]));
+        submits.extend(RememberedSubmit::from_master(&signer, &record));
+    }
+    Ok(submits)
+}
+
+/// Which tasks of a run an update is recorded for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpdateReach {
+    /// Only the updated tasks.
+    Tasks,
+    /// All tasks of the runs that have an updated task.
+    Runs,
+}
+
+/// Adds an update of `tasks` to the records of their runs.
+///
+/// # Errors
+/// Fails if the master cannot be reached, or a record cannot be written.
+pub async fn record_update(
+    client: &Client,
+    tasks: &TaskSet,
+    changes: &TaskChanges,
+    reach: UpdateReach,
+) -> Result<(), CommandError> {
+    let (index, state) = (complete_index(client).await?, dirs::state()?);
+    let mut numbers_by_run: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+    for (part, number) in
+        tasks.tasks().filter_map(|task| index.place_in_run(&client.known_numbering(), task))
+    {
+        numbers_by_run.entry(part.run).or_default().insert(number);
+    }
+    let changes = EncodedChanges::of(changes);
+    for (run, numbers) in numbers_by_run {
+        let updates = match reach {
+            UpdateReach::Runs => vec![RunUpdate { numbers: None, changes: changes.clone() }],
+            UpdateReach::Tasks => {
+                RunUpdate::group(numbers.iter().map(|number| (*number, changes.clone())).collect())
+            }
+        };
+        let entries = Vec::from_iter(updates.into_iter().map(RunEntry::Updated));
+        RecordWriter::reopen(&state, run)?.add(&entries)?;
+    }
+    Ok(())
+}
+
+/// The polling interval while a submit is in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+mod killed_submits;

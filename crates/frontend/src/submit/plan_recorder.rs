@@ -1,0 +1,194 @@
+//! Writes tasks to their run's record just before they are submitted, together with fingerprints
+//! of their input files. A later resume compares the fingerprints to find changed inputs.
+//!
+//! A fingerprint is taken before its file is uploaded. If the file changes in between, the next
+//! resume repeats the task, which is unnecessary but safe.
+//!
+//! A task's *position* is its index in the command's list of tasks (the `Ensemble`). Its *number*
+//! is its original row number, which stays the same if rows are selected or shuffled.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use muster_describe::arguments::PlaceholderText;
+use muster_describe::ensemble::{Ensemble, Fingerprinter, TaskIdentities};
+use muster_history::digest::short_digest;
+use muster_history::dirs;
+use muster_history::fingerprint::FileSet;
+use muster_history::records::recorded_run::{Detail, RecordedRun};
+use muster_history::records::run_record::{
+    PlannedTask, RecordWriter, RunEntry, RunRecord, RunStart,
+};
+use muster_history::records::snapshots;
+use muster_history::records::submitted_tasks::RunPart;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::OutputLocation;
+use muster_proto::text::shell::quote_line;
+
+use crate::FileError;
+
+/// Writes a run's planned tasks to its record. Its methods block while files are read.
+#[derive(Debug)]
+pub(crate) struct PlanRecorder {
+    writer: RecordWriter,
+    /// The run, and whether this is its original submit or a retry.
+    part: RunPart,
+    /// Computes each task's identity, a digest by which later runs recognise the task.
+    identities: TaskIdentities,
+    fingerprinter: Fingerprinter,
+    output_dir: PlaceholderText,
+    /// The files that all tasks share, until they are recorded.
+    shared: Option<FileSet>,
+    /// The fingerprints of the input directories whose listings are already in the record.
+    recorded_directories: HashSet<u64>,
+    /// For a retry, the identities of the tasks as first submitted, by number. A retry reuses them,
+    /// because an identity depends on environment variables that may have changed since then.
+    originals: HashMap<u64, u64>,
+    /// The position after the last recorded task.
+    pub next_position: u64,
+    /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
+    pub(crate) digests: muster_history::fingerprint::HashedFiles,
+}
+
+impl PlanRecorder {
+    pub fn new(
+        part: RunPart,
+        start: &RunStart,
+        identities: TaskIdentities,
+        output_dir: PlaceholderText,
+    ) -> Result<PlanRecorder, CommandError> {
+        let state = dirs::state()?;
+        if start.is_in_place {
+            snapshots::write_start(&state, part, start)?;
+        }
+        // `read_at` is set only for a retry.
+        let record = part.read_at.map(|_| RunRecord::open(&state, part.run)).transpose()?;
+        let mut originals = HashMap::new();
+        if let Some(record) = record.flatten() {
+            let run = RecordedRun::replay(record, Detail::States)?;
+            let first_lines = run
+                .numbers()
+                .into_iter()
+                .filter_map(|number| Some((number, run.planned_lines(number).next()?.identity)));
+            originals.extend(first_lines);
+        }
+        Ok(PlanRecorder {
+            writer: RecordWriter::reopen(&state, part.run)?,
+            part,
+            identities,
+            fingerprinter: Fingerprinter::new(start),
+            output_dir,
+            shared: None,
+            recorded_directories: HashSet::new(),
+            originals,
+            next_position: 0,
+            digests: HashMap::new(),
+        })
+    }
+
+    /// Fingerprints the files that all tasks share.
+    pub fn read_shared(&mut self, ensemble: &Ensemble) {
+        self.shared = Some(self.fingerprinter.read(ensemble, None));
+    }
+
+    /// Fingerprints the per-task files of the tasks at `positions`.
+    pub(crate) fn read(
+        &mut self,
+        ensemble: &Ensemble,
+        positions: Range<u64>,
+    ) -> Vec<(u64, FileSet)> {
+        let positions = Vec::from_iter(positions);
+        self.digests.clear();
+        let sets = self.fingerprinter.read_rows(ensemble, &positions, &mut self.digests);
+        positions.into_iter().zip(sets).collect()
+    }
+
+    /// Records the tasks in `task_files`. If some inputs are stored at remote sites, query the
+    /// sites first, because those inputs' fingerprints come from the answers.
+    pub(crate) fn write(
+        &mut self,
+        ensemble: &Ensemble,
+        task_files: Vec<(u64, FileSet)>,
+    ) -> Result<(), FileError> {
+        let new_directories = self
+            .fingerprinter
+            .directories
+            .drain()
+            .filter(|(fingerprint, _)| self.recorded_directories.insert(*fingerprint));
+        let mut entries = Vec::from_iter(
+            new_directories.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
+        );
+        let (read_at, options) = (self.part.read_at, ensemble.options_digest());
+        if let Some(mut shared) = self.shared.take() {
+            ensemble.add_site_digests(&mut shared);
+            entries.push(RunEntry::Shared(read_at, shared));
+        }
+        for (position, mut files) in task_files {
+            ensemble.add_site_digests(&mut files);
+            let output_dir = Some(ensemble.fill(&self.output_dir, position))
+                .filter(|output_dir| output_dir != "." && ensemble.in_place().is_none());
+            let number = ensemble.number_of(position);
+            entries.push(RunEntry::Planned(PlannedTask {
+                number,
+                identity: self.identity(ensemble, number),
+                command: recorded_command(ensemble, position),
+                place: output_dir.unwrap_or_default(),
+                outputs: ensemble.results_of(position, OutputLocation::Master),
+                renamed_outputs: ensemble.renamed_outputs(position),
+                site_outputs: ensemble.results_of(position, OutputLocation::Site),
+                destinations: ensemble.destinations_at(position),
+                files: Some(files),
+                read_at,
+                options: read_at.is_none().then(|| options_of(ensemble, options, position)),
+                arguments: (ensemble.in_place().is_some() || ensemble.has_outputs())
+                    .then(|| short_digest(&ensemble.arguments_of(position))),
+                on_done: None,
+            }));
+            self.next_position = position + 1;
+        }
+        self.writer.add(&entries)
+    }
+
+    /// Records that the tasks at `positions` were not submitted after all.
+    pub fn withdraw(
+        &mut self,
+        ensemble: &Ensemble,
+        positions: impl Iterator<Item = u64>,
+    ) -> Result<(), FileError> {
+        let entries = Vec::from_iter(positions.map(|position| {
+            RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))
+        }));
+        self.writer.add(&entries)
+    }
+
+    fn identity(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
+        self.originals.get(&number).copied().unwrap_or_else(|| self.identities.of(ensemble, number))
+    }
+}
+
+/// Returns the digest of a task's options, given the `shared` digest of the common options.
+pub fn options_of(ensemble: &Ensemble, shared: u64, position: u64) -> u64 {
+    if ensemble.has_row_requests() {
+        short_digest(&(shared, ensemble.request_words(position)))
+    } else {
+        shared
+    }
+}
+
+/// Formats a task's command for the record. Long arguments are shortened to a prefix and a digest,
+/// so that an inline script is not stored again for each task.
+pub fn recorded_command(ensemble: &Ensemble, position: u64) -> String {
+    let mut arguments = ensemble.given_command_of(position);
+    for long_argument in arguments.iter_mut().filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
+    {
+        let digest = blake3::hash(long_argument.as_bytes()).to_hex();
+        let start = String::from_iter(long_argument.chars().take(TRUNCATED_ARGUMENT_CHARS));
+        *long_argument = format!("{start}... ({} bytes, {})", long_argument.len(), &digest[..16]);
+    }
+    quote_line(&arguments)
+}
+
+/// The longest argument that is recorded in full.
+const ARGUMENT_BYTES_MAX: usize = 4_096;
+/// How many characters of a longer argument are recorded.
+const TRUNCATED_ARGUMENT_CHARS: usize = 200;

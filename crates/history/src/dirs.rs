@@ -1,0 +1,145 @@
+//! Locates the user's key, state and scratch directories, following the XDG base directory
+//! specification.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::{env, fs};
+
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_store::{DiskHashCache, FileError};
+
+pub use muster_store::create_private;
+
+/// Returns the key directory: the selected site's, or else `MUSTER_KEYS`, or else
+/// `$XDG_CONFIG_HOME/muster`.
+///
+/// # Errors
+/// Fails if there is no home directory.
+pub fn keys() -> Result<PathBuf, NoHome> {
+    match SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS")) {
+        Some(keys) => Ok(keys),
+        None => default_keys(),
+    }
+}
+
+/// Makes [`keys`] return `dir` for the rest of this process. Only the first call has an effect.
+pub fn select_keys(dir: PathBuf) {
+    SELECTED_KEYS.get_or_init(|| dir);
+}
+
+static SELECTED_KEYS: OnceLock<PathBuf> = OnceLock::new();
+
+/// Returns the default key directory, ignoring `MUSTER_KEYS`.
+///
+/// # Errors
+/// Fails if there is no home directory.
+pub fn default_keys() -> Result<PathBuf, NoHome> {
+    Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
+}
+
+/// Returns the directory for persistent state: `MUSTER_STATE`, or else `$XDG_STATE_HOME/muster`.
+///
+/// # Errors
+/// Fails if there is no home directory.
+pub fn state() -> Result<PathBuf, NoHome> {
+    match path_from_env("MUSTER_STATE") {
+        Some(state) => Ok(state),
+        None => default_state(),
+    }
+}
+
+/// Returns the default state directory, ignoring `MUSTER_STATE`.
+///
+/// # Errors
+/// Fails if there is no home directory.
+pub fn default_state() -> Result<PathBuf, NoHome> {
+    Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster"))
+}
+
+/// Returns `MUSTER_SCRATCH` as an absolute path, if it is set.
+pub fn scratch_from_env() -> Option<PathBuf> {
+    std::path::absolute(path_from_env("MUSTER_SCRATCH")?).ok()
+}
+
+/// Returns this user's subdirectory of the shared scratch directory `base`.
+pub fn user_subdirectory(base: &std::path::Path) -> PathBuf {
+    base.join(format!("muster-{}", rustix::process::geteuid().as_raw()))
+}
+
+/// Creates and returns this user's directory below `MUSTER_SCRATCH`, if that is set.
+///
+/// # Errors
+/// Fails if the directory cannot be used.
+pub fn scratch() -> Result<Option<PathBuf>, FileError> {
+    let Some(dir) = scratch_from_env().map(|base| user_subdirectory(&base)) else {
+        return Ok(None);
+    };
+    let add_context = |error: std::io::Error| {
+        std::io::Error::new(
+            error.kind(),
+            format!("{error}; this directory comes from MUSTER_SCRATCH"),
+        )
+    };
+    muster_store::claim_private(&dir).map_err(|error| FileError::new(&dir, add_context(error)))?;
+    Ok(Some(dir))
+}
+
+/// Returns the directory for caches, sandboxes and other large files: [`scratch`], or else [`state`].
+///
+/// # Errors
+/// Fails if the directory cannot be used, or there is no home directory.
+pub fn data() -> Result<PathBuf, CommandError> {
+    Ok(scratch()?.map_or_else(state, Ok)?)
+}
+
+/// Lists the temporary directories of running and killed commands, in both the state and the
+/// scratch directory.
+pub fn command_dirs() -> impl Iterator<Item = PathBuf> {
+    let bases = state().into_iter().chain(scratch().ok().flatten());
+    bases
+        .flat_map(|base| fs::read_dir(base.join("runs")).into_iter().flatten().flatten())
+        .map(|entry| entry.path())
+}
+
+/// Opens the on-disk hash cache for large files. Without a state directory, nothing is cached.
+pub fn digests() -> DiskHashCache {
+    let open_cache = || {
+        let state = state().ok()?;
+        create_private(&state).ok()?;
+        Some(DiskHashCache::open(state.join("digests")))
+    };
+    open_cache().unwrap_or_default()
+}
+
+/// Deletes the hash cache. Called when a file did not match its cached digest.
+pub fn forget_digests() {
+    if let Ok(state) = state() {
+        // Ignore errors, because the cache may not exist.
+        let _removed = fs::remove_file(state.join("digests"));
+    }
+}
+
+/// `HOME` is not set.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no home directory: set HOME, or MUSTER_KEYS and MUSTER_STATE")]
+pub struct NoHome;
+
+impl Diagnostic for NoHome {
+    fn code(&self) -> &'static str {
+        "MU0101"
+    }
+}
+
+/// Returns the XDG directory in `variable`, or `below_home` in the home directory. Relative values
+/// are ignored, as the specification requires.
+fn base(variable: &str, below_home: &str) -> Result<PathBuf, NoHome> {
+    if let Some(base) = path_from_env(variable).filter(|base| base.is_absolute()) {
+        return Ok(base);
+    }
+    let home = path_from_env("HOME").ok_or(NoHome)?;
+    Ok(home.join(below_home))
+}
+
+fn path_from_env(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
+}

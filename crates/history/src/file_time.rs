@@ -1,0 +1,33 @@
+//! Times by the clock of a file system, which may be a server's clock.
+
+use std::fs::File;
+use std::path::Path;
+
+use rustix::fs::Stat;
+
+/// A time as file systems record it: seconds and nanoseconds since 1970.
+pub type FileTime = (i64, i64);
+
+/// Returns the current time on the file system of `dir`, which may be a server's clock. Falls back
+/// to this host's clock if no probe file can be created.
+pub fn file_system_time(dir: &Path) -> FileTime {
+    let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    let probe = File::open(existing).and_then(muster_store::create_probe_file);
+    probe.and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?))).unwrap_or_else(|_| {
+        let now_ms = muster_transport::clock::wall_ms();
+        // Round up to the end of this millisecond.
+        ((now_ms / 1_000) as i64, (now_ms % 1_000) as i64 * 1_000_000 + 999_999)
+    })
+}
+
+/// Whether a file time is later than `ms`, in milliseconds since 1970.
+pub fn is_after(time: FileTime, ms: u64) -> bool {
+    let (seconds, nanoseconds) = time;
+    seconds * 1_000 + nanoseconds / 1_000_000 > ms as i64
+}
+
+pub fn change_time(stat: &Stat) -> FileTime {
+    // Use `ctime`, because programs can set `mtime` and downloaded results keep their original
+    // `mtime`.
+    (stat.st_ctime, stat.st_ctime_nsec as i64)
+}

@@ -1,0 +1,31 @@
+//! What this computer remembers of the work that was submitted from it. This crate is internal, and
+//! may change in any release.
+//!
+//! A *run* is one `muster run`, `muster submit` or `muster.map`. Its *record* lists its tasks, the
+//! fingerprints of their files, and their outcomes. A task has a *number* in its run, counted from
+//! 1, and an *id* at its master. A *study* is all work of one directory, and consists of *rows*.
+//!
+//! Nothing here talks to a master. Callers pass a master's numbering and task states as data.
+//!
+//! - [`records`] has the files, and [`dirs`] their places.
+//! - [`study`] joins the records with a master's states, and gives the rows.
+//! - [`earlier_runs`] and [`fingerprint`] have what a resume compares.
+//!
+//! See `docs/decisions/0019-records-and-keys.md`.
+
+pub mod dependency;
+pub mod digest;
+pub mod dirs;
+pub mod earlier_runs;
+pub mod expected_environment;
+pub mod file_time;
+pub mod fingerprint;
+mod lines;
+pub mod paths;
+pub mod records;
+pub mod result_sources;
+pub mod running_runs;
+pub mod sent_files;
+pub mod signer;
+pub mod stream_store;
+pub mod study;

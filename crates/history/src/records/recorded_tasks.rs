@@ -1,0 +1,286 @@
+//! Looks up a master's tasks in this computer's run records.
+//!
+//! A *run* is one `muster run` or `muster submit`. A task has an *id* at the master and a *number*
+//! within its run. A retry keeps the number but gets a new id.
+
+use std::collections::btree_map::Entry as MapEntry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::numbering::Numbering;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::{MasterId, TaskId};
+use muster_store::FileError;
+
+use super::recorded_run::{EntryReader, RecordedRun};
+use super::run_record::{PlannedTask, RunRecord, RunStart, TaskEntry};
+use super::submitted_tasks::{RunPart, RunPlace, SubmitDescription, SubmittedTasks};
+use crate::file_time::FileTime;
+use crate::{dirs, fingerprint};
+
+/// The records of the runs at one master. Each record is read when one of its tasks is first looked
+/// up.
+#[derive(Debug)]
+pub struct RecordedTasks {
+    /// The index of the tasks that this computer has submitted to the master.
+    pub submitted: SubmittedTasks,
+    state: PathBuf,
+    /// The loaded runs by run number. `None` means that the run has no record.
+    runs: BTreeMap<u64, Option<RecordedRun>>,
+    /// The first lines of records, for callers that need nothing else.
+    starts: BTreeMap<u64, Option<RunStart>>,
+    reader: EntryReader,
+    /// The entries of the task that was found last.
+    found: FoundEntries,
+}
+
+#[derive(Debug, Default)]
+struct FoundEntries {
+    planned: Option<PlannedTask>,
+    end: Option<TaskEntry>,
+    /// Set only if it differs from `end`.
+    last_end: Option<TaskEntry>,
+}
+
+/// A task of a recorded run.
+#[derive(Clone, Copy, Debug)]
+pub struct TaskInRun<'a> {
+    pub run: &'a RecordedRun,
+    /// The task's number within the run.
+    pub number: u64,
+    /// When a retry reread the task's inputs, if it did.
+    pub read_at: Option<FileTime>,
+    /// The task as it was submitted. May be missing in records of earlier releases.
+    pub planned: Option<&'a PlannedTask>,
+    /// The task's outcome, if it was delivered to this computer.
+    pub end: Option<&'a TaskEntry>,
+    /// The latest delivered outcome of the task or of a retry of it.
+    pub last_end: Option<&'a TaskEntry>,
+}
+
+impl RecordedTasks {
+    /// Opens the records of a master's tasks.
+    ///
+    /// # Errors
+    /// Fails if the index of submitted tasks exists but cannot be read.
+    pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
+        Ok(RecordedTasks {
+            submitted: SubmittedTasks::read(master)?,
+            ..RecordedTasks::without_index(dirs::state()?)
+        })
+    }
+
+    /// Opens the records without the index, for a caller that already knows each task's run.
+    pub fn without_index(state: PathBuf) -> RecordedTasks {
+        RecordedTasks {
+            submitted: SubmittedTasks::default(),
+            state,
+            runs: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            reader: EntryReader::default(),
+            found: FoundEntries::default(),
+        }
+    }
+
+    /// Returns the state directory that contains the records.
+    pub fn state(&self) -> &Path {
+        &self.state
+    }
+
+    /// Returns the local directories from which `tasks` were submitted.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read.
+    pub fn origins(
+        &mut self,
+        numbering: &Numbering,
+        tasks: &TaskSet,
+    ) -> Result<BTreeSet<String>, FileError> {
+        let mut origins = BTreeSet::new();
+        for run in self.submitted.runs_of(numbering, tasks) {
+            origins.extend(self.start_of(run)?.map(|start| start.directory.clone()));
+        }
+        Ok(origins)
+    }
+
+    /// Returns the first line of a run's record, without reading the rest.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn start_of(&mut self, run: u64) -> Result<Option<&RunStart>, FileError> {
+        let start = match self.starts.entry(run) {
+            MapEntry::Occupied(entry) => entry.into_mut(),
+            MapEntry::Vacant(new) => {
+                new.insert(RunRecord::open(&self.state, run)?.map(|record| record.start))
+            }
+        };
+        Ok(start.as_ref())
+    }
+
+    /// Returns `tasks` and their ancestors, earliest run first. Tasks without a record are omitted.
+    ///
+    /// The ancestors are all tasks on which the runs of `tasks` depend, directly or indirectly. If
+    /// an ancestor was retried, its latest retry is returned instead.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read.
+    pub fn with_ancestors(
+        &mut self,
+        numbering: &Numbering,
+        tasks: &TaskSet,
+    ) -> Result<Vec<TaskId>, FileError> {
+        let (mut to_visit, mut ancestors) = (Vec::from_iter(tasks.ranges()), BTreeMap::new());
+        let (mut runs, mut seen) = (BTreeSet::new(), TaskSet::default());
+        while let Some(range) = to_visit.pop() {
+            for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
+                let Some(recorded) = self.find(numbering, task)? else {
+                    continue;
+                };
+                ancestors.insert((recorded.run.number, recorded.number), task);
+                if runs.insert(recorded.run.number) {
+                    to_visit.extend(&recorded.run.start.predecessors);
+                }
+            }
+            seen.insert_range(range);
+        }
+        // Replace each ancestor with its latest retry. Rows count from 0, and task numbers from 1.
+        for (part, rows) in self.submitted.tasks_of_runs(numbering, &runs) {
+            for (retry, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
+                let ancestor = ancestors.get_mut(&(part.run, number));
+                if let Some(task) = ancestor.filter(|task| !tasks.contains(**task)) {
+                    *task = retry;
+                }
+            }
+        }
+        Ok(ancestors.into_values().collect())
+    }
+
+    /// Finds a task, if this computer has submitted it.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn find(
+        &mut self,
+        numbering: &Numbering,
+        task: TaskId,
+    ) -> Result<Option<TaskInRun<'_>>, FileError> {
+        let location = self.submitted.place_in_run(numbering, task);
+        location.map_or(Ok(None), |location| self.find_at(location, task))
+    }
+
+    /// Finds a task by its run and its number in that run.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn find_at(
+        &mut self,
+        (RunPart { run, read_at }, number): RunPlace,
+        task: TaskId,
+    ) -> Result<Option<TaskInRun<'_>>, FileError> {
+        let run = match self.runs.entry(run) {
+            MapEntry::Occupied(entry) => entry.into_mut(),
+            MapEntry::Vacant(new) => new.insert(RecordedRun::read(&self.state, run)?),
+        };
+        let Some(run) = run else {
+            return Ok(None);
+        };
+        let is_listed = run.planned_in(number, read_at).is_some();
+        // An old record of `muster submit` (which has no job log) lists only its first tasks, so
+        // reading on would not find a later task.
+        let exceeds_legacy_limit =
+            run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
+        if !is_listed && !exceeds_legacy_limit {
+            // Read the record's new lines, because the run may still have been submitting when the
+            // record was loaded.
+            run.read_new_entries()?;
+        }
+        let (run, reader) = (&*run, &mut self.reader);
+        let planned = run.planned_in(number, read_at).or_else(|| run.planned_lines(number).next());
+        let end = run.end_lines(number).rfind(|line| line.task == task).map(|line| line.offset);
+        let last_end = run.last_end(number).map(|line| line.offset).filter(|at| Some(*at) != end);
+        self.found = FoundEntries {
+            planned: planned.map(|line| reader.planned(run, line.offset)).transpose()?,
+            end: end.map(|offset| reader.end(run, offset)).transpose()?,
+            last_end: last_end.map(|offset| reader.end(run, offset)).transpose()?,
+        };
+        let FoundEntries { planned, end, last_end } = &self.found;
+        Ok(Some(TaskInRun {
+            run,
+            number,
+            read_at,
+            planned: planned.as_ref(),
+            end: end.as_ref(),
+            last_end: last_end.as_ref().or(end.as_ref()),
+        }))
+    }
+
+    /// Returns the run number and recorded outcome of one task, without caching the run.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn find_end(
+        &self,
+        numbering: &Numbering,
+        task: TaskId,
+    ) -> Result<Option<(u64, TaskEntry)>, FileError> {
+        let Some((part, number)) = self.submitted.place_in_run(numbering, task) else {
+            return Ok(None);
+        };
+        let Some(mut record) = RunRecord::open(&self.state, part.run)? else {
+            return Ok(None);
+        };
+        let mut outcomes =
+            record.read_ended_tasks(&|end| (end.number, end.task) == (number, task))?;
+        Ok(outcomes.pop().map(|end| (part.run, end)))
+    }
+
+    /// Returns a run if it has already been loaded.
+    pub fn loaded_run(&self, run: u64) -> Option<&RecordedRun> {
+        self.runs.get(&run)?.as_ref()
+    }
+
+    /// Returns the first task and the description of the submit that `task` belongs to.
+    pub fn description(
+        &self,
+        numbering: &Numbering,
+        task: TaskId,
+    ) -> Option<(TaskId, &SubmitDescription)> {
+        let (first, indexed) = self.submitted.description(numbering, task)?;
+        let recorded = || {
+            self.runs
+                .get(&self.submitted.place_in_run(numbering, task)?.0.run)?
+                .as_ref()?
+                .start
+                .description
+                .as_ref()
+        };
+        Some((first, recorded().unwrap_or(indexed)))
+    }
+
+    /// Frees the cached data of a task whose result will not be delivered again.
+    pub fn forget(&mut self, (part, number): RunPlace) {
+        if let Some(Some(run)) = self.runs.get_mut(&part.run) {
+            run.forget(number);
+        }
+    }
+}
+
+impl TaskInRun<'_> {
+    /// Returns whether the task succeeded and one of its output files has changed since it was
+    /// downloaded.
+    pub fn has_edited_output(self) -> bool {
+        self.end.filter(|end| end.failure.is_none() && !self.run.start.is_in_place).is_some_and(
+            |end| {
+                end.touched.iter().any(|file| {
+                    let current = fingerprint::of_path(&self.run.start.locate(&file.path));
+                    file.fingerprint != fingerprint::UNCOMPARED
+                        && ![file.fingerprint, fingerprint::MISSING].contains(&current)
+                })
+            },
+        )
+    }
+}
+
+/// Maximum number of tasks listed in a submit's record, up to release 0.5.
+const LEGACY_TASKS_MAX: u64 = 100_000;

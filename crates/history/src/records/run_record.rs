@@ -1,0 +1,666 @@
+//! The on-disk record of one `muster run`, `muster submit` or `muster.map`. Later commands read it
+//! to learn which tasks have ended and which files they used. A `wait` or `retry` appends to it.
+//!
+//! A record is a file of JSON lines: first a [`RunStart`], and then one [`RunEntry`] per event. The
+//! writer keeps the file locked, so readers can tell that the run is still in progress.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, BufRead as _, BufReader};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_proto::outcome::{ReturnedFile, RunResult};
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
+use muster_proto::{Digest, TaskId};
+use muster_store::FileError;
+use serde::{Deserialize, Serialize};
+
+use crate::dependency::TaskDependency;
+use crate::digest::truncate_digest;
+use crate::file_time::{FileTime, file_system_time};
+use crate::fingerprint::{FileSet, Listing, TouchedFile};
+use crate::paths::{local_path, normalize, text_of};
+use crate::records::remembered_submits::SubmitContext;
+use crate::records::snapshots::{self, DirectoryChanges};
+use crate::records::submitted_tasks::SubmitDescription;
+use crate::records::updates::{EncodedChanges, RunUpdate};
+use crate::records::{legacy, run_index};
+use crate::stream_store::StreamPlace;
+use crate::{dirs, lines};
+
+/// The first line of a record, which describes the run. Strings use the encoding of
+/// [`muster_proto::os_text`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunStart {
+    /// The format of the record: [`RECORD_VERSION`], or 0 up to release 0.5.
+    pub version: u32,
+    /// The start time in milliseconds since 1970.
+    pub started_ms: u64,
+    /// The start time by the file system's clock.
+    pub file_time: FileTime,
+    /// The working directory.
+    pub directory: String,
+    /// The command line, without the path of this program.
+    pub words: Vec<String>,
+    /// The path of the job log. It also identifies repeated runs of the same command, so every
+    /// `muster run` has a path, even if it writes no job log. Empty for `muster submit`.
+    pub job_log: String,
+    /// The number of tasks in the run.
+    pub tasks: u64,
+    /// Whether the run started over, and so replaces the outcomes of earlier runs with the same job
+    /// log. Only old releases write this field.
+    #[serde(skip_serializing)]
+    pub replaces_earlier: bool,
+    /// Whether the tasks run in the user's directory instead of sandboxes.
+    pub is_in_place: bool,
+    /// Whether the command has a resume option.
+    pub is_resume: bool,
+    /// Whether the command writes the tasks' stdout and stderr to files. Another command that
+    /// receives the results cannot write these files.
+    pub has_stream_files: bool,
+    /// The tasks that must succeed before some tasks of this run can start.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<muster_proto::task_set::TaskRange>,
+    /// The tasks' dependencies. Symbolic references to tasks, such as `here`, are already resolved.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<TaskDependency>,
+    /// The earlier runs that this run depends on, directly or indirectly.
+    pub earlier_steps: EarlierSteps,
+    /// Whether the record stores the fingerprints of inputs, which show whether a file has changed.
+    /// Records of earlier releases do not.
+    pub has_fingerprints: bool,
+    /// Whether the command has no argument lists, so that all files belong to its only task.
+    pub is_single: bool,
+    /// The digest of the tasks' command, before each task's arguments are filled in.
+    pub command: u64,
+    /// The master's name; empty if the run started its own local master.
+    pub master: String,
+    /// The number of task slots of the run's local workers.
+    pub own_slots: u32,
+    /// The random key that identifies this run's submit at the master.
+    pub key: Option<SubmitKey>,
+    /// Maximum number of tasks that run at once.
+    pub running_max: Option<u32>,
+    /// The digest of the environment variables and of the options that `muster update` cannot
+    /// change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fixed_options: Option<u64>,
+    /// The hosts and sites at which the tasks must not run.
+    pub excluded: Vec<String>,
+    /// The paths that Muster itself writes, such as its redirected standard output.
+    pub own_files: Vec<String>,
+    /// What `muster wait` needs to know about the tasks.
+    pub description: Option<SubmitDescription>,
+    /// The resolved environment and dependencies, which a retry needs. Recorded here only if the
+    /// master cannot store them.
+    pub context: Option<SubmitContext>,
+    /// The digest of the table of task arguments, if the table comes from a file.
+    pub table: Option<u64>,
+    /// The options that `muster update` can change, as the command gave them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<EncodedChanges>,
+}
+
+/// The arguments of a call of `muster.map`. Only the planner reads them.
+pub type StoredMap = serde_json::Value;
+
+/// The runs (*steps*) that a run depends on, directly or indirectly.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct EarlierSteps {
+    /// The master's ids of the steps' tasks.
+    pub tasks: Vec<muster_proto::task_set::TaskRange>,
+    /// The [`RunStart::command`] of each step.
+    pub commands: BTreeSet<u64>,
+    /// The number of steps in the longest chain before the run.
+    pub count: u32,
+}
+
+/// Formats a recorded command line, such as `muster run gzip ::: a` or `muster.map 'gzip {}'`.
+pub fn describe_command(arguments: &[String]) -> String {
+    let separator =
+        if arguments.first().is_some_and(|command| command == "map") { '.' } else { ' ' };
+    format!("muster{separator}{}", muster_proto::text::shell::quote_line(arguments))
+}
+
+impl RunStart {
+    /// Describes a run that this process starts now.
+    pub fn now(job_log: Option<&Path>) -> RunStart {
+        let job_log = job_log.and_then(|path| std::path::absolute(path).ok());
+        let mut start = RunStart {
+            file_time: file_system_time(Path::new(".")),
+            started_ms: muster_transport::clock::wall_ms(),
+            directory: text_of(std::env::current_dir().unwrap_or_default()),
+            words: std::env::args_os().skip(1).map(text_of).collect(),
+            job_log: text_of(job_log.clone().unwrap_or_default()),
+            has_fingerprints: true,
+            version: RECORD_VERSION,
+            ..RunStart::default()
+        };
+        let streams = ["/proc/self/fd/1", "/proc/self/fd/2"].into_iter().flat_map(fs::read_link);
+        let written_paths =
+            streams.filter(|path| path.is_file()).chain(job_log).chain(dirs::state());
+        start.own_files = written_paths.map(|path| start.recorded_path(&path)).collect();
+        start
+    }
+
+    /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
+    /// which may be a file server's.
+    pub fn to_file_clock(&self, ms: u64) -> u64 {
+        let (seconds, nanoseconds) = self.file_time;
+        let skew_ms = seconds * 1_000 + nanoseconds / 1_000_000 - self.started_ms as i64;
+        // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
+        ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) { 0 } else { skew_ms })
+    }
+
+    /// Returns whether local directories must be scanned after the run, because tasks with these
+    /// `shared` files can write to them.
+    pub fn needs_final_scan(&self, shared: &FileSet) -> bool {
+        self.is_in_place
+            || !shared.named.is_empty()
+            || shared.inputs.values().any(|input| input.is_in_place)
+    }
+
+    /// Returns whether this run depends on any run of `other`'s command.
+    pub fn depends_on(&self, other: &RunStart) -> bool {
+        self.earlier_steps.commands.contains(&other.command)
+    }
+
+    /// Converts a path in the run's command to the form used in the record.
+    pub fn recorded_text(&self, path: &str) -> String {
+        let path = normalize(path);
+        let relative_path =
+            path.strip_prefix(&self.directory).and_then(|rest| rest.strip_prefix('/'));
+        relative_path.map_or_else(|| path.clone(), str::to_owned)
+    }
+
+    /// Returns whether the run is a call of `muster.map`.
+    pub fn is_map(&self) -> bool {
+        self.words.first().is_some_and(|command| command == "map")
+    }
+
+    /// Returns the arguments that follow `muster run` or `muster submit`.
+    ///
+    /// A `muster.map` call is translated to `muster run` arguments, such as `--on=p -- 'gzip {}'`.
+    /// Only the options that say where the tasks run are included. [`RunEntry::Map`] has the rest.
+    pub fn arguments(&self) -> Vec<String> {
+        if !self.is_map() {
+            return self.words.iter().skip(1).cloned().collect();
+        }
+        let option = if self.master.contains(':') { "--master" } else { "--on" };
+        let master = (!self.master.is_empty()).then(|| format!("{option}={}", self.master));
+        let in_place = self.is_in_place.then(|| "--in-place".to_owned());
+        master
+            .into_iter()
+            .chain(in_place)
+            .chain(["--".to_owned()])
+            .chain(self.words[1..].iter().cloned())
+            .collect()
+    }
+
+    /// Returns a digest of the run's directory.
+    pub fn directory_digest(&self) -> u64 {
+        truncate_digest(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
+    }
+
+    /// Returns the absolute form of a path in the record.
+    pub fn locate(&self, path: &str) -> PathBuf {
+        local_path(&self.directory).join(local_path(path)).components().collect()
+    }
+
+    /// Converts a local path to the form used in the record.
+    pub fn recorded_path(&self, path: &Path) -> String {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let path = path.strip_prefix(local_path(&self.directory)).unwrap_or(&path);
+        text_of(path)
+    }
+}
+
+/// An event in a run's record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunEntry {
+    /// The identities of the tasks that are still open, which the run is going to execute. A task's
+    /// identity is a digest by which the task is matched across runs.
+    Open(Vec<u64>),
+    /// The identities of the earlier tasks that a resume has kept or adopted.
+    Inherited(Vec<u64>),
+    /// The arguments of `muster.map`, for a retry.
+    Map(StoredMap),
+    /// A task that is about to be submitted.
+    Planned(PlannedTask),
+    /// The files that all tasks share. The time is `None` for the original submit. For a retry, it
+    /// is the time at which the retry read the files again.
+    Shared(Option<FileTime>, FileSet),
+    /// An input directory's fingerprint, and the list of its files.
+    Directory(u64, Listing),
+    /// Files that appear in the command of every task, and that were written while the tasks ran.
+    Touched(Vec<TouchedFile>),
+    /// The result of scanning the finished tasks' directories: the files that have changed since
+    /// the run started.
+    Examined(DirectoryChanges),
+    /// Release 0.5: the files that were modified while tasks without declared outputs ran in place.
+    Undeclared(Vec<String>),
+    /// The task with this identity was cancelled before it started.
+    Withdrawn(u64),
+    /// A task has ended.
+    Task(TaskEntry),
+    /// These tasks, each given by its identity and its id, no longer count as unsuccessful.
+    Settled(Settlement, Vec<(u64, Option<TaskId>)>),
+    /// The user has dismissed the tasks that the record does not list.
+    UnlistedDismissed,
+    /// `muster update` has changed the options of tasks.
+    Updated(RunUpdate),
+    /// The run has ended with this exit code.
+    Exit(i32),
+}
+
+/// Why a task without a delivered success does not count against its row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Settlement {
+    /// The row is no longer wanted.
+    Dismissed,
+    /// The task never started, and a resume has kept the row's earlier success instead.
+    EarlierKept,
+}
+
+/// A task as it was submitted, with everything that another command needs to download its result.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedTask {
+    /// The task's number in the run, counted from 1.
+    pub number: u64,
+    /// The digest by which the task is matched across runs.
+    pub identity: u64,
+    pub command: String,
+    /// The output directory.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub place: String,
+    /// The names and patterns of the outputs that the task returns if it succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outputs: Vec<String>,
+    /// The name and destination path of each output that `muster.map` renames.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub renamed_outputs: Vec<(String, String)>,
+    /// The outputs that stay at the task's site.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub site_outputs: Vec<String>,
+    /// The destinations of outputs in site storage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub destinations: Vec<SiteDestination>,
+    /// The files that only this task uses. `None` in records of earlier releases.
+    pub files: Option<FileSet>,
+    /// When a retry reread the task's inputs, if it did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<FileTime>,
+    /// The digest of the task's options and environment variables. `None` if a retry may have
+    /// changed them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<u64>,
+    /// The digest of the task's arguments, if the task can write to the user's directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<u64>,
+    /// The shell command, if this is the run's `--on-done` task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_done: Option<String>,
+}
+
+/// Outputs that could not be written to their destinations. The master no longer stores them, so
+/// they are kept on this host or at a site until the next resume.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct KeptOutputs {
+    /// The task's encoded result, without its other outputs and its streams.
+    pub result: Vec<u8>,
+    /// The digest and local path of each file. Empty if the files are kept at a site.
+    pub files: Vec<(Digest, String)>,
+}
+
+impl KeptOutputs {
+    /// Records the outputs of `run_result` for which `is_kept` returns true.
+    pub fn of(
+        run_result: &RunResult,
+        files: Vec<(Digest, String)>,
+        is_kept: impl Fn(&ReturnedFile) -> bool,
+    ) -> KeptOutputs {
+        let (mut stripped, mut result) = (run_result.clone(), Vec::new());
+        (stripped.stdout, stripped.stderr) = Default::default();
+        stripped.outputs.retain(is_kept);
+        muster_proto::tagged::append(&stripped, &mut result);
+        KeptOutputs { result, files }
+    }
+}
+
+/// A task that has ended.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskEntry {
+    /// The task's number in the run, counted from 1.
+    pub number: u64,
+    /// The digest by which the task is matched across runs.
+    pub identity: u64,
+    pub command: String,
+    /// The cause of the failure; `None` for a success whose outputs were delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// A cancelled task is treated as unfinished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
+    /// The task's id at the master.
+    pub task: TaskId,
+    pub worker: String,
+    /// The delivery time in milliseconds since 1970.
+    pub delivered_ms: u64,
+    pub wall_ms: u64,
+    pub cpu_ms: u64,
+    /// Peak memory usage.
+    pub memory_bytes: u64,
+    /// Where the tails of standard output and error are stored; `None` if both are empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub streams: Option<StreamPlace>,
+    /// When the task ended by the worker's clock, in milliseconds since 1970.
+    pub ended_ms: u64,
+    /// See [`PlannedTask::read_at`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<FileTime>,
+    /// All files that the task returned, or that were written in place while it ran.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub touched: Vec<TouchedFile>,
+    /// The outputs that the next resume must still write to their destinations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Box<KeptOutputs>>,
+    /// Whether bash ran the command, although `command` shows `sh`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_bash: bool,
+    /// Whether the entry was converted from release 0.4.
+    #[serde(skip)]
+    pub is_converted: bool,
+    /// Release 0.4: when the inputs were read, if their digest is unknown.
+    #[serde(skip_serializing)]
+    pub inputs_at: Option<FileTime>,
+    /// Release 0.4: the digest of the inputs.
+    #[serde(skip_serializing)]
+    pub version: Option<u64>,
+    /// Release 0.4: the shared files that have changed during the run.
+    #[serde(skip_serializing)]
+    pub logs: Vec<String>,
+    /// The path and content digest of the task's outputs, up to a limit. A directory has digest 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered: Vec<(String, u64)>,
+    /// The sizes of the files that Muster downloaded. These files come first in `delivered`, in the
+    /// same order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered_bytes: Vec<u64>,
+    /// The task's outputs in site storage, up to a limit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored: Vec<(DataPlace, FileRef)>,
+}
+
+/// Replaces a leading `sh` with `bash` in a recorded command line, if bash ran it.
+pub fn with_shell(command: &str, is_in_bash: bool) -> String {
+    let script = command.strip_prefix("sh ").filter(|_| is_in_bash);
+    script.map_or_else(|| command.to_owned(), |script| format!("bash {script}"))
+}
+
+/// A record that is open for appending.
+#[derive(Debug)]
+pub struct RecordWriter {
+    /// The run number.
+    pub number: u64,
+    file: File,
+    path: PathBuf,
+    state_dir: PathBuf,
+    /// Whether `run_index`, which finds runs by directory, already lists this run as having results
+    /// outside its working directory.
+    is_indexed_as_outside: bool,
+}
+
+/// A record that is open for reading.
+#[derive(Debug, Default)]
+pub struct RunRecord {
+    /// The run number. Later runs have greater numbers.
+    pub number: u64,
+    pub start: RunStart,
+    /// Whether the run's command is still running.
+    pub is_running: bool,
+    path: PathBuf,
+    /// The file offset of the next unread entry.
+    offset: u64,
+}
+
+impl RecordWriter {
+    /// Creates a record in the directory `state_dir`, and deletes expired records.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be written.
+    pub fn create(state_dir: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
+        let dir = state_dir.join(RECORDS_DIR);
+        dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
+        let existing_runs = run_numbers(state_dir);
+        let mut number = existing_runs.last().map_or(1, |last| last + 1);
+        let mut options = OpenOptions::new();
+        options.append(true).create_new(true).mode(0o600);
+        let writer = loop {
+            let path = dir.join(number.to_string());
+            match options.open(&path) {
+                Ok(file) => break RecordWriter::new(state_dir, number, file),
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+                Err(source) => return Err(FileError::new(&path, source)),
+            }
+        };
+        // Ignore errors. Without file locking, other commands merely see the run as finished.
+        writer.file.lock().ok();
+        lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
+        run_index::add(state_dir, &start.directory, writer.number)?;
+        remove_expired(state_dir, &existing_runs, &writer.file);
+        Ok(writer)
+    }
+
+    /// Opens an existing record for appending. This is safe even if another command has it open,
+    /// because each write appends whole lines.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be written.
+    pub fn reopen(state_dir: &Path, number: u64) -> Result<RecordWriter, FileError> {
+        let path = record_path(state_dir, number);
+        let file = lines::open_for_append(&path)?;
+        file.try_lock().ok();
+        Ok(RecordWriter::new(state_dir, number, file))
+    }
+
+    fn new(state_dir: &Path, number: u64, file: File) -> RecordWriter {
+        RecordWriter {
+            number,
+            file,
+            path: record_path(state_dir, number),
+            state_dir: state_dir.to_owned(),
+            is_indexed_as_outside: false,
+        }
+    }
+
+    /// Removes the record.
+    pub fn discard(&self) {
+        // Ignore errors, because a leftover record lists only tasks without an outcome.
+        snapshots::remove(&self.state_dir, self.number);
+        drop(fs::remove_file(&self.path));
+    }
+
+    /// Appends entries.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be written.
+    pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
+        if !self.is_indexed_as_outside && entries.iter().any(run_index::reaches_outside) {
+            run_index::add(&self.state_dir, run_index::OUTSIDE_KEY, self.number)?;
+            self.is_indexed_as_outside = true;
+        }
+        lines::append(&self.file, &self.path, entries)
+    }
+}
+
+impl RunRecord {
+    /// Opens the record of a run. Returns `None` if it does not exist or its first line is
+    /// incomplete.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn open(state_dir: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
+        let path = record_path(state_dir, number);
+        let to_error = |source| FileError::new(&path, source);
+        let file = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(to_error)?,
+        };
+        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let (mut reader, mut line) = (BufReader::new(file), Vec::new());
+        reader.read_until(b'\n', &mut line).map_err(to_error)?;
+        Ok(serde_json::from_slice(&line).ok().map(|start| RunRecord {
+            number,
+            start,
+            is_running,
+            path,
+            offset: line.len() as u64,
+        }))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether the record's last entry is exit status 0, without reading other entries.
+    pub fn has_succeeded(&self) -> bool {
+        const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
+        let (Ok(file), mut tail) = (File::open(&self.path), [0; SUCCESS.len()]) else {
+            return false;
+        };
+        let offset =
+            file.metadata().map(|metadata| metadata.len().saturating_sub(tail.len() as u64));
+        offset.and_then(|offset| file.read_exact_at(&mut tail, offset)).is_ok() && tail == SUCCESS
+    }
+
+    /// Returns the finished tasks that satisfy `matches`, in recorded order.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn read_ended_tasks(
+        &mut self,
+        matches: &dyn Fn(&TaskEntry) -> bool,
+    ) -> Result<Vec<TaskEntry>, FileError> {
+        let mut task_entries = Vec::new();
+        self.read_entries(&mut |_, entry| {
+            if let RunEntry::Task(task_entry) = entry
+                && matches(&task_entry)
+            {
+                task_entries.push(task_entry);
+            }
+        })?;
+        Ok(task_entries)
+    }
+
+    /// Visits the entries that were added since the last call, each with its offset in the file.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn read_entries(&mut self, visit: &mut dyn FnMut(u64, RunEntry)) -> Result<(), FileError> {
+        if self.start.version > RECORD_VERSION {
+            let reason = format!(
+                "the record has version {}, which needs a later release of Muster",
+                self.start.version
+            );
+            return Err(FileError::new(&self.path, io::Error::other(reason)));
+        }
+        self.offset = lines::read(&self.path, self.offset, &mut |offset, mut entry| {
+            if let RunEntry::Task(task_entry) = &mut entry {
+                legacy::upgrade_task_entry(&self.start, task_entry);
+            }
+            visit(offset, entry);
+        })?;
+        Ok(())
+    }
+}
+
+/// Returns the numbers of the recorded runs, in ascending order.
+pub fn run_numbers(state_dir: &Path) -> Vec<u64> {
+    numbered_entries(&state_dir.join(RECORDS_DIR))
+}
+
+fn record_path(state_dir: &Path, number: u64) -> PathBuf {
+    state_dir.join(RECORDS_DIR).join(number.to_string())
+}
+
+/// Returns the names in a directory that are numbers, in ascending order.
+pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let mut numbers = Vec::from_iter(numbers);
+    numbers.sort_unstable();
+    numbers
+}
+
+/// Removes expired records, oldest first. Stops at the first unexpired record, so that a task's
+/// newer outcome is never deleted while an older one remains. The modification time of `newest`,
+/// the record that was just created, serves as the current time.
+fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
+    let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified()).ok();
+    let is_expired = |number: &u64| {
+        let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
+        File::open(record_path(state_dir, *number))
+            .is_ok_and(|file| age(&file) > Some(RECORD_LIFETIME) && file.try_lock_shared().is_ok())
+    };
+    for number in numbers.iter().copied().take_while(is_expired) {
+        if let Ok(Some(record)) = RunRecord::open(state_dir, number) {
+            run_index::remove(state_dir, &record.start.directory, number);
+        }
+        snapshots::remove(state_dir, number);
+        // Ignore errors, because another command may be removing it too.
+        drop(fs::remove_file(record_path(state_dir, number)));
+    }
+}
+
+/// The format of new records. Since version 1, a record lists every task of a submit and can have
+/// snapshots (see the module `snapshots`).
+pub const RECORD_VERSION: u32 = 1;
+/// The directory of the records, below the state directory.
+pub(super) const RECORDS_DIR: &str = "records";
+/// How long a record is kept after its last entry.
+const RECORD_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn record_is_private_tolerates_a_truncated_line_and_expires() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
+        let mut first = create();
+        first.add(&[RunEntry::Exit(3)]).unwrap();
+        // Leave a truncated line in record 1, and make the record old enough to expire.
+        first.file.write_all(b"{\"task\":{\"num").unwrap();
+        let metadata = first.file.metadata().unwrap();
+        first.file.set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME).unwrap();
+
+        let mut record = RunRecord::open(state_dir.path(), 1).unwrap().unwrap();
+        assert!(record.is_running);
+        let mut entries = Vec::new();
+        record.read_entries(&mut |_, entry| entries.push(entry)).unwrap();
+        assert!(matches!(entries[..], [RunEntry::Exit(3)]));
+        assert_eq!(metadata.permissions().mode() & 0o077, 0);
+
+        create();
+        assert_eq!(run_numbers(state_dir.path()), [1, 2], "a running command keeps its record");
+        // Once record 1 is unlocked, creating record 3 removes it.
+        first.file.unlock().unwrap();
+        create().add(&[RunEntry::Exit(0)]).unwrap();
+        let has_succeeded =
+            |number| RunRecord::open(state_dir.path(), number).unwrap().unwrap().has_succeeded();
+        assert_eq!([2, 3].map(has_succeeded), [false, true]);
+        assert_eq!(run_numbers(state_dir.path()), [2, 3]);
+    }
+}
