@@ -35,6 +35,7 @@ fn a_corrected_command_in_place_replaces_one_that_declares_no_outputs() {
 fn a_row_whose_outputs_overlap_partly_or_are_unknown_is_named_and_skipped() {
     for (first, second) in [
         ("--output a --output b 'touch a b; false'", "--output a 'touch a; exit 2'"),
+        ("--in-place --output typo 'echo 1 > a'", "--in-place --output a 'echo 2 > a; false'"),
         ("--in-place 'false {}' ::: a", "--in-place 'false again {}' ::: a"),
     ] {
         let fixture = Fixture::new();
@@ -76,6 +77,79 @@ fn the_on_done_task_of_an_in_place_submit_runs_in_place() {
 
     run(&fixture, "wait .", 0);
     assert_eq!(fixture.read("all"), "a\nb\n");
+}
+
+#[test]
+fn a_correction_that_ran_beside_the_abandoned_task_is_named() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let old =
+        "'touch ../started; until [ -e ../go ]; do sleep 0.05; done; sleep 0.1; echo old > x'";
+    run(&fixture, &format!("submit --in-place --output x {old}"), 0);
+    until_true("the task runs", SOON, || fixture.path("started").exists());
+    run(&fixture, "submit --wait --in-place --output x 'echo new > x'", 0);
+    fixture.write("../go", "");
+    run(&fixture, "wait 1", 0);
+
+    assert!(run(&fixture, "wait .", 0).stderr.contains("warning: task 2: started while"));
+
+    run(&fixture, "submit --resume-changed --in-place --output x 'echo new > x'", 0);
+    assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));
+    assert_eq!(fixture.read("x"), "new\n");
+}
+
+#[test]
+fn a_step_is_named_while_it_is_older_than_its_predecessor() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    let first = "submit --resume-changed --output {}.0 cp {} {}.0 ::: a b";
+    let second = "submit --resume-changed --after-each here --output {}.1 cp {}.0 {}.1 ::: a b";
+    ["a", "b"].into_iter().for_each(|name| drop(fixture.write(name, "old")));
+    run(&fixture, first, 0);
+    run(&fixture, second, 0);
+    assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));
+    fixture.write("b", "new");
+
+    run(&fixture, first, 0);
+
+    assert!(run(&fixture, "wait .", 0).stderr.contains("warning: task 4: ran before"));
+    run(&fixture, second, 0);
+    assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));
+}
+
+#[test]
+fn a_correction_keeps_its_place_for_the_next_step() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(
+        &fixture,
+        "submit --wait --in-place --output {}.0 'echo old > {}.0; [ {} = b ]' ::: a b",
+        1,
+    );
+    let held = "'until [ -e ../go ]; do sleep 0.05; done; echo new > {}.0'";
+    run(&fixture, &format!("submit --in-place --output {{}}.0 {held} ::: a"), 0);
+
+    run(&fixture, "submit --in-place --after-each . --output {}.1 cp {}.0 {}.1 ::: a b", 0);
+
+    run(&fixture, "wait 5", 0);
+    fixture.write("../go", "");
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("a.1"), "new\n");
+}
+
+#[test]
+fn discarding_the_study_leaves_its_successes() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --output {}.out '[ {} = a ] && echo {} > {}.out' ::: a b", 0);
+    until_true("both tasks have ended", SOON, || {
+        fixture.status("--project p")["tasks"]["accounted"] == 2
+    });
+
+    run(&fixture, "wait --discard .", 0);
+
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("a.out"), "a\n");
 }
 
 #[test]

@@ -243,6 +243,17 @@ impl Study {
         self.rows.iter().filter(is_wanted)
     }
 
+    /// Returns the rows that `.` stands for, each in the place of the first row that it replaces.
+    pub fn wanted_rows_in_order(&self) -> Vec<&Row> {
+        let mut places = HashMap::new();
+        for (index, row) in self.rows.iter().enumerate() {
+            places.entry(self.latest_of(row).identity).or_insert(index);
+        }
+        let mut rows = Vec::from_iter(self.wanted_rows());
+        rows.sort_by_key(|row| places[&row.identity]);
+        rows
+    }
+
     /// Returns the rows of the runs with these numbers.
     pub fn rows_of_runs(&self, runs: &BTreeSet<u64>) -> impl Iterator<Item = &Row> + use<'_> {
         let is_selected = Vec::from_iter(self.runs.iter().map(|run| runs.contains(&run.number)));

@@ -180,9 +180,14 @@ impl<'a> Search<'a> {
         let declared = Vec::from_iter(declared_files(&planned).map(|path| start.locate(&path)));
         let mut files =
             Vec::from_iter(declared.iter().map(|path| (path.clone(), Source::Declared)));
-        if start.is_in_place && declared.is_empty() {
+        if start.is_in_place {
             let targets = redirect_targets(&planned.command).filter(|(_, is_log)| !is_log);
-            files.extend(targets.map(|(path, _)| (start.locate(&path), Source::Redirected)));
+            let targets = targets.map(|(path, _)| start.locate(&path));
+            // Beside declared outputs, only an unsuccessful row needs its redirections.
+            let is_needed = |path: &PathBuf| {
+                declared.is_empty() || !has_succeeded(row) && !declared.contains(path)
+            };
+            files.extend(targets.filter(is_needed).map(|path| (path, Source::Redirected)));
         }
         let last_end = row.tries.iter().rev().find_map(|one| Some((one, one.end?)));
         if let Some((ended, offset)) = last_end.filter(|_| needs_written || files.is_empty()) {
@@ -298,6 +303,7 @@ impl<'a> Search<'a> {
             last_writer =
                 last_writer.into_iter().chain(writer).max_by_key(|at| rows[*at].last().order);
         }
+        has_overlap |= self.redirects_to_later_output(index);
         if covered > 0 && covered == files.len() {
             last_writer.map_or(Replacement::FromElsewhere, Replacement::By)
         } else if row.current().is_unsuccessful() && (has_overlap || self.may_be_corrected(index)) {
@@ -305,6 +311,21 @@ impl<'a> Search<'a> {
         } else {
             Replacement::None
         }
+    }
+
+    /// Returns whether a later row declares a file to which this row redirects its output. The user
+    /// may then have corrected a mistyped `--output`.
+    fn redirects_to_later_output(&self, index: usize) -> bool {
+        let outputs = self.outputs[self.outputs.partition_point(|one| one.row < index)..].iter();
+        let mut outputs = outputs.take_while(|output| output.row == index);
+        outputs.any(|output| {
+            let is_declared =
+                |other: &Output| other.file == output.file && other.source == Source::Declared;
+            output.source == Source::Redirected
+                && self
+                    .later_rows(&self.writers, output.file, index)
+                    .any(|later| self.files_of(later).iter().any(is_declared))
+        })
     }
 
     /// Returns the output files of a row, all from the same source.

@@ -131,10 +131,11 @@ impl AfterArgs {
 /// repeated command would otherwise wait for itself.
 async fn earlier_steps(client: &Client, start: &RunStart) -> Result<Vec<TaskRange>, CommandError> {
     let study = read_study(client, &start.master).await?;
-    let earlier = Vec::from_iter(study.wanted_rows().map(Row::current).filter(|one| {
-        let other = &study.run_of(one).start;
-        other.command != start.command && !other.depends_on(start) && !one.is_on_done
-    }));
+    let earlier =
+        Vec::from_iter(study.wanted_rows_in_order().into_iter().map(Row::current).filter(|one| {
+            let other = &study.run_of(one).start;
+            other.command != start.command && !other.depends_on(start) && !one.is_on_done
+        }));
     let missing = earlier.iter().find(|one| one.task.is_none() && one.state != KnownState::Done);
     print_warnings(missing.map(|one| {
         let run = study.run_of(one).number;

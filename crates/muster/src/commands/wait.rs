@@ -123,7 +123,8 @@ async fn discard(
         return Ok(ExitCode::Success);
     }
     let ranges = if filter.is_study() {
-        read_study(client, master_name).await?.tasks_where(|_| true).ranges().collect()
+        let study = read_study(client, master_name).await?;
+        study.tasks_where(|one| one.state != KnownState::Done).ranges().collect()
     } else {
         filter.ranges(client).await?
     };
@@ -154,7 +155,9 @@ async fn discard(
     index.note_received(&client.known_numbering(), &discarded);
     if filter.is_study() {
         let study = read_study(client, master_name).await?;
-        study.dismiss(|row| row.is_in_project && !row.is_replaced())?;
+        study.dismiss(|row| {
+            row.is_in_project && !row.is_replaced() && row.current().is_unsuccessful()
+        })?;
         study.dismiss_unlisted()?;
     } else if matches!(TaskSelector::parse(selector), Ok(TaskSelector::Ranges(_))) {
         let ended = states.iter().filter(|entry| people.include(entry));

@@ -173,6 +173,19 @@ impl Waiter<'_> {
             self.closing_notes
                 .push(format!("{tasks}: done, but the results were collected elsewhere"));
         }
+        let doubts = [
+            (
+                study.find_overlapped_corrections()?,
+                "started while an earlier task for the same outputs still ran in place, which may have overwritten them; repeat the command with --resume-changed",
+            ),
+            (
+                study.find_outdated_steps()?,
+                "ran before an earlier step ran again, so the results may be outdated; submit the later steps again",
+            ),
+        ];
+        for (tasks, doubt) in doubts.iter().filter(|(tasks, _)| !tasks.is_empty()) {
+            self.closing_notes.push(format!("warning: {}: {doubt}", tasks.describe()));
+        }
         let deleted = study.find_deleted_outputs()?;
         if !deleted.is_empty() {
             self.closing_notes.push(format!(
