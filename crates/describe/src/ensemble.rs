@@ -64,7 +64,7 @@ pub use error::EnsembleError;
 pub use in_submit::{TaskDigests, is_session_variable};
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
-pub use map_spec::MapSpec;
+pub use map_spec::{MapSpec, MapTask};
 pub use planned_files::{EnsembleTask, PlannedInput};
 pub use row_requests::{RowOption, RowRequest};
 pub use spec::{ArgumentOptions, EnsembleSpec};
@@ -90,6 +90,8 @@ pub struct Ensemble {
     /// The files that the command names and that all tasks share.
     command_files: Vec<NamedFile>,
     file_finder: CommandFiles,
+    /// The syntax in which warnings suggest options.
+    syntax: Syntax,
     /// The outputs of all tasks, computed lazily.
     declared_outputs: OnceLock<DeclaredOutputs>,
     /// Warnings that have not been shown yet.
@@ -178,9 +180,10 @@ impl Ensemble {
             None => LocalEntries::of_current_dir(),
         };
         let command = ParsedCommand::new(spec, &words, &sources, &entries);
-        if !spec.is_verbatim && spec.map.is_none() {
+        let syntax = if spec.map.is_some() { Syntax::Python } else { Syntax::CommandLine };
+        if !spec.is_verbatim {
             warnings.extend(check_placeholders(spec, &command.given, &sources)?);
-            warnings.extend(command.warning);
+            warnings.extend(command.warning.filter(|_| spec.map.is_none()));
         }
         let category = spec.options.category.clone();
         let row_options = spec.row_options.iter();
@@ -190,7 +193,8 @@ impl Ensemble {
             row_options: row_options.collect::<Result<_, _>>()?,
             command: command.words,
             command_files: command.renamed_files,
-            file_finder: CommandFiles::new(entries, Syntax::CommandLine),
+            file_finder: CommandFiles::new(entries, syntax),
+            syntax,
             declared_outputs: OnceLock::new(),
             warnings: Mutex::new(warnings),
             shared_inputs: Mutex::default(),

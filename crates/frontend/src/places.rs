@@ -17,10 +17,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_history::digest::truncate_digest;
 use muster_history::dirs;
-use muster_history::file_time::{FileTime, change_time, file_system_time, is_after};
+use muster_history::file_time::{FileTime, change_time, end_of_ms, file_system_time, is_after};
 use muster_history::records::deliveries::{Delivery, DeliveryFinder, ResultSource};
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::{Digest, RelPath, TaskId};
+use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
 use crate::places::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, decide, is_later};
@@ -28,15 +29,16 @@ use crate::places::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, 
 /// Tracks the results that a command has written, and the results that it could not write to the
 /// requested paths.
 ///
-/// CLI commands create it with `begin`. The client libraries use `default`, with which results
-/// always overwrite existing files.
+/// With `default`, results always overwrite existing files.
 #[derive(Debug, Default)]
 pub struct ResultPlaces {
     /// The file system's time when the command started. Files that changed later count as edited by
     /// the user.
     started_at: Option<FileTime>,
-    /// Whether the results are for a CLI command. Only commands protect existing files.
-    is_for_command: bool,
+    /// Whether existing files are protected. If not, a conflict is only noted.
+    pub(crate) protects_files: bool,
+    /// Whether a failed transfer is an error. If not, it fails only the affected task.
+    pub(crate) stops_at_errors: bool,
     /// The directory in which local workers leave *direct* outputs, which bypass the master.
     direct_dir: Option<PathBuf>,
     inner: Mutex<PlacementState>,
@@ -92,6 +94,17 @@ pub struct PlacedFile {
     /// The requested path, if the result was renamed to protect a file that this command did not
     /// write.
     pub requested_path: Option<PathBuf>,
+    /// What the result has overwritten, if that would otherwise have been protected.
+    pub overwritten: Option<Overwritten>,
+}
+
+/// A file that a result has overwritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overwritten {
+    /// A file that was changed after the task had been submitted.
+    Edit,
+    /// The result of a concurrent task, with its [`TaskOrigin::label`].
+    ResultOf(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +113,10 @@ struct WrittenResult {
     digest: Digest,
     source: Option<ResultSource>,
     provenance: Provenance,
+    label: u64,
+    written_at: FileTime,
+    /// Whether a conflict between two tasks has already been noted for this file.
+    has_conflict: bool,
 }
 
 /// A directory's device and inode, and a name in it.
@@ -185,7 +202,8 @@ impl ResultPlaces {
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
             started_at: Some(file_system_time(dir)),
-            is_for_command: true,
+            protects_files: true,
+            stops_at_errors: true,
             ..ResultPlaces::default()
         }
     }
@@ -200,13 +218,6 @@ impl ResultPlaces {
     pub(crate) fn direct_path(&self, number: u64) -> Option<PathBuf> {
         let dir = self.direct_dir.as_deref()?;
         Some(muster_proto::task::direct_output_path(dir, number))
-    }
-
-    /// Returns whether the results are for a CLI command. If a download fails, a command exits and
-    /// leaves the outcome at the master for the next command, whereas a library fails only the
-    /// affected task.
-    pub(crate) fn is_for_command(&self) -> bool {
-        self.is_for_command
     }
 
     /// Sets the origins of the tasks in the next batch of downloads.
@@ -254,6 +265,7 @@ impl ResultPlaces {
             digest,
             bytes: None,
             requested_path: None,
+            overwritten: None,
         });
     }
 
@@ -291,7 +303,7 @@ impl ResultPlaces {
         task: TaskId,
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
-        if !self.is_for_command {
+        if !self.protects_files && !self.lock().origins.contains_key(&task) {
             self.add_file(task, path.to_owned(), truncate_digest(digest));
             return Ok(name.to_vec());
         }
@@ -301,18 +313,28 @@ impl ResultPlaces {
         let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut state = self.lock();
         // Rotate the two maps to bound the memory, however many results a command receives.
-        if self.started_at.is_some() && state.recent_results.len() >= RECENT_RESULTS_MAX {
+        if state.recent_results.len() >= RECENT_RESULTS_MAX {
             state.older_results = std::mem::take(&mut state.recent_results);
         }
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
         // Protect changes made since the submit or the command's start, whichever is earlier.
         origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
         let (source, file_key) = (origin.recorded, key(name));
-        let existing = match state
-            .recent_results
-            .get(&file_key)
-            .or_else(|| state.older_results.get(&file_key))
-        {
+        let other = state.recent_results.get(&file_key);
+        let other = other.or_else(|| state.older_results.get(&file_key)).copied();
+        let mut result = WrittenResult {
+            task,
+            digest,
+            source,
+            provenance: origin.provenance,
+            label: origin.label,
+            written_at: end_of_ms(wall_ms()),
+            has_conflict: other.is_some_and(|other| other.has_conflict),
+        };
+        let overwritten = origin.submitted.filter(|_| !self.protects_files);
+        let overwritten = overwritten.and_then(|since| result.overwrites(dir, name, other, since));
+        let existing = match other {
+            _ if !self.protects_files => None,
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
             Some(other) => {
@@ -338,7 +360,6 @@ impl ResultPlaces {
             chosen_name = name_with_task_suffix(name, task);
             chosen_path.set_file_name(OsStr::from_bytes(&chosen_name));
         }
-        let result = WrittenResult { task, digest, source, provenance: origin.provenance };
         let previous = state.recent_results.insert(key(&chosen_name), result);
         if let Some(reason) = reason.filter(|_| previous.is_none()) {
             state.notes.renamed.push(RenamedResult {
@@ -355,6 +376,7 @@ impl ResultPlaces {
             digest: truncate_digest(digest),
             bytes: None,
             requested_path: is_displaced.then(|| path.to_owned()),
+            overwritten,
         });
         Ok(chosen_name)
     }
@@ -362,6 +384,31 @@ impl ResultPlaces {
     fn lock(&self) -> MutexGuard<'_, PlacementState> {
         // Each change is complete when the lock is released, so a poisoned lock is still consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WrittenResult {
+    /// Returns what is lost if this result overwrites `name`. `other` is the last result that was
+    /// written there, and `submitted` is when this result's task was submitted.
+    fn overwrites(
+        &mut self,
+        dir: BorrowedFd<'_>,
+        name: &[u8],
+        other: Option<WrittenResult>,
+        submitted: FileTime,
+    ) -> Option<Overwritten> {
+        if let Some(other) =
+            other.filter(|other| other.task != self.task && other.written_at > submitted)
+        {
+            let is_new = !std::mem::replace(&mut self.has_conflict, true);
+            return is_new.then_some(Overwritten::ResultOf(other.label));
+        }
+        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        let contents =
+            (change_time(&stat) > submitted).then(|| read_digest(dir, name, &stat))??;
+        let is_result =
+            contents == self.digest || other.is_some_and(|other| other.digest == contents);
+        (!is_result).then_some(Overwritten::Edit)
     }
 }
 

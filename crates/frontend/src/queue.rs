@@ -7,13 +7,13 @@
 mod awaited;
 mod batches;
 mod call_error;
-mod ended_tasks;
 mod handle;
 mod legacy_keys;
 mod live_output;
-mod map_rows;
 mod notes;
+mod observer;
 mod outcome;
+mod recorded_run;
 mod remote_master;
 mod session;
 mod site_data;
@@ -31,6 +31,7 @@ use std::thread::{self, JoinHandle};
 use muster_describe::library::QueueInputs;
 use muster_describe::url_inputs::UrlInputs;
 use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
 
 use crate::{Client, ClientError, ClientOptions, MasterUse};
@@ -38,8 +39,8 @@ use crate::{Client, ClientError, ClientOptions, MasterUse};
 pub use call_error::CallError;
 pub use handle::{QueueHandle, QueueParts};
 pub use live_output::{LiveChunk, OutputReceiver, WatchedOutput};
-pub use map_rows::MapRows;
 pub use outcome::{EndedTask, StoredOutput};
+pub use recorded_run::{BegunRun, QueueRun, RunRequest};
 pub use remote_master::{RemoteMaster, catalog_addresses, check_project, queues_dir, resolve};
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 pub use task_error::TaskError;
@@ -82,6 +83,9 @@ pub enum QueueError {
     /// A file or thread cannot be created.
     #[error(transparent)]
     System(#[from] io::Error),
+    /// Results cannot be delivered.
+    #[error("{0}")]
+    Delivery(CommandError),
 }
 
 impl QueueConnection {

@@ -7,7 +7,8 @@
 //! A run keeps a *record* of its tasks and their results on this computer, for later commands.
 //!
 //! `muster submit` only submits tasks, `muster wait` only receives results, and `muster run` does
-//! both. A [`RunPolicy`] holds the other differences between commands. Nothing here prints: a
+//! both. A queue uses the same `Submitter` for its records, and the same `Delivery` for its results.
+//! A [`RunPolicy`] holds the other differences between them. Nothing here prints: a
 //! [`RunObserver`] gets typed events.
 
 mod adoption;
@@ -19,8 +20,6 @@ mod final_scan;
 mod kept_tasks;
 pub mod left_results;
 mod legacy;
-mod map_plan;
-mod map_run;
 mod on_done;
 mod origins;
 mod plan;
@@ -41,6 +40,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use muster_describe::ensemble::Ensemble;
+use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
@@ -52,16 +52,15 @@ use crate::submit::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart};
 use crate::submit::task_rows::TaskRows;
 use crate::{Client, MasterUse, OutcomeWatch, WatchedOutcomes};
 
-use delivery::Delivery;
-use submitter::Submitter;
+pub(crate) use delivery::Delivery;
+pub(crate) use submitter::Submitter;
 use window::Window;
 
-pub use events::{DeliveredTask, RunEvent, RunObserver};
+pub use adoption::ReusedTask;
+pub use events::{DeliveredTask, KeptAt, RunEvent, RunObserver};
 pub use kept_tasks::ResumeNotes;
-pub use map_plan::{EarlierRow, MapCall, MapPlan};
-pub(crate) use map_run::MapResult;
-pub use map_run::MapRun;
 pub use on_done::OnDoneTask;
+pub(crate) use origins::Route;
 pub use plan::{Repeat, RunPlan, table_digest};
 pub use resume::{LoggedEnds, Resume};
 pub use unfinished::{UnfinishedRun, count_older_results};
@@ -69,7 +68,7 @@ pub use unnamed_files::UnnamedChanges;
 pub use unplaced::UnplacedResults;
 pub use unstored::{describe_stored_again, store_again};
 
-/// The settings in which the commands differ.
+/// The settings in which the commands and the libraries differ.
 #[derive(Clone, Debug)]
 pub struct RunPolicy {
     /// Whether the master is shared, or embedded in this command. An embedded master cannot keep a
@@ -87,6 +86,34 @@ pub struct RunPolicy {
     /// Whether the command lists successful tasks as well as failed tasks, and so needs their
     /// command lines from the master.
     pub lists_successes: bool,
+    /// Whether the caller sends the planned tasks itself, as a queue does among its other tasks.
+    pub has_own_sender: bool,
+    /// Whether a result overwrites an edited file or another task's result, with a warning. If not,
+    /// both files are kept.
+    pub overwrites_files: bool,
+    /// Whether the caller acknowledges a result, once the application has accepted it. If not, a
+    /// result is acknowledged as soon as it is recorded.
+    pub acknowledges_late: bool,
+    /// Whether a failed transfer ends the run, and leaves the result to the next command. If not,
+    /// it fails only its task.
+    pub stops_at_errors: bool,
+    /// Whether an unrecorded task's result is kept if it cannot be written to its destination.
+    pub keeps_unrecorded_results: bool,
+}
+
+impl RunPolicy {
+    /// Returns the policy that the libraries were released with.
+    pub(crate) fn of_queue(master_use: MasterUse) -> RunPolicy {
+        RunPolicy {
+            master_use,
+            has_own_sender: true,
+            overwrites_files: true,
+            acknowledges_late: true,
+            stops_at_errors: false,
+            keeps_unrecorded_results: false,
+            ..RunPolicy::default()
+        }
+    }
 }
 
 impl Default for RunPolicy {
@@ -99,6 +126,11 @@ impl Default for RunPolicy {
             output_dir: None,
             collects_all_users: false,
             lists_successes: false,
+            has_own_sender: false,
+            overwrites_files: false,
+            acknowledges_late: false,
+            stops_at_errors: true,
+            keeps_unrecorded_results: true,
         }
     }
 }
@@ -183,7 +215,13 @@ impl<'a> Run<'a> {
         Ok(Run {
             client,
             watch: OutcomeWatch::new(client, policy.master_use),
-            delivery: Delivery::new(client, policy, places, streams_dir)?,
+            delivery: Delivery::new(
+                client,
+                policy,
+                places,
+                RecordedTasks::open(client.master_id())?,
+                streams_dir,
+            ),
             submitter: None,
             sending: Sending::default(),
             accepted_batches: None,
@@ -222,7 +260,6 @@ impl<'a> Run<'a> {
                 adopted.tasks.iter().map(|adopted_task| (adopted_task.task, adopted_task.task)),
             );
         }
-        self.delivery.lock_records(&adopted.tasks).await;
         let submitter =
             self.submitter.insert(Submitter::begin(client, plan, policy, &adopted.tasks)?);
         let (sender, batches) = mpsc::channel(SUBMITTED_PARTS_MAX);
@@ -234,7 +271,9 @@ impl<'a> Run<'a> {
         )));
         self.accepted_batches = Some(batches);
         if !recovered.is_empty() {
-            self.delivery.deliver(&recovered, Some(submitter), observer).await?;
+            let routes = self.delivery.route(&recovered, Some(submitter)).await?;
+            self.delivery.deliver(&recovered, &routes, observer).await?;
+            recovered.iter().for_each(|outcome| submitter.rows.mark_ended(outcome.task));
             adopted.remove_saved_copies();
         }
         Ok(())
@@ -375,7 +414,7 @@ impl<'a> Run<'a> {
     /// Fails if the record cannot be written.
     pub async fn finish(self, exit: Option<ExitCode>) -> Result<(), CommandError> {
         self.delivery.finish().await;
-        self.submitter.zip(exit).map_or(Ok(()), |(submitter, exit)| submitter.end(exit))
+        self.submitter.zip(exit).map_or(Ok(()), |(mut submitter, exit)| submitter.end(exit))
     }
 
     /// Returns whether the result of a task has arrived.
@@ -432,10 +471,17 @@ impl<'a> Run<'a> {
                 .extend(self.client.find_unfiltered_tasks_of_others(&tasks).await?.ranges());
             outcomes.retain(|outcome| !self.other_users_tasks.contains(outcome.task));
         }
+        let deliver = async {
+            let routes = self.delivery.route(&outcomes, self.submitter.as_ref()).await?;
+            self.delivery.deliver(&outcomes, &routes, observer).await
+        };
         let acknowledged = tokio::select! {
             never = self.sending.drive() => match never {},
-            delivered = self.delivery.deliver(&outcomes, self.submitter.as_mut(), observer) => delivered?,
+            delivered = deliver => delivered?,
         };
+        if let Some(submitter) = &mut self.submitter {
+            outcomes.iter().for_each(|outcome| submitter.rows.mark_ended(outcome.task));
+        }
         if acknowledged < count {
             self.watch.leave_undelivered();
         }

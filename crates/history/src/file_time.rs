@@ -13,11 +13,14 @@ pub type FileTime = (i64, i64);
 pub fn file_system_time(dir: &Path) -> FileTime {
     let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let probe = File::open(existing).and_then(muster_store::create_probe_file);
-    probe.and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?))).unwrap_or_else(|_| {
-        let now_ms = muster_transport::clock::wall_ms();
-        // Round up to the end of this millisecond.
-        ((now_ms / 1_000) as i64, (now_ms % 1_000) as i64 * 1_000_000 + 999_999)
-    })
+    probe
+        .and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?)))
+        .unwrap_or_else(|_| end_of_ms(muster_transport::clock::wall_ms()))
+}
+
+/// Returns the last instant of a millisecond since 1970.
+pub fn end_of_ms(ms: u64) -> FileTime {
+    ((ms / 1_000) as i64, (ms % 1_000) as i64 * 1_000_000 + 999_999)
 }
 
 /// Whether a file time is later than `ms`, in milliseconds since 1970.
@@ -26,6 +29,7 @@ pub fn is_after(time: FileTime, ms: u64) -> bool {
     seconds * 1_000 + nanoseconds / 1_000_000 > ms as i64
 }
 
+/// Returns when a file or its attributes last changed.
 pub fn change_time(stat: &Stat) -> FileTime {
     // Use `ctime`, because programs can set `mtime` and downloaded results keep their original
     // `mtime`.

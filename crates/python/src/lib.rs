@@ -11,8 +11,7 @@ use pyo3::prelude::*;
 mod core;
 mod errors;
 mod inputs;
-mod map_files;
-mod map_record;
+mod map;
 mod options;
 mod outcome;
 mod outputs;
@@ -29,9 +28,7 @@ mod _core {
     #[pymodule_export]
     use super::inputs::is_uploaded;
     #[pymodule_export]
-    use super::map_files::MapFiles;
-    #[pymodule_export]
-    use super::map_record::MapRecord;
+    use super::map::PlannedMap;
     #[pymodule_export]
     use super::options::{Options, parse_memory, parse_time_limit, shell_words};
     #[pymodule_export]

@@ -1,16 +1,18 @@
-//! Lets a call of Python's `muster.map` be resumed and retried exactly like a `muster run` command.
+//! A call of Python's `muster.map`.
 //!
-//! The call's arguments are saved on the user's computer as a `MapSpec`. That converts to an
-//! `EnsembleSpec`, the type with which `muster run` describes its tasks.
+//! The call's arguments are a [`MapSpec`], which its record stores. That converts to an
+//! [`EnsembleSpec`], so a map is planned, resumed and retried like a `muster run` command.
 
 use std::sync::Arc;
 
 use muster_history::records::run_record::StoredMap;
+use muster_history::sent_files::SentFiles;
 use muster_proto::task::InPlace;
 use serde::{Deserialize, Serialize};
 
-use super::{Ensemble, EnsembleError, EnsembleSpec};
-use crate::arguments::{ArgumentSources, Column, Group};
+use super::{Ensemble, EnsembleError, EnsembleSpec, RowOption, name_arguments};
+use crate::arguments::{ArgumentSources, Column, Group, PlaceholderText, Row};
+use crate::command_files::NamedFile;
 use crate::task_options::{TaskHosts, TaskOptions};
 
 /// The arguments of `muster.map`. All strings except those in `rows` may contain placeholders.
@@ -30,6 +32,9 @@ pub struct MapSpec {
     pub rows: Vec<Vec<String>>,
     /// The options, including the files and the output directory.
     pub options: TaskOptions,
+    /// The resources and time limits that have placeholders. `options` has the first task's values.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub row_options: Vec<(RowOption, String)>,
     /// Whether Muster generated the output directory. If so, the directory is ignored when matching
     /// tasks with an earlier run.
     pub has_generated_dir: bool,
@@ -41,7 +46,37 @@ pub struct MapSpec {
     pub is_repeatable: bool,
 }
 
+/// One task of a map, as its library submits it.
+#[derive(Debug)]
+pub struct MapTask {
+    pub command: Vec<String>,
+    /// The files that the command or its values name, and that no input option provides.
+    pub named_files: Vec<NamedFile>,
+}
+
 impl MapSpec {
+    /// Notes an option whose value may differ between the tasks. Returns the first task's value, or
+    /// `None` if `text` can be stored as it is.
+    ///
+    /// # Errors
+    /// Fails if the parameters are invalid.
+    pub fn add_varying(&mut self, name: &str, text: &str) -> Result<Option<String>, EnsembleError> {
+        if FILLED_OPTIONS.contains(&name) || !text.contains('{') {
+            return Ok(None);
+        }
+        let sources = self.sources()?;
+        let value = PlaceholderText::new(text, &sources);
+        let Some(first_row) = sources.row(0).filter(|_| value.has_placeholders()) else {
+            return Ok(None);
+        };
+        match ROW_OPTIONS.iter().find(|(known, _)| *known == name) {
+            Some((_, option)) => self.row_options.push((*option, text.to_owned())),
+            // A command cannot express this, so only the script can submit these tasks.
+            None => self.is_repeatable = false,
+        }
+        Ok(Some(value.fill(&first_row)))
+    }
+
     /// Reads the call from a record. A call that cannot be read is not repeatable.
     pub fn read(stored: &StoredMap) -> Arc<MapSpec> {
         Arc::new(MapSpec::deserialize(stored).unwrap_or_default())
@@ -65,6 +100,7 @@ impl MapSpec {
             result_paths: vec![options.output_dir.take().unwrap_or_else(|| ".".to_owned())],
             settings: options.template(hosts, in_place),
             options,
+            row_options: self.row_options.clone(),
             map: Some(Arc::clone(self)),
             ..EnsembleSpec::default()
         }
@@ -87,6 +123,32 @@ impl MapSpec {
 }
 
 impl Ensemble {
+    /// Returns the call, if the ensemble is a map.
+    pub fn map_spec(&self) -> Option<&MapSpec> {
+        self.map.as_deref()
+    }
+
+    /// Records that the tasks cannot be submitted again without their script.
+    pub fn forbid_repeat(&mut self) {
+        self.map.iter_mut().for_each(|map| Arc::make_mut(map).is_repeatable = false);
+    }
+
+    /// Returns the command and the named files of the task at `position`.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be quoted, or a file has an invalid name.
+    pub fn map_task(&self, position: u64) -> Result<MapTask, EnsembleError> {
+        let row = self.sources.row(position).unwrap_or_else(Row::empty);
+        let (sandbox_row, mut named_files) = name_arguments(&row, self.file_finder.entries())?;
+        self.command_pattern.check_values(std::iter::once(&sandbox_row).cloned())?;
+        let inputs = self.inputs.iter().flat_map(|input| input.plan(&row, &sandbox_row));
+        let explicit = SentFiles::from_iter(inputs.map(|input| input.name));
+        let detected =
+            self.command_files.iter().cloned().chain(self.find_row_files(&row, &sandbox_row));
+        named_files.extend(detected.filter(|file| !explicit.covers(file.name.as_str())));
+        Ok(MapTask { command: self.command_pattern.fill(&sandbox_row), named_files })
+    }
+
     /// Returns the name and destination path of each renamed output of the task at `position`.
     pub fn renamed_outputs(&self, position: u64) -> Vec<(String, String)> {
         let fill = |text: &str| self.fill(&self.parse_placeholders(text), position);
@@ -94,3 +156,26 @@ impl Ensemble {
         outputs.map(|(name, path)| (fill(name), fill(path))).collect()
     }
 }
+
+/// The options whose placeholders an ensemble fills for each task.
+const FILLED_OPTIONS: [&str; 12] = [
+    "input",
+    "unpack",
+    "url",
+    "piece",
+    "output",
+    "output_on_success",
+    "output_on_failure",
+    "output_at_site",
+    "output_to",
+    "checkpoint",
+    "output_dir",
+    "env",
+];
+
+const ROW_OPTIONS: [(&str, RowOption); 4] = [
+    ("cores", RowOption::Cores),
+    ("memory", RowOption::Memory),
+    ("gpus", RowOption::Gpus),
+    ("time_limit", RowOption::TimeLimit),
+];

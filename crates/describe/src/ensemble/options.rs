@@ -30,6 +30,8 @@ pub(super) fn file_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &s
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
     let destinations = options.output_to.iter().map(|(_, destination)| destination.as_str());
+    let renamed = spec.map.iter().flat_map(|map| &map.renamed_outputs);
+    let destinations = destinations.chain(renamed.map(|(_, path)| path.as_str()));
     inputs.chain(options.outputs().map(|output| output.name)).chain(destinations)
 }
 

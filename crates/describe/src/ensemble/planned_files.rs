@@ -11,11 +11,11 @@ use muster_history::sent_files::SentFiles;
 use muster_proto::limits::BATCH_MAX;
 
 use super::{Ensemble, escape_pattern, name_arguments};
-use crate::arguments::{CommandPattern, Row};
+use crate::arguments::{CommandPattern, PlaceholderText, Row};
 use crate::command_files::{Declarations, DeclaredOutputs, NamedFile};
 use crate::notes::{RelatedFiles, SandboxNotice, TaskFacts, relative_words};
 use crate::parallel_files;
-use crate::syntax::Syntax;
+use crate::sandbox_path::is_current_dir;
 
 /// An input's name and origin.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,11 @@ impl Ensemble {
 
     /// Describes which files in the current directory are uploaded. `own_files` returns the files that
     /// the command writes itself, such as a job log.
-    pub fn sandbox_notice(&self, own_files: &dyn Fn() -> Vec<String>) -> Option<String> {
+    pub fn sandbox_notice(
+        &self,
+        output_dir: &PlaceholderText,
+        own_files: &dyn Fn() -> Vec<String>,
+    ) -> Option<String> {
         if self.in_place().is_some() {
             return None;
         }
@@ -82,10 +86,13 @@ impl Ensemble {
             let mut files = self.inputs_of_all_tasks();
             files.extend(own_files().iter().filter(|path| !path.is_empty()));
             files.extend(self.passed_names());
+            let positions = 0..self.task_count().min(NOTICE_OUTPUT_DIRS_MAX);
+            let output_dirs = positions.map(|position| self.fill(output_dir, position));
+            files.extend(output_dirs.filter(|dir| !is_current_dir(dir)));
             files
         };
         let notice = SandboxNotice {
-            syntax: Syntax::CommandLine,
+            syntax: self.syntax,
             shared: self.shared_plan().into_iter().map(|input| input.name).collect(),
             sent: &|| input_cache.get_or_init(collect_files),
             outputs: &|| self.declared_outputs(),
@@ -248,6 +255,9 @@ impl TaskFacts for EnsembleTask<'_> {
         });
     }
 }
+
+/// Maximum number of output directories that the notice about unsent files leaves out.
+const NOTICE_OUTPUT_DIRS_MAX: u64 = 4_000;
 
 /// How many rows are searched for related files: the first rows and the last row.
 const SAMPLED_ROWS: u64 = 8;

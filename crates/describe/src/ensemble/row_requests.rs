@@ -12,7 +12,8 @@ use crate::arguments::{ArgumentSources, PlaceholderText, Row};
 use crate::task_options::values::{parse_gpus, parse_memory, parse_time};
 
 /// A resource or time option that may contain placeholders.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum RowOption {
     /// `--cores`.
     Cores,

@@ -25,6 +25,8 @@ pub struct TaskOrigin {
     /// Whether the task was cancelled, so that its files may be incomplete.
     pub is_interrupted: bool,
     pub provenance: Provenance,
+    /// The number by which a library calls the task.
+    pub label: u64,
 }
 
 /// Where a task was submitted.

@@ -55,6 +55,7 @@ impl From<QueueError> for CallError {
         match error {
             QueueError::Client(error) => CallError::Unreachable(error),
             QueueError::System(error) => error.into(),
+            QueueError::Delivery(_) => QueueFailed::from(&error).into(),
         }
     }
 }

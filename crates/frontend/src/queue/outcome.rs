@@ -1,14 +1,20 @@
 //! What an application gets back from its queue when a task ends: the outcome and the downloaded
 //! files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::AttemptNo;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
+use muster_describe::destinations::{OutputDestination, find_declared, split_file_name};
+use muster_history::dirs;
+use muster_history::paths::text_of;
+use muster_history::records::run_record::{PlannedTask, RunStart, TaskEntry};
+use muster_proto::outcome::{DropReason, Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
+use muster_proto::{AttemptNo, Span};
+use muster_store::glob::{PathPattern, is_pattern};
 
 use super::TaskError;
 use crate::StreamContents;
+use crate::receive::download::{TaskStreams, single_files};
 
 /// A task that has ended.
 #[derive(Debug, Default)]
@@ -45,6 +51,8 @@ pub struct QueueTaskRecord {
     pub note: Option<String>,
     /// The tasks whose outputs this task received as inputs.
     pub producers: Vec<muster_proto::TaskId>,
+    /// Whether outputs were copied to their destinations while the task ran.
+    pub was_watched: bool,
 }
 
 /// The downloaded files of a task.
@@ -165,8 +173,129 @@ impl EndedTask {
         }
     }
 
+    /// Rebuilds the result of task `number` from a successful task in an earlier run's record.
+    pub fn from_record(
+        number: u64,
+        start: &RunStart,
+        planned: &PlannedTask,
+        entry: TaskEntry,
+    ) -> EndedTask {
+        let mut task = EndedTask { worker: entry.worker, ..EndedTask::default() };
+        (task.record.number, task.record.finished_ms) = (number, entry.delivered_ms);
+        (task.usage.wall, task.usage.cpu) =
+            (Span(entry.wall_ms * 1_000), Span(entry.cpu_ms * 1_000));
+        task.usage.rss_bytes_max = entry.memory_bytes;
+        let files = &mut task.downloaded;
+        if let Some(location) = &entry.streams {
+            let streams =
+                dirs::state().ok().and_then(|state| location.read(&state)).unwrap_or_default();
+            // Index 0 is stdout, and 1 is stderr. The record may hold less than the task wrote.
+            files.truncated_streams =
+                [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
+            [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
+        }
+        // Pairs of output name and local path. The empty name stands for the task's whole
+        // directory, whose files go to the output directory `planned.place`.
+        let destinations = planned
+            .renamed_outputs
+            .iter()
+            .map(|(name, path)| (name.as_str(), path))
+            .chain([("", &planned.place)]);
+        let outputs = entry.touched.iter().filter(|_| !start.is_in_place).filter_map(|file| {
+            let path = start.locate(&file.path);
+            // Recover the name that the task gave the file. If the output `plots` was
+            // downloaded to `results/1`, then `results/1/a.png` was `plots/a.png`.
+            let name = destinations.clone().find_map(|(name, location)| {
+                Some(
+                    Path::new(name)
+                        .components()
+                        .chain(path.strip_prefix(start.locate(location)).ok()?.components())
+                        .collect::<PathBuf>(),
+                )
+            })?;
+            let bytes = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
+            Some(ReturnedOutput { name: text_of(name), path: Some(path), bytes })
+        });
+        files.outputs = outputs.collect();
+        task
+    }
+
     /// Creates the result of a task that failed before it was submitted.
     pub fn not_submitted(record: QueueTaskRecord, error: TaskError) -> EndedTask {
         EndedTask { record, error: Some(error), ..EndedTask::default() }
     }
+}
+
+/// Matches a task's returned files against the outputs that the application declared.
+pub(super) fn list_files(
+    run_result: &RunResult,
+    declared_outputs: &[OutputDestination],
+    streams: TaskStreams,
+) -> DownloadedFiles {
+    let names = declared_outputs.iter().map(|destination| &destination.name);
+    let special_files = run_result.dropped_names(DropReason::Special);
+    let mut files = DownloadedFiles {
+        unmatched: names
+            .filter(|name| is_pattern(name) && *name != muster_proto::task::WHOLE_DIRECTORY)
+            .cloned()
+            .collect(),
+        left_out: special_files.map(ToString::to_string).collect(),
+        stdout: streams.stdout,
+        stderr: streams.stderr,
+        ..DownloadedFiles::default()
+    };
+    if declared_outputs.iter().any(|destination| destination.path.is_none()) {
+        files.site_layout = site_layout(run_result);
+    }
+    // Removes the output patterns that match a returned file.
+    let note_returned = |files: &mut DownloadedFiles, name: &str| {
+        files.unmatched.retain(|pattern| !PathPattern::new(pattern).covers(name));
+    };
+    let mut is_returned = vec![false; declared_outputs.len()];
+    for output in single_files(run_result) {
+        let name = output.name.as_str().to_owned();
+        note_returned(&mut files, &name);
+        let index = find_declared(declared_outputs, &name, output.location)
+            .inspect(|index| is_returned[*index] = true);
+        let path = index.and_then(|index| declared_outputs[index].path_of(&name));
+        if path.as_deref().is_some_and(|path| split_file_name(path).is_none()) {
+            files.error = Some(format!("{name} cannot be a file's name"));
+        }
+        if output.location.is_at_site() {
+            files.site_outputs.push((name.clone(), output.file.reference()));
+        }
+        let bytes = output.file.bytes;
+        files.outputs.push(ReturnedOutput { name, path, bytes });
+    }
+    // Add the outputs that came packed in an archive.
+    for name in &streams.packed_entries {
+        note_returned(&mut files, name.as_str());
+    }
+    files.outputs.extend(streams.packed.into_iter().map(|file| ReturnedOutput {
+        name: file.name.as_str().to_owned(),
+        path: Some(file.path),
+        bytes: file.bytes,
+    }));
+    if streams.packed_entries.is_empty() {
+        let missing = declared_outputs.iter().zip(is_returned);
+        let missing =
+            missing.filter(|(destination, is_returned)| destination.required && !is_returned);
+        files.missing = missing.map(|(destination, _)| destination.name.clone()).collect();
+    }
+    files
+}
+
+/// Describes the layout of the outputs that stay at a site, so that they can be recreated. The list
+/// has the names of the executable files, followed by a reference to each archive of symbolic links
+/// and empty directories.
+fn site_layout(run_result: &RunResult) -> Vec<String> {
+    let executables = run_result
+        .outputs
+        .iter()
+        .filter(|output| output.location.is_at_site() && output.executable);
+    let archives = run_result.outputs.iter().filter(|output| output.is_archive());
+    executables
+        .map(|program| program.name.to_string())
+        .chain(archives.map(|archive| archive.file.reference()))
+        .collect()
 }

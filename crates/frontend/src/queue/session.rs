@@ -11,15 +11,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_describe::destinations::Destinations;
 use muster_describe::library::QueueInputs;
 use muster_describe::url_inputs::UrlInputs;
+use muster_history::dirs;
+use muster_history::file_time::end_of_ms;
+use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_history::signer::Signer;
+use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
-use muster_proto::outcome::Failure;
+use muster_proto::outcome::{Failure, Outcome};
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
@@ -29,15 +35,19 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::awaited::dependency_numbers;
 use super::batches::{TemplatesPerRequest, has_same_template, into_batches, unique_files};
-use super::ended_tasks::OutcomeReceiver;
 use super::legacy_keys::{EarlierTask, LegacyKeys};
 use super::live_output::LiveOutputReader;
 use super::notes::print_message;
+use super::observer::QueueObserver;
+use super::recorded_run::add_submitted;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
 use super::{PendingTask, QueueError, QueueOptions, QueueRequest, QueueState, TaskError};
+use crate::places::ResultPlaces;
+use crate::places::replacement::TaskOrigin;
 use crate::receive::obstacles::{watch_blocked, watch_problems};
+use crate::run::{Delivery, Route, RunPolicy};
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
 use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
@@ -56,7 +66,8 @@ pub(super) struct QueueSession<'a> {
     /// Whether there are *dormant* tasks. These are tasks with keys that the application submitted
     /// before it was restarted, and has not asked for again.
     has_dormant_tasks: bool,
-    receiver: OutcomeReceiver,
+    /// The directory for large stdout and stderr contents.
+    streams_dir: PathBuf,
     /// Signs the tasks' output directories, because `muster wait` downloads results only to a
     /// stored path that this computer has signed. Set only for a shared master.
     signer: Option<Signer>,
@@ -97,7 +108,7 @@ impl QueueSession<'_> {
                 .then(Signer::open)
                 .and_then(Result::ok),
             has_dormant_tasks,
-            receiver: OutcomeReceiver::new(options.streams_dir),
+            streams_dir: options.streams_dir,
         }
     }
 
@@ -148,8 +159,10 @@ impl QueueSession<'_> {
                 // Ignore errors when replying, which only mean that the caller has stopped waiting.
                 match request {
                     QueueRequest::Submit(task) => progress.unsent.unchecked.push_back(*task),
-                    QueueRequest::BeginMap(call, reply) => {
-                        let result = call.begin(&self.client, self.master_name.clone()).await;
+                    QueueRequest::BeginRun(run, reply) => {
+                        let (name, policy) =
+                            (self.master_name.clone(), RunPolicy::of_queue(self.master_use));
+                        let result = run.begin(&self.client, name, &policy).await;
                         reply.send(result).ok();
                     }
                     QueueRequest::Cancel(numbers, reply) => {
@@ -312,14 +325,15 @@ impl QueueSession<'_> {
                 self.fail(task, TaskError::Refused(detail.to_owned()));
                 continue;
             }
+            let run_task = self.state.run_task(task.number);
             task.body.output_dir = self
                 .signer
                 .as_ref()
                 .filter(|_| self.client.supports_task_keys())
-                .and_then(|signer| self.state.map_rows.output_dir(task.number, signer));
+                .and_then(|signer| Some(run_task.as_ref()?.output_dir(signer)));
             // A resumed `map` call, or a key in the legacy format, may refer to a task that the
             // master already has. That earlier task is either reused or replaced.
-            let earlier = match self.state.map_rows.adopted_task(task.number) {
+            let earlier = match run_task.and_then(|run_task| run_task.adopted_task()) {
                 Some(id) => EarlierTask::Continued(id),
                 None => progress.legacy_keys.take_earlier(&self.client, &task).await?,
             };
@@ -506,9 +520,10 @@ impl QueueSession<'_> {
                     Some((task.number, self.client.identify(*id)?))
                 };
                 self.state.add_new_ids(tasks.iter().filter_map(identify));
-                self.state
-                    .map_rows
-                    .add_submitted(&self.client, tasks.iter().map(|(id, task)| (*id, task.number)));
+                let in_runs = tasks
+                    .iter()
+                    .filter_map(|(id, task)| Some((*id, self.state.run_task(task.number)?)));
+                add_submitted(&self.client, &Vec::from_iter(in_runs));
                 self.state.register(&numbers, &ranges);
             }
             Err(
@@ -586,6 +601,15 @@ impl QueueSession<'_> {
         // dormant tasks, watch only specific tasks, as on a shared master.
         let watch_mode = if self.has_dormant_tasks { MasterUse::Shared } else { self.master_use };
         let mut watch = OutcomeWatch::new(&self.client, watch_mode);
+        // Without a home directory no run is recorded, so the records are never opened.
+        let records = RecordedTasks::without_index(
+            dirs::state().unwrap_or_default(),
+            self.client.master_id(),
+        );
+        let (policy, streams_dir) =
+            (RunPolicy::of_queue(self.master_use), self.streams_dir.clone());
+        let mut delivery =
+            Delivery::new(&self.client, policy, ResultPlaces::default(), records, streams_dir);
         loop {
             let arrivals = tokio::select! {
                 arrivals = watch.next() => arrivals?,
@@ -595,16 +619,67 @@ impl QueueSession<'_> {
                 }
             };
             self.state.fail_collected_elsewhere(&arrivals.taken);
-            let ended_tasks =
-                self.receiver.receive(&self.client, self.state, arrivals.outcomes).await?;
-            if ended_tasks.iter().any(|task| self.receiver.unsaved().contains(&TaskId(task.task))) {
+            if !self
+                .deliver(&mut delivery, arrivals.outcomes)
+                .await
+                .map_err(QueueError::Delivery)?
+            {
                 watch.leave_undelivered();
             }
-            self.state.add_ended(ended_tasks);
             if !arrivals.taken.is_empty() {
                 self.state.wake_waiters();
             }
         }
+    }
+
+    /// Delivers outcomes to the application. Returns `false` if some must stay at the master.
+    async fn deliver(
+        &self,
+        delivery: &mut Delivery<'_>,
+        mut outcomes: Vec<Outcome>,
+    ) -> Result<bool, CommandError> {
+        let mut observer = QueueObserver::new(&self.client, self.state);
+        let (mut routes, mut run_tasks) = (BTreeMap::new(), Vec::new());
+        outcomes.retain(|outcome| {
+            let Some((record, destinations)) = self.state.end_task(outcome.task) else {
+                return false;
+            };
+            // The queue itself changes a watched output while its task runs.
+            let is_known = !record.was_watched && record.submitted_ms > 0;
+            let submitted = is_known.then(|| end_of_ms(record.submitted_ms));
+            let origin = TaskOrigin { submitted, label: record.number, ..TaskOrigin::default() };
+            let (run_task, declared) =
+                (self.state.take_run_task(record.number), Arc::from(destinations));
+            let submitter = run_task.as_ref().map(|task| task.run.submitter());
+            let destinations = Destinations::Declared(Arc::clone(&declared));
+            routes.insert(
+                outcome.task,
+                Route::new(outcome.task, submitter.as_deref(), destinations, origin),
+            );
+            drop(submitter);
+            observer.expected.insert(outcome.task, (record, declared));
+            run_tasks.push(run_task);
+            true
+        });
+        let delivered_count = delivery.deliver(&outcomes, &routes, &mut observer).await?;
+        let ended = observer.finish().await;
+        let mut has_run_ended = false;
+        for (run_task, task) in run_tasks.iter().zip(&ended) {
+            has_run_ended |=
+                run_task.as_ref().is_some_and(|run_task| run_task.end(task.error.is_none()));
+        }
+        // Finish the records first, because the application may resume a run as soon as it has
+        // the last result.
+        if has_run_ended {
+            delivery.scan_directories().await;
+        }
+        delivery.unlock_records().await;
+        drop(run_tasks);
+        if !self.state.has_open_tasks() {
+            self.state.notes.summarize(false);
+        }
+        self.state.add_ended(ended);
+        Ok(delivered_count == outcomes.len())
     }
 
     /// Prints why tasks cannot start, as the CLI does.
@@ -641,8 +716,7 @@ impl QueueSession<'_> {
     }
 
     async fn acknowledge_accepted(&self) -> Result<(), QueueError> {
-        let mut tasks = self.state.take_accepted();
-        tasks.retain(|task| !self.receiver.unsaved().contains(task));
+        let tasks = self.state.take_accepted();
         if !tasks.is_empty() {
             self.client.mark_delivered(&tasks).await?;
         }

@@ -33,9 +33,9 @@ use tokio::sync::Notify;
 use super::awaited::TaskIdMap;
 use super::live_output::{LiveChunk, WatchedOutput, WatchedTask};
 use super::outcome::{EndedTask, QueueTaskRecord};
+use super::recorded_run::{BegunRun, QueueRun, RunRequest, RunTask};
 use super::submission_log::LoggedSubmission;
 use super::{QueueError, TaskError};
-use crate::run::{MapCall, MapPlan};
 use crate::{ClientError, to_ranges};
 
 /// The shared state of a queue.
@@ -52,8 +52,6 @@ pub struct QueueState {
     pub tasks_registered: Notify,
     /// Signals that live output was requested for a task.
     pub outputs_watched: Notify,
-    /// The tasks that belong to calls of `muster.map`.
-    pub map_rows: super::MapRows,
     pub(super) notes: super::notes::QueueNotes,
 }
 
@@ -64,8 +62,8 @@ pub enum QueueRequest {
     FindData(DataPlace, ReplySender<Result<FileRef, DataUnavailable>>),
     /// Check that the sites allow writes to these destinations.
     CheckDestinations(Vec<SiteDestination>, ReplySender<Result<(), ClientError>>),
-    /// Plan and record a call of `muster.map`.
-    BeginMap(MapCall, ReplySender<Result<MapPlan, CommandError>>),
+    /// Record a run whose tasks the application then submits.
+    BeginRun(Box<RunRequest>, ReplySender<Result<BegunRun, CommandError>>),
     /// Submit a task.
     Submit(Box<PendingTask>),
     /// Cancel tasks, and reply with how many of them had no outcome yet.
@@ -128,6 +126,10 @@ struct StateFields {
     requests: Vec<QueueRequest>,
     /// The open tasks, by number.
     tasks: BTreeMap<u64, OpenQueueTask>,
+    /// The unfinished tasks of recorded runs, by number.
+    run_tasks: BTreeMap<u64, RunTask>,
+    /// The tasks whose results could not be saved, and therefore must not be acknowledged.
+    left_at_master: TaskSet,
     /// Numbers of submitted tasks by id.
     numbers: BTreeMap<TaskId, u64>,
     /// Outputs to follow while their tasks run, by task number.
@@ -171,6 +173,8 @@ impl Default for StateFields {
         StateFields {
             requests: Vec::new(),
             tasks: BTreeMap::new(),
+            run_tasks: BTreeMap::new(),
+            left_at_master: TaskSet::default(),
             numbers: BTreeMap::new(),
             watched_outputs: BTreeMap::new(),
             live_output: Vec::new(),
@@ -198,29 +202,30 @@ impl Default for StateFields {
 #[error("{message}")]
 pub struct QueueFailed {
     message: String,
-    cause: Option<ClientError>,
+    code: &'static str,
 }
 
 impl QueueFailed {
     /// Returns a failure that does not come from the master.
     pub fn new(message: impl Into<String>) -> QueueFailed {
-        QueueFailed { message: message.into(), cause: None }
+        QueueFailed { message: message.into(), code: "MU0107" }
     }
 }
 
 impl From<&QueueError> for QueueFailed {
     fn from(error: &QueueError) -> QueueFailed {
-        let cause = match error {
-            QueueError::Client(error) => Some(error.clone()),
-            QueueError::System(_) => None,
-        };
-        QueueFailed { message: error.to_string(), cause }
+        let failure = QueueFailed::new(error.to_string());
+        match error {
+            QueueError::Client(error) => QueueFailed { code: error.code(), ..failure },
+            QueueError::Delivery(error) => QueueFailed { code: error.code(), ..failure },
+            QueueError::System(_) => failure,
+        }
     }
 }
 
 impl Diagnostic for QueueFailed {
     fn code(&self) -> &'static str {
-        self.cause.as_ref().map_or("MU0107", Diagnostic::code)
+        self.code
     }
 }
 
@@ -284,6 +289,37 @@ impl QueueState {
         let mut state = self.lock();
         state.last_number += 1;
         state.last_number
+    }
+
+    /// Reserves the number of the next task, which is the task `row` of a recorded run.
+    pub fn reserve_in_run(&self, run: &Arc<QueueRun>, row: u64) -> u64 {
+        let number = self.reserve_number();
+        if let Some(position) = run.ensemble.position_of(row) {
+            self.lock().run_tasks.insert(number, RunTask { run: Arc::clone(run), position });
+        }
+        number
+    }
+
+    /// Tells a task's run that the task will have no outcome.
+    pub fn release_from_run(&self, number: u64) {
+        drop(self.take_run_task(number));
+    }
+
+    pub(super) fn run_task(&self, number: u64) -> Option<RunTask> {
+        self.lock().run_tasks.get(&number).cloned()
+    }
+
+    pub(super) fn take_run_task(&self, number: u64) -> Option<RunTask> {
+        self.lock().run_tasks.remove(&number)
+    }
+
+    pub(super) fn set_left_at_master(&self, task: TaskId, is_left: bool) {
+        let tasks = &mut self.lock().left_at_master;
+        if is_left {
+            tasks.insert(task);
+        } else {
+            tasks.remove(task);
+        }
     }
 
     /// Sends a request to the connection.
@@ -529,8 +565,9 @@ impl QueueState {
     /// not belong to this queue or is not registered yet.
     pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
         let mut state = self.lock();
+        let mut was_watched = false;
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
-            state.watched_outputs.remove(&number);
+            was_watched = state.watched_outputs.remove(&number).is_some();
             (number, state.tasks.remove(&number)?)
         } else {
             // An earlier task's number equals its id.
@@ -542,13 +579,14 @@ impl QueueState {
             finished_ms: wall_ms(),
             note: open_task.note,
             producers: open_task.producers,
+            was_watched,
         };
         Some((record, open_task.destinations))
     }
 
     /// Fails a task whose outcome will never arrive, for example because it was not submitted.
     pub fn fail_task(&self, number: u64, error: TaskError) {
-        self.map_rows.remove(number);
+        self.release_from_run(number);
         let mut state = self.lock();
         state.watched_outputs.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
@@ -558,6 +596,7 @@ impl QueueState {
             finished_ms: wall_ms(),
             note: open_task.note,
             producers: open_task.producers,
+            was_watched: false,
         };
         drop(state);
         self.add_ended(vec![EndedTask::not_submitted(record, error)]);
@@ -674,7 +713,10 @@ impl QueueState {
 
     /// Removes and returns the accepted outcomes that are not acknowledged yet.
     pub fn take_accepted(&self) -> Vec<TaskId> {
-        std::mem::take(&mut self.lock().accepted)
+        let mut state = self.lock();
+        let mut tasks = std::mem::take(&mut state.accepted);
+        tasks.retain(|task| !state.left_at_master.contains(*task));
+        tasks
     }
 
     /// Returns whether the task with this number is open.
@@ -690,7 +732,8 @@ impl QueueState {
 
     /// Records that the connection has ended, for this reason.
     pub fn fail(&self, reason: QueueFailed) {
-        self.map_rows.clear();
+        let run_tasks = std::mem::take(&mut self.lock().run_tasks);
+        drop(run_tasks);
         let mut state = self.lock();
         state.failure.get_or_insert(reason);
         // Drop the requests, which wakes the callers that wait for their replies.

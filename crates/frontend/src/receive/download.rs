@@ -67,8 +67,7 @@ pub async fn download(
             .await?;
     }
     let failures = temporary_places.take_unplaced();
-    if let Some(result) = failures.iter().find(|result| places.is_for_command() && !result.is_lost)
-    {
+    if let Some(result) = failures.iter().find(|result| places.stops_at_errors && !result.is_lost) {
         return Err(ClientError::File {
             path: result.path.clone(),
             source: Arc::new(std::io::Error::other(result.error.clone())),

@@ -83,7 +83,9 @@ impl RunNotes {
         self.discarded.add(run_result);
         self.has_sandboxes |= task.directory().is_some();
         let has_started = run_result.measured.wall.0 > 0;
-        if has_started && task.prefers_bash() && !run_result.ran_in_bash {
+        // In Python, each result warns about a missing bash itself.
+        let expects_bash = task.prefers_bash() && self.syntax != Syntax::Python;
+        if has_started && expects_bash && !run_result.ran_in_bash {
             self.without_bash.add([run_result.worker.clone()]);
         }
         if !run_result.killed_processes.is_empty() {

@@ -40,9 +40,8 @@ pub(super) struct Adoption {
     pub inherited: Vec<u64>,
     /// The number and id of each task that has finished at this master and is not run again.
     pub finished_tasks: Vec<(u64, TaskId)>,
-    /// For each task that is not run again, the number of the earlier run and the task's entries in
-    /// that run's record. Needed by `muster.map`, which returns the results of these tasks too.
-    pub finished_entries: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
+    /// The kept and the adopted tasks of a `muster.map`, which returns their results too.
+    pub reused: BTreeMap<u64, ReusedTask>,
     /// Tasks of an earlier local run whose results may still be on this host. Each value is that
     /// run and the task's number in that run.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
@@ -62,6 +61,16 @@ pub(super) struct AdoptedTask {
     pub place: Option<(RunPart, u64)>,
     /// Whether an earlier command printed the task's streams.
     pub was_printed: bool,
+}
+
+/// A kept or adopted task.
+#[derive(Debug)]
+pub struct ReusedTask {
+    /// The number of the run that submitted the task.
+    pub run: u64,
+    pub planned: PlannedTask,
+    /// The recorded outcome of a kept task.
+    pub end: Option<TaskEntry>,
 }
 
 /// The adopted tasks. They are moved to the end of the plan's task list (its `ensemble`), in the
@@ -232,7 +241,9 @@ async fn apply_jobs_limit(
         Vec::from_iter(in_state(KnownState::Open)),
     );
     client.discard(&cancelled).await?;
-    adoption.to_adopt.retain(|adopted_task| !cancelled.contains(adopted_task.task));
+    for task in adoption.to_adopt.extract_if(.., |task| cancelled.contains(task.task)) {
+        adoption.reused.remove(&task.number);
+    }
     if still_open.is_empty() {
         return Ok(());
     }

@@ -10,7 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_describe::ensemble::EnsembleTask;
+use muster_history::file_time::end_of_ms;
 use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_history::records::run_record::KeptOutputs;
+use muster_history::records::submitted_tasks::SubmitDescription;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
@@ -20,19 +23,18 @@ use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::Mutex;
 
-use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;
 use super::origins::{Origins, Route};
 use super::submitter::Submitter;
 use super::unplaced::{UnplacedResults, fallback_dir};
-use super::{DeliveredTask, RunEvent, RunObserver, RunPolicy, RunReport};
-use crate::places::{PlacedFile, ResultPlaces};
+use super::{DeliveredTask, KeptAt, RunEvent, RunObserver, RunPolicy, RunReport};
+use crate::places::{PlacedFile, ResultPlaces, UnplacedResult};
 use crate::receive::download::download;
 use crate::studies::await_records;
 use crate::{Client, MasterUse};
 
-/// Delivers the results of one command.
-pub(super) struct Delivery<'a> {
+/// Delivers the results of one command or queue.
+pub(crate) struct Delivery<'a> {
     pub policy: RunPolicy,
     pub received: TaskSet,
     client: &'a Client,
@@ -40,24 +42,28 @@ pub(super) struct Delivery<'a> {
     streams_dir: PathBuf,
     started_ms: u64,
     /// Finds out from where each task was submitted, and so where its outputs go.
-    pub origins: Origins,
+    pub(super) origins: Origins,
     /// Shared with the blocking thread that fingerprints files and writes the records.
     recorder: Arc<Mutex<EndRecorder>>,
     unplaced: UnplacedResults,
 }
 
+/// The route of each task in a batch of outcomes.
+type Routes = BTreeMap<TaskId, Route>;
+
 impl<'a> Delivery<'a> {
     pub fn new(
         client: &'a Client,
         policy: RunPolicy,
-        places: ResultPlaces,
+        mut places: ResultPlaces,
+        records: RecordedTasks,
         streams_dir: PathBuf,
-    ) -> Result<Delivery<'a>, CommandError> {
-        Ok(Delivery {
+    ) -> Delivery<'a> {
+        places.protects_files = !policy.overwrites_files;
+        places.stops_at_errors = policy.stops_at_errors;
+        Delivery {
             origins: Origins::new(policy.output_dir.clone()),
-            recorder: Arc::new(Mutex::new(EndRecorder::new(RecordedTasks::open(
-                client.master_id(),
-            )?))),
+            recorder: Arc::new(Mutex::new(EndRecorder::new(records))),
             places: Arc::new(places),
             started_ms: wall_ms(),
             received: TaskSet::default(),
@@ -65,7 +71,7 @@ impl<'a> Delivery<'a> {
             policy,
             client,
             streams_dir,
-        })
+        }
     }
 
     /// Registers the directories from which `tasks` were submitted.
@@ -75,126 +81,137 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Locks the records of the earlier tasks that this run takes over, so that no other resume
-    /// takes them too.
-    pub async fn lock_records(&self, adopted: &[AdoptedTask]) {
-        let mut recorder = self.recorder.lock().await;
-        for (part, _) in adopted.iter().filter_map(|adopted_task| adopted_task.place) {
-            // Ignore errors here. They are reported when the first outcome is written.
-            recorder.writer(part.run).ok();
-        }
-    }
-
     pub async fn unlock_records(&self) {
         self.recorder.lock().await.close_writers();
     }
 
-    /// Delivers outcomes, and returns how many were acknowledged. The master keeps the others.
+    /// Delivers outcomes, and returns how many may be acknowledged. The master keeps the others.
     pub async fn deliver(
         &mut self,
         outcomes: &[Outcome],
-        mut submitter: Option<&mut Submitter>,
+        routes: &Routes,
         observer: &mut dyn RunObserver,
     ) -> Result<usize, CommandError> {
         let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
-        let (routes, master_records) =
-            self.route(outcomes, submitter.as_deref(), &mut recorder).await?;
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
-        let destinations = |task| routes[&task].destinations();
-        let (places, master_use) = (&self.places, self.policy.master_use);
-        let streams = download(client, &self.streams_dir, places, outcomes, destinations).await?;
-        let mut copies_by_task =
-            self.unplaced.keep(client, master_use, places.take_unplaced(), outcomes).await?;
+        self.places.set_origins(routes.iter().map(|(task, route)| (*task, route.origin)).collect());
+        let destinations = |task| routes[&task].destinations.clone();
+        let streams =
+            download(client, &self.streams_dir, &self.places, outcomes, destinations).await?;
+        let failures = self.places.take_unplaced();
+        let mut copies_by_task = self.keep_unplaced(&failures, outcomes, routes, observer).await?;
+        let first_failures =
+            BTreeMap::from_iter(failures.iter().rev().map(|file| (file.task, file)));
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
         // `unwritten` has the tasks with unplaced or unstored outputs.
         let (mut acknowledged, mut unwritten) = (Vec::new(), Vec::new());
+        let numbering = client.known_numbering();
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let (id, route) = (outcome.task, &routes[&outcome.task]);
-            // `Some` if the task has unplaced outputs. It holds their local copies, if any.
-            let unplaced_copies = copies_by_task.remove(&id);
+            let submit =
+                recorder.records.description(&numbering, id).filter(|_| route.row.is_none());
+            let files = self.take_files(id, route, submit.map(|(_, submit)| submit))?;
+            let kept_at = self.unplaced.place_of(id, self.policy.master_use);
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
-                is_placed: unplaced_copies.is_none(),
-                was_printed: submitter
+                is_placed: !first_failures.contains_key(&id),
+                unplaced: first_failures.get(&id).map(|file| (*file, kept_at.clone())),
+                files: &files,
+                was_printed: route.was_printed,
+                row: route
+                    .row
                     .as_ref()
-                    .and_then(|submitter| submitter.adopted.get(&id))
-                    .is_some_and(|adopted_task| adopted_task.was_printed),
-                row: submitter.as_ref().and_then(|submitter| {
-                    Some(EnsembleTask {
-                        ensemble: &submitter.ensemble,
-                        position: submitter.rows.row(id)?,
-                    })
-                }),
-                master_record: master_records.get(&id),
+                    .map(|(ensemble, position)| EnsembleTask { ensemble, position: *position }),
+                master_record: route.master_record.as_ref(),
                 submit: None,
             };
-            let files = self.take_files(&task, &mut recorder)?;
-            // A shared master outlives this command, so it can keep a result with unplaced outputs.
-            if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
+            if kept_at == KeptAt::Master {
                 unwritten.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
                 let unstored = super::unstored::kept_outputs(outcome);
-                unwritten.extend(unstored.as_ref().and(client.identify(id)));
-                let copies = unplaced_copies.flatten().filter(|_| outcome.is_done());
-                recorder.add(route.place, &task, &streams, files, copies.or(unstored));
+                unwritten.extend(unstored.as_ref().and_then(|_| client.identify(id)));
+                let copies = copies_by_task.remove(&id).flatten().filter(|_| outcome.is_done());
+                recorder.add(route.place, &task, &streams, copies.or(unstored));
             }
-            let submit = task
-                .row
-                .is_none()
-                .then(|| recorder.records.description(&client.known_numbering(), id))
-                .flatten();
+            let submit =
+                recorder.records.description(&numbering, id).filter(|_| route.row.is_none());
             observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
-            submitter.iter_mut().for_each(|submitter| submitter.rows.mark_ended(id));
             self.received.insert(id);
         }
         observer.observe(RunEvent::Flush)?;
         if !unwritten.is_empty() {
             recorder.records.submitted.note_unplaced(unwritten);
         }
-        for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
-            observer.observe(RunEvent::Warning(warning))?;
+        if recorder.has_pending() {
+            for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
+                observer.observe(RunEvent::Warning(warning))?;
+            }
         }
-        client.mark_delivered(&acknowledged).await?;
+        if !self.policy.acknowledges_late {
+            client.mark_delivered(&acknowledged).await?;
+        }
         Ok(acknowledged.len())
+    }
+
+    /// Keeps the results that could not be written. See [`UnplacedResults::keep`].
+    async fn keep_unplaced(
+        &mut self,
+        failures: &[UnplacedResult],
+        outcomes: &[Outcome],
+        routes: &Routes,
+        observer: &mut dyn RunObserver,
+    ) -> Result<BTreeMap<TaskId, Option<KeptOutputs>>, CommandError> {
+        let policy = &self.policy;
+        // A queue receives a result again if a task with the same key is submitted.
+        for outcome in outcomes.iter() {
+            self.unplaced.tasks.remove(outcome.task);
+        }
+        let is_kept = |file: &&UnplacedResult| {
+            policy.keeps_unrecorded_results || routes[&file.task].place.is_some()
+        };
+        let files = failures.iter().filter(is_kept).cloned().collect();
+        match self.unplaced.keep(self.client, policy.master_use, files, outcomes).await {
+            Err(error) if !policy.stops_at_errors => {
+                observer.observe(RunEvent::Warning(error.to_string()))?;
+                Ok(BTreeMap::new())
+            }
+            kept => kept,
+        }
     }
 
     /// Returns the files that were written for a task.
     fn take_files(
         &self,
-        task: &DeliveredTask<'_>,
-        recorder: &mut EndRecorder,
+        task: TaskId,
+        route: &Route,
+        submit: Option<&SubmitDescription>,
     ) -> Result<Vec<PlacedFile>, CommandError> {
-        let id = task.outcome.task;
-        let returns_whole_directory = match &task.row {
-            Some(row) => row.ensemble.returns_whole_directory(),
-            None => recorder
-                .records
-                .description(&self.client.known_numbering(), id)
-                .is_some_and(|(_, submit)| submit.returns_whole_directory),
+        let returns_whole_directory = match &route.row {
+            Some((ensemble, _)) => ensemble.returns_whole_directory(),
+            None => submit.is_some_and(|submit| submit.returns_whole_directory),
         };
         // With `--output .`, move away the files that collided with another task's files.
-        if returns_whole_directory {
-            self.places.set_aside(id, &fallback_dir(self.started_ms)?);
+        if returns_whole_directory && !self.policy.overwrites_files {
+            self.places.set_aside(task, &fallback_dir(self.started_ms)?);
         }
-        Ok(self.places.take_files(id))
+        Ok(self.places.take_files(task))
     }
 
-    /// Determines where each task's outputs go, and fetches the master's records of tasks that this
-    /// command did not submit.
-    async fn route(
+    /// Determines where a command's tasks put their outputs, and fetches the master's records of
+    /// tasks that this command did not submit.
+    pub async fn route(
         &mut self,
         outcomes: &[Outcome],
         submitter: Option<&Submitter>,
-        recorder: &mut EndRecorder,
-    ) -> Result<(BTreeMap<TaskId, Route>, BTreeMap<TaskId, TaskRecord>), CommandError> {
-        let (records, mut routes, mut tasks_to_list) =
-            (&mut recorder.records, BTreeMap::new(), TaskSet::default());
+    ) -> Result<Routes, CommandError> {
+        let records = &mut self.recorder.lock().await.records;
+        let (mut routes, mut tasks_to_list) = (Routes::new(), TaskSet::default());
         if submitter.is_none() {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
             await_records(&mut records.submitted, self.client, &tasks).await?;
@@ -211,20 +228,24 @@ impl<'a> Delivery<'a> {
             }
             routes.insert(outcome.task, route);
         }
-        let mut master_records = BTreeMap::new();
-        let add = |record: TaskRecord| drop(master_records.insert(record.task, record));
+        let add = |record: TaskRecord| {
+            if let Some(route) = routes.get_mut(&record.task) {
+                let submitted = &mut route.origin.submitted;
+                *submitted = submitted.or(record.submitted_ms.map(end_of_ms));
+                route.master_record = Some(record);
+            }
+        };
         self.client.visit_tasks(&tasks_to_list, add).await?;
-        for (task, route) in &mut routes {
-            // If the submit time is not known locally, take it from the master's record. Convert it
-            // to `(seconds, nanoseconds)`, rounding up to the end of the millisecond.
-            let submitted = master_records.get(task).and_then(|record| record.submitted_ms);
-            let time = submitted
-                .map(|ms| ((ms / 1_000) as i64, (ms % 1_000) as i64 * 1_000_000 + 999_999));
-            route.origin.submitted = route.origin.submitted.or(time);
+        Ok(routes)
+    }
+
+    /// Records what has changed in the directories of the runs that have received results.
+    pub async fn scan_directories(&self) {
+        let mut recorder = Arc::clone(&self.recorder).lock_owned().await;
+        if let Err(error) = join_blocking(spawn_blocking(move || recorder.scan_directories())).await
+        {
+            tracing::warn!(%error, "the files in the run's directory could not be recorded");
         }
-        let origins = routes.iter().map(|(task, route)| (*task, route.origin));
-        self.places.set_origins(origins.collect());
-        Ok((routes, master_records))
     }
 
     pub fn report(&self) -> RunReport {
@@ -235,9 +256,7 @@ impl<'a> Delivery<'a> {
     /// user has received. These results are not reported as lost if the master is later restored
     /// from a backup.
     pub async fn finish(self) {
-        if let Err(error) = self.recorder.lock().await.scan_directories() {
-            tracing::warn!(%error, "the files in the run's directory could not be recorded");
-        }
+        self.scan_directories().await;
         let delivered_ranges =
             self.received.ranges().flat_map(|range| self.unplaced.tasks.absent_in(range));
         // Taking the lock also waits for outcomes that are still being written.

@@ -72,12 +72,12 @@ impl EndRecorder {
         place: Option<(RunPart, u64)>,
         task: &DeliveredTask<'_>,
         streams: &TaskStreams,
-        files: Vec<PlacedFile>,
         unwritten: Option<KeptOutputs>,
     ) {
         let (Some((run, number)), outcome) = (place, task.outcome) else {
             return;
         };
+        let files = task.files.to_vec();
         let write_failure = (!task.is_placed).then(|| "an output could not be saved".to_owned());
         let mut entry = TaskEntry {
             number,
@@ -133,6 +133,10 @@ impl EndRecorder {
         });
     }
 
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Writes the pending outcomes, and blocks while examining their files. Write errors are
     /// returned as warnings, so that results are still delivered.
     pub fn write(&mut self) -> Vec<String> {
@@ -150,7 +154,7 @@ impl EndRecorder {
     }
 
     /// Scans the directories of the runs that have received results, and records the changes.
-    /// Called once, at the end of a command.
+    /// Called at the end of a command or a map.
     pub fn scan_directories(&mut self) -> Result<(), FileError> {
         let mut scan = FinalScan::new(std::mem::take(&mut self.finder));
         for (part, ended_ms) in std::mem::take(&mut self.last_end_times) {
@@ -163,11 +167,12 @@ impl EndRecorder {
                 self.writer(part.run)?.add(&entries)?;
             }
         }
+        self.records.forget_runs();
         Ok(())
     }
 
     /// Returns the writer for a run's record, opening and locking the record on first use.
-    pub fn writer(&mut self, run: u64) -> Result<&mut RecordWriter, FileError> {
+    fn writer(&mut self, run: u64) -> Result<&mut RecordWriter, FileError> {
         if self.writers.len() > WRITERS_MAX {
             self.writers.clear();
         }

@@ -1,7 +1,7 @@
 //! The events that a command such as `muster run` observes while its tasks are submitted and their
 //! results arrive. A task's *position* is its index in the `Ensemble`, the command's list of tasks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
 use muster_describe::notes::TaskFacts;
@@ -11,6 +11,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 
+use crate::places::{PlacedFile, UnplacedResult};
 use crate::receive::download::TaskStreams;
 
 /// Receives the events of a run.
@@ -50,6 +51,10 @@ pub struct DeliveredTask<'a> {
     pub output_dir: &'a Path,
     /// Whether all outputs could be placed at their destinations.
     pub is_placed: bool,
+    /// The first output that could not be placed, and where the result is kept instead.
+    pub unplaced: Option<(&'a UnplacedResult, KeptAt)>,
+    /// The files that were written.
+    pub files: &'a [PlacedFile],
     /// Whether an earlier command already printed the task's stdout and stderr, which are then
     /// empty.
     pub was_printed: bool,
@@ -60,6 +65,15 @@ pub struct DeliveredTask<'a> {
     pub master_record: Option<&'a TaskRecord>,
     /// If this computer submitted the task: the first task id and the description of that submit.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
+}
+
+/// Where a result is kept that could not be written to its destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeptAt {
+    Nowhere,
+    /// The result is not acknowledged.
+    Master,
+    Directory(PathBuf),
 }
 
 impl DeliveredTask<'_> {

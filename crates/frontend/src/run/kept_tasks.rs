@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, PathBuf};
 
-use muster_describe::syntax::format_list;
+use muster_describe::syntax::{Syntax, format_list};
 use muster_history::dirs;
 use muster_history::paths::local_path;
 use muster_history::study::Settlements;
@@ -63,17 +63,22 @@ pub struct ResumeNotes {
 }
 
 impl ResumeNotes {
-    /// Records what the resume has decided and reported. A dry run does not call this.
+    /// Saves the edited outputs that are about to be overwritten, and records what the resume has
+    /// decided. Returns the warnings to show before the tasks run. A dry run only returns them.
     ///
     /// # Errors
-    /// Fails if the state directory cannot be written.
-    pub fn record(&self) -> Result<(), CommandError> {
-        self.unnamed.mark_reported()?;
-        self.settlements.write()
+    /// Fails if a file cannot be copied, or the state directory cannot be written.
+    pub fn commit(&self, is_dry_run: bool) -> Result<Vec<String>, CommandError> {
+        let warnings = [self.save_overwritten(is_dry_run)?, self.warn_of_restarts()];
+        if !is_dry_run {
+            self.unnamed.mark_reported()?;
+            self.settlements.write()?;
+        }
+        Ok(warnings.into_iter().flatten().collect())
     }
 
     /// Returns a warning if tasks lose the progress that their checkpoints had saved.
-    pub fn warn_of_restarts(&self) -> Option<String> {
+    fn warn_of_restarts(&self) -> Option<String> {
         let tasks = counted(self.restarted, "task");
         let mut text = format!("starting {tasks} from the beginning, and not from a checkpoint");
         if !self.continuable.is_empty() {
@@ -101,10 +106,7 @@ impl ResumeNotes {
 
     /// Saves copies of the edited outputs that are about to be overwritten. Returns a warning that
     /// says where the copies are.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be copied. No file has been overwritten at that point.
-    pub fn save_overwritten(&self, is_dry_run: bool) -> Result<Option<String>, CommandError> {
+    fn save_overwritten(&self, is_dry_run: bool) -> Result<Option<String>, CommandError> {
         let mut text =
             "edited outside Muster, and will be replaced because the task has to run again"
                 .to_owned();
@@ -125,45 +127,66 @@ impl ResumeNotes {
     }
 
     /// Returns the warnings about results that may be outdated.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self, syntax: Syntax) -> Vec<String> {
+        let [resume, any_resume, input, output] = match syntax {
+            Syntax::CommandLine => ["--resume-changed", "a resume option", "--input", "--output"],
+            Syntax::Python => ["resume=True", "resume=", "inputs=", "outputs="],
+        };
         let tasks = [
             (
                 self.with_older_input,
-                "that succeeded before used an input that has changed since; --resume-changed runs such tasks again",
+                format!(
+                    "that succeeded before used an input that has changed since; {resume} runs such tasks again"
+                ),
             ),
             (
                 self.with_lost_output,
-                "that succeeded before had an output that is now missing or replaced; --resume-changed runs such tasks again",
+                format!(
+                    "that succeeded before had an output that is now missing or replaced; {resume} runs such tasks again"
+                ),
             ),
             (
                 self.uncompared,
-                "kept without a check for changed inputs, which a job log does not record",
+                "kept without a check for changed inputs, which a job log does not record"
+                    .to_owned(),
             ),
         ];
         let files = [
             (
                 &self.edited,
-                "changed outside Muster after the task had written it, so your version is kept. To recompute the file, delete it and use --resume-changed. If these tasks also read the file, run them without a resume option",
+                format!(
+                    "changed outside Muster after the task had written it, so your version is kept. To recompute the file, delete it and use {resume}. If these tasks also read the file, run them without {any_resume}"
+                ),
             ),
             (
                 &self.appended,
-                "still has the lines of an earlier attempt, because the command appends to it with >>; for a clean result, delete the file and use --resume-changed",
+                format!(
+                    "still has the lines of an earlier attempt, because the command appends to it with >>; for a clean result, delete the file and use {resume}"
+                ),
             ),
             (
                 &self.unclear,
-                "changed while the earlier tasks ran, so it is treated as a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
+                format!(
+                    "changed while the earlier tasks ran, so it is treated as a log file or a result; if it is an input, run the tasks without {any_resume}, and declare it with {input}"
+                ),
             ),
             (
                 &self.too_large,
-                "not compared, because the directory has too many files; to compare it, declare it with --input",
+                format!(
+                    "not compared, because the directory has too many files; to compare it, declare it with {input}"
+                ),
             ),
             (
                 &self.unnamed.since_run,
-                "changed or deleted since the tasks ran, and not named by their command; if the tasks read or wrote it, run them without a resume option, and declare it with --input or --output",
+                format!(
+                    "changed or deleted since the tasks ran, and not named by their command; if the tasks read or wrote it, run them without {any_resume}, and declare it with {input} or {output}"
+                ),
             ),
             (
                 &self.unnamed.during_run(),
-                "changed during the earlier run, and not named by the command; if it is an input, run the tasks without a resume option, and declare it with --input",
+                format!(
+                    "changed during the earlier run, and not named by the command; if it is an input, run the tasks without {any_resume}, and declare it with {input}"
+                ),
             ),
         ];
         let tasks = tasks

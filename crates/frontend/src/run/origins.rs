@@ -6,17 +6,20 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use muster_describe::destinations::{Destinations, OutputDestination};
+use muster_describe::ensemble::Ensemble;
 use muster_history::paths::{local_path, text_of};
 use muster_history::records::deliveries::ResultSource;
 use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_history::records::submitted_tasks::RunPart;
 use muster_history::signer::{Signer, locate};
-use muster_proto::os_text;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::escape::escape_control;
+use muster_proto::{TaskId, os_text};
 
 use super::submitter::Submitter;
 use crate::places::replacement::{Provenance, TaskOrigin};
@@ -38,28 +41,53 @@ pub(super) struct Origins {
     has_noted_foreign_dir: bool,
 }
 
-/// Where the result of a task goes.
-pub(super) struct Route {
+/// Where the result of a task goes, and what is known about the task.
+pub(crate) struct Route {
     pub dir: PathBuf,
+    pub destinations: Destinations,
     pub origin: TaskOrigin,
     /// The task's recorded run, and its number in that run.
     pub place: Option<(RunPart, u64)>,
-    /// Outputs to which a Python `muster.map` call gave their own paths. They do not go to `dir`.
-    renamed: Vec<OutputDestination>,
+    /// The ensemble and the task's position in it, if this process submitted or adopted the task.
+    pub row: Option<(Arc<Ensemble>, u64)>,
+    /// Whether an earlier command printed the task's streams.
+    pub was_printed: bool,
+    /// The master's record of the task, if it was needed.
+    pub master_record: Option<TaskRecord>,
 }
 
 impl Route {
-    pub fn destinations(&self) -> Destinations {
-        if self.renamed.is_empty() {
-            return Destinations::Below(self.dir.clone());
+    /// Returns the route of a task whose outputs go to `destinations`. `submitter` is set if this
+    /// process has the task in a plan.
+    pub fn new(
+        task: TaskId,
+        submitter: Option<&Submitter>,
+        destinations: Destinations,
+        origin: TaskOrigin,
+    ) -> Route {
+        let adopted = submitter.and_then(|submitter| submitter.adopted.get(&task));
+        Route {
+            dir: ".".into(),
+            destinations,
+            origin,
+            place: submitter.and_then(|submitter| submitter.place_of(task)),
+            row: submitter.and_then(|submitter| {
+                Some((Arc::clone(&submitter.ensemble), submitter.rows.row(task)?))
+            }),
+            was_printed: adopted.is_some_and(|adopted| adopted.was_printed),
+            master_record: None,
         }
-        let other_outputs = OutputDestination {
-            name: WHOLE_DIRECTORY.to_owned(),
-            path: Some(self.dir.clone()),
-            required: false,
-        };
-        Destinations::Declared(self.renamed.iter().cloned().chain([other_outputs]).collect())
     }
+}
+
+/// Returns the destinations below `dir`, except for the `renamed` outputs of a `muster.map`.
+fn destinations_below(dir: PathBuf, renamed: Vec<OutputDestination>) -> Destinations {
+    if renamed.is_empty() {
+        return Destinations::Below(dir);
+    }
+    let other_outputs =
+        OutputDestination { name: WHOLE_DIRECTORY.to_owned(), path: Some(dir), required: false };
+    Destinations::Declared(renamed.into_iter().chain([other_outputs]).collect())
 }
 
 fn renamed_outputs(task: TaskInRun<'_>) -> Vec<OutputDestination> {
@@ -125,16 +153,20 @@ impl Origins {
                 directory: recorded_task.run.start.directory_digest(),
             }),
             is_interrupted: outcome.is_cancelled(),
-            provenance: Provenance::Here,
+            ..TaskOrigin::default()
         };
         let renamed = recorded_task
             .filter(|_| self.output_dir_override.is_none())
             .map(renamed_outputs)
             .unwrap_or_default();
+        let route_to = |dir: PathBuf, origin| {
+            let destinations = destinations_below(dir.clone(), renamed);
+            Route { dir, place, ..Route::new(task, submitter, destinations, origin) }
+        };
         if let Some(submitter) = submitter {
             let row = submitter.rows.row(task).unwrap_or_default();
             let dir = local_path(&submitter.ensemble.fill(&submitter.output_dir, row));
-            return Ok(Route { dir, origin, place, renamed });
+            return Ok(route_to(dir, origin));
         }
         let submit_dir = recorded_task
             .map(|recorded_task| recorded_task.run.start.directory.clone())
@@ -158,7 +190,7 @@ impl Origins {
             Some(_) => Provenance::Here,
             None => Provenance::Foreign { has_succeeded },
         };
-        Ok(Route { dir: dir.unwrap_or_else(|| ".".into()), origin, place, renamed })
+        Ok(route_to(dir.unwrap_or_else(|| ".".into()), origin))
     }
 
     fn signed_directory(&self, outcome: &Outcome) -> Option<String> {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use muster_describe::arguments::PlaceholderText;
 use muster_describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
-use muster_describe::sandbox_path::is_current_dir;
 use muster_history::dirs;
 use muster_history::expected_environment::ExpectedEnvironment;
 use muster_history::records::last_submit::LastSubmit;
@@ -44,7 +43,7 @@ pub struct RunPlan {
     pub(super) rest: Option<RestOfRun>,
     /// For each task of a Python `muster.map` call, the number of the latest run that contains one
     /// of the task's predecessors.
-    pub(super) predecessor_runs: Vec<u64>,
+    pub(crate) predecessor_runs: Vec<u64>,
     /// Computes the digests by which tasks are matched across runs.
     pub(super) identities: TaskIdentities,
     /// The earlier tasks that a resume cancels or *adopts*, that is, waits for instead of
@@ -70,8 +69,16 @@ impl RunPlan {
     ///
     /// # Errors
     /// Fails if the description is invalid, or several tasks would write the same output.
-    pub fn new(spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
-        let ensemble = Ensemble::new(spec)?;
+    pub fn new(spec: &EnsembleSpec, start: RunStart) -> Result<RunPlan, CommandError> {
+        RunPlan::of_ensemble(spec, Ensemble::new(spec)?, start)
+    }
+
+    /// Like [`RunPlan::new`], for the ensemble of `spec`.
+    pub(crate) fn of_ensemble(
+        spec: &EnsembleSpec,
+        ensemble: Ensemble,
+        mut start: RunStart,
+    ) -> Result<RunPlan, CommandError> {
         let output_dir_text = spec.result_paths.first().map_or(".", String::as_str);
         let output_dir = ensemble.parse_placeholders(output_dir_text);
         ensemble.check_outputs(&output_dir)?;
@@ -170,14 +177,9 @@ impl RunPlan {
         if self.new_task_count() == 0 {
             return None;
         }
-        let output_dirs = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
-            .filter(|_| self.has_output_dir);
-        let output_dirs = output_dirs
-            .map(|position| self.ensemble.fill(&self.output_dir, position))
-            .filter(|dir| !is_current_dir(dir));
         let ignored_paths = self.start.own_files.iter().chain(spec.argument_files()).cloned();
-        let ignored_paths = Vec::from_iter(ignored_paths.chain(output_dirs));
-        self.ensemble.sandbox_notice(&|| {
+        let ignored_paths = Vec::from_iter(ignored_paths);
+        self.ensemble.sandbox_notice(&self.output_dir, &|| {
             [ignored_paths.clone(), self.earlier_results().unwrap_or_default()].concat()
         })
     }

@@ -4,7 +4,7 @@
 //! A resumed run may also *adopt* tasks: it waits for an earlier run's tasks instead of submitting
 //! them again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use muster_describe::arguments::PlaceholderText;
@@ -25,26 +25,31 @@ use muster_proto::task_set::TaskRange;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
-use super::adoption::AdoptedTask;
-use super::{RunPlan, RunPolicy};
+use super::adoption::{self, AdoptedTask, ReusedTask};
+use super::{RunObserver, RunPlan, RunPolicy};
 use crate::submit::plan_recorder::PlanRecorder;
 use crate::submit::submit_ensemble::{SubmitOptions, SubmittedPart, submit_ensemble};
 use crate::submit::task_rows::TaskRows;
 use crate::{Client, FileError, MasterUse};
 
 /// The tasks that a command submits or has adopted.
-pub(super) struct Submitter {
+pub(crate) struct Submitter {
     /// The command's tasks, one for each row of arguments.
     pub ensemble: Arc<Ensemble>,
     pub output_dir: PlaceholderText,
     /// Maps task ids to their positions in `ensemble`.
     pub rows: TaskRows,
     /// The adopted tasks. Their outcomes go to the records of the runs that submitted them.
-    pub adopted: HashMap<TaskId, AdoptedTask>,
+    pub(super) adopted: HashMap<TaskId, AdoptedTask>,
+    /// The ids of the adopted tasks, in the order of their positions.
+    adopted_ids: Vec<TaskId>,
     options: SubmitOptions,
     pub run: Option<RunPart>,
     /// The run's record, kept open to hold its lock.
     record: Option<RecordWriter>,
+    /// The records of the adopted tasks. Their locks keep other resumes from taking the same tasks.
+    _adopted_records: Vec<RecordWriter>,
+    has_own_sender: bool,
     index: Option<SubmitRecorder>,
     /// Whether to store the output directories in the index, because the master is too old to store
     /// them.
@@ -59,7 +64,7 @@ pub(super) struct Submitter {
 
 impl Submitter {
     /// Opens the record and the index for a plan. The `adopted` tasks are the plan's last rows.
-    pub fn begin(
+    pub(super) fn begin(
         client: &Client,
         mut plan: RunPlan,
         policy: &RunPolicy,
@@ -71,7 +76,7 @@ impl Submitter {
         // An amendment only uploads new input files for tasks that the master retries itself.
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
             options.tasks_to_amend.clone_from(&repeat.tasks);
-        } else if is_shared && client.stores_submits() {
+        } else if is_shared && client.stores_submits() && !policy.has_own_sender {
             options.new_submit_note = join_submit(&mut plan)?;
         }
         let unrecorded =
@@ -83,7 +88,8 @@ impl Submitter {
             run.map(|run| PlanRecorder::new(run, &start, identities, output_dir.clone()));
         options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
         let (mut index, mut last) = (None, None);
-        let indexes_dirs = plan.has_output_dir && !client.stores_submits();
+        let indexes_dirs =
+            plan.has_output_dir && !client.stores_submits() && !policy.has_own_sender;
         if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
             let index = index.insert(SubmitRecorder::begin(
                 client.master_id(),
@@ -103,13 +109,20 @@ impl Submitter {
             });
         }
         let finished = plan.adoption.finished_tasks.into_iter();
+        let adopted_runs =
+            BTreeSet::from_iter(adopted.iter().filter_map(|task| Some(task.place?.0.run)));
+        // Ignore errors here. They are reported when the first outcome is written.
+        let lock = |run| RecordWriter::reopen(&dirs::state().ok()?, run).ok();
         let mut submitter = Submitter {
+            _adopted_records: adopted_runs.into_iter().filter_map(lock).collect(),
+            has_own_sender: policy.has_own_sender,
             rows: TaskRows::default(),
             adopted: adopted
                 .iter()
                 .map(|adopted_task| (adopted_task.task, *adopted_task))
                 .collect(),
             task_ranges: finished.map(|(row, task)| (row, (task, task))).collect(),
+            adopted_ids: adopted.iter().map(|task| task.task).collect(),
             unreadable: Vec::new(),
             ensemble,
             output_dir,
@@ -121,8 +134,46 @@ impl Submitter {
             last_submit: last,
         };
         submitter.add_adopted(client, adopted)?;
-        submitter.write_last_submit(client, SubmitProgress::Begun)?;
+        submitter.write_progress(client)?;
         Ok(submitter)
+    }
+
+    /// Prepares a plan for a caller with its own sender: adopts earlier tasks, and records the
+    /// others. Also returns the earlier tasks that are reused, by their numbers in the plan.
+    pub async fn begin_unsent(
+        client: &Client,
+        mut plan: RunPlan,
+        policy: &RunPolicy,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(Submitter, BTreeMap<u64, ReusedTask>), CommandError> {
+        // Results that a killed local run has left reach only a command.
+        plan.adoption.recoverable.clear();
+        plan.adoption.unwritten_outputs.clear();
+        let adopted = adoption::adopt(client, &mut plan, observer).await?.tasks;
+        let reused = std::mem::take(&mut plan.adoption.reused);
+        let mut submitter = Submitter::begin(client, plan, policy, &adopted)?;
+        submitter.record_plan(true).await?;
+        if submitter.ensemble.unsubmitted_count() == 0 {
+            submitter.complete(client, None)?;
+        }
+        Ok((submitter, reused))
+    }
+
+    /// Returns a future that fingerprints the shared inputs. If `with_tasks`, it also records all
+    /// tasks, which otherwise happens just before they are sent.
+    fn record_plan(&self, with_tasks: bool) -> impl Future<Output = Result<(), FileError>> + use<> {
+        let (ensemble, recorder) = (Arc::clone(&self.ensemble), self.options.recorder.clone());
+        let read = move || {
+            let Some(mut recorder) = recorder.as_ref().map(|recorder| recorder.blocking_lock())
+            else {
+                return Ok(());
+            };
+            recorder.read_shared(&ensemble);
+            let files =
+                with_tasks.then(|| recorder.read(&ensemble, 0..ensemble.unsubmitted_count()));
+            files.map_or(Ok(()), |files| recorder.write(&ensemble, files))
+        };
+        async move { join_blocking(spawn_blocking(read)).await }
     }
 
     fn add_adopted(
@@ -169,18 +220,9 @@ impl Submitter {
         // files directly.
         let sends_nothing = ensemble.unsubmitted_count() == 0
             || ensemble.in_place().is_some() && !options.tasks_to_amend.is_empty();
+        let record_plan = self.record_plan(sends_nothing);
         async move {
-            if let Some(recorder) = options.recorder.clone() {
-                let ensemble = Arc::clone(&ensemble);
-                let read = move || {
-                    let mut recorder = recorder.blocking_lock();
-                    recorder.read_shared(&ensemble);
-                    let files = sends_nothing
-                        .then(|| recorder.read(&ensemble, 0..ensemble.unsubmitted_count()));
-                    files.map_or(Ok(()), |files| recorder.write(&ensemble, files))
-                };
-                join_blocking(spawn_blocking(read)).await?;
-            }
+            record_plan.await?;
             if sends_nothing {
                 return Ok(());
             }
@@ -201,9 +243,10 @@ impl Submitter {
         add_to_run(&client.known_numbering(), run, numbered)?;
         let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
         let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
-        Ok(ranges
+        ranges
             .into_iter()
-            .try_for_each(|range| index.add(&client.known_numbering(), range, dir))?)
+            .try_for_each(|range| index.add(&client.known_numbering(), range, dir))?;
+        if self.has_own_sender { self.write_progress(client) } else { Ok(()) }
     }
 
     /// Records that submitting has finished, possibly with an error.
@@ -242,6 +285,12 @@ impl Submitter {
         )
     }
 
+    /// Returns the adopted task at a position of the ensemble, if any.
+    pub fn adopted_at(&self, position: u64) -> Option<TaskId> {
+        let index = position.checked_sub(self.ensemble.unsubmitted_count())?;
+        self.adopted_ids.get(index as usize).copied()
+    }
+
     /// Returns a task's run, and its number in that run.
     pub fn place_of(&self, task: TaskId) -> Option<(RunPart, u64)> {
         let adopted = self.adopted.get(&task).and_then(|adopted_task| adopted_task.place);
@@ -249,8 +298,21 @@ impl Submitter {
     }
 
     /// Writes the exit code as the record's final entry.
-    pub fn end(self, exit: ExitCode) -> Result<(), CommandError> {
-        Ok(self.record.map_or(Ok(()), |mut record| record.add(&[RunEntry::Exit(exit as i32)]))?)
+    pub fn end(&mut self, exit: ExitCode) -> Result<(), CommandError> {
+        Ok(self
+            .record
+            .take()
+            .map_or(Ok(()), |mut record| record.add(&[RunEntry::Exit(exit as i32)]))?)
+    }
+
+    /// Records that submitting is in progress. The master cannot list the tasks of a caller with
+    /// its own sender, so the entry of such a caller is always complete.
+    fn write_progress(&mut self, client: &Client) -> Result<(), CommandError> {
+        match self.has_own_sender {
+            true if self.task_ranges.is_empty() => Ok(()),
+            true => self.write_last_submit(client, SubmitProgress::Complete),
+            false => self.write_last_submit(client, SubmitProgress::Begun),
+        }
     }
 
     fn write_last_submit(
@@ -318,7 +380,7 @@ fn open_record(
 }
 
 /// Merges consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
-pub(super) fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item = (u64, TaskRange)> {
+fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item = (u64, TaskRange)> {
     let groups = tasks.chunk_by(|&(id, number), &(next_id, next_number)| {
         id.0 + 1 == next_id.0 && number + 1 == next_number
     });
@@ -329,7 +391,7 @@ pub(super) fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item =
     })
 }
 
-pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
+fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
     let RunPlan { ensemble, start, identities, adoption, .. } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
     start.dependencies = ensemble.dependencies().to_vec();
@@ -347,6 +409,7 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     let task_identities = (0..full_count.unwrap_or(100))
         .map(|position| identities.of(ensemble, ensemble.number_of(position)));
     let mut entries = vec![RunEntry::Open(task_identities.collect())];
+    entries.extend(ensemble.map_spec().map(|map| RunEntry::Map(map.to_stored())));
     let inherited = std::mem::take(&mut adoption.inherited);
     entries.extend((!inherited.is_empty()).then_some(RunEntry::Inherited(inherited)));
     entries.extend(ensemble.inherited_updates().iter().cloned().map(RunEntry::Updated));

@@ -14,6 +14,7 @@ use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;
 
+use super::KeptAt;
 use crate::connect::client::write_files::path_of;
 use crate::places::{ResultPlaces, UnplacedResult};
 use crate::{Client, FileError, MasterUse};
@@ -75,6 +76,18 @@ impl UnplacedResults {
             }
         }
         Ok(kept_by_task)
+    }
+
+    /// Returns where a task's unplaced result is kept. A shared master outlives this command, so it
+    /// can keep the result.
+    pub(super) fn place_of(&self, task: TaskId, master_use: MasterUse) -> KeptAt {
+        match &self.dir {
+            _ if !self.tasks.contains(task) => KeptAt::Nowhere,
+            _ if master_use == MasterUse::Shared => KeptAt::Master,
+            dir => dir
+                .as_ref()
+                .map_or(KeptAt::Nowhere, |dir| KeptAt::Directory(dir.join(task.to_string()))),
+        }
     }
 
     async fn download_to_fallback_dir(

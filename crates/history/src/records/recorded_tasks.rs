@@ -67,14 +67,14 @@ impl RecordedTasks {
     pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
         Ok(RecordedTasks {
             submitted: SubmittedTasks::read(master)?,
-            ..RecordedTasks::without_index(dirs::state()?)
+            ..RecordedTasks::without_index(dirs::state()?, master)
         })
     }
 
-    /// Opens the records without the index, for a caller that already knows each task's run.
-    pub fn without_index(state: PathBuf) -> RecordedTasks {
+    /// Opens the records without reading the index, for a caller that knows each task's run.
+    pub fn without_index(state: PathBuf, master: MasterId) -> RecordedTasks {
         RecordedTasks {
-            submitted: SubmittedTasks::default(),
+            submitted: SubmittedTasks::unread(master),
             state,
             runs: BTreeMap::new(),
             starts: BTreeMap::new(),
@@ -256,6 +256,11 @@ impl RecordedTasks {
                 .as_ref()
         };
         Some((first, recorded().unwrap_or(indexed)))
+    }
+
+    /// Frees the cached data of all runs.
+    pub fn forget_runs(&mut self) {
+        self.runs.clear();
     }
 
     /// Frees the cached data of a task whose result will not be delivered again.

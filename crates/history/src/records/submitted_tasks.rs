@@ -261,6 +261,11 @@ impl SubmittedTasks {
         Ok(tasks)
     }
 
+    /// Returns an index to which entries can be added, without its existing entries.
+    pub(super) fn unread(master: MasterId) -> SubmittedTasks {
+        SubmittedTasks { master, ..SubmittedTasks::default() }
+    }
+
     /// Reads the indexes of all masters that have been called `name`, most recent first.
     pub(super) fn of_name(name: &str) -> Result<Vec<SubmittedTasks>, CommandError> {
         let (legacy_masters, mut indexes) = (legacy::masters_of(name), Vec::new());

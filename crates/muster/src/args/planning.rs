@@ -137,11 +137,7 @@ impl PlanningArgs {
                 self.load_resume_state(plan, master)?.decide(plan, logged)?
             }
         };
-        print_warnings(kept_tasks.save_overwritten(self.dry_run)?);
-        print_warnings(kept_tasks.warn_of_restarts());
-        if !self.dry_run {
-            kept_tasks.record()?;
-        }
+        print_warnings(kept_tasks.commit(self.dry_run)?);
         // Tell the user which file changed. The whole directory is an input here, so the cause can
         // be surprising, for example a log that `tee` writes.
         if let Some(path) = kept_tasks

@@ -1,5 +1,6 @@
 //! Reports the *kept* tasks: `--resume` keeps their earlier results instead of running them again.
 
+use muster_describe::syntax::Syntax;
 use muster_frontend::run::ResumeNotes;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::text::quantity::counted;
@@ -11,7 +12,7 @@ use super::print_warnings;
 /// Success becomes failure in two cases: a kept task had failed in the earlier run, or its output
 /// was stored at a site and cannot be restored (`has_blocked_output`).
 pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
-    print_warnings(kept.warnings());
+    print_warnings(kept.warnings(Syntax::CommandLine));
     if kept.unrepeated > 0 {
         eprintln!(
             " kept the older results of {}: run {run} was interrupted before it repeated them; `muster retry --run {run}` does that",
@@ -36,8 +37,11 @@ pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
 /// warnings.
 pub fn report_nothing_to_run(kept: &ResumeNotes) {
     if kept.failed == 0 {
-        let summary =
-            if kept.warnings().is_empty() { "all tasks are done" } else { "no tasks were rerun" };
+        let summary = if kept.warnings(Syntax::CommandLine).is_empty() {
+            "all tasks are done"
+        } else {
+            "no tasks were rerun"
+        };
         eprintln!(" {summary}{}", kept.describe_older_tasks());
     }
 }

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import urllib.parse
 from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
@@ -100,15 +99,6 @@ def inputs(given: Inputs | None) -> list[tuple[Source, str]]:
             path = os.fspath(item)
             pairs.append((path, name_of(path)))
     return pairs
-
-
-def other_input_names(unpack: Iterable[Any], url: Iterable[Any], piece: Iterable[Any]) -> list[str]:
-    """Returns the sandbox names of the ``unpack``, ``url`` and ``piece`` inputs."""
-    names = [os.fspath(item[1]) for item in (*unpack, *url, *piece) if isinstance(item, tuple)]
-    texts = [[os.fspath(item) for item in items if not isinstance(item, tuple)] for items in (unpack, url, piece)]
-    names += [re.sub(r"\.(tar\.gz|tgz|tar)$", "", name_of(text.rpartition("=")[2])) for text in texts[0]]
-    names += [text.partition("=")[0] for text in texts[1]]
-    return names + [re.sub(r":\d+-\d+$", "", name_of(text.rpartition("=")[2])) for text in texts[2]]
 
 
 def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:

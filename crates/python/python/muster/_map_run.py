@@ -1,26 +1,190 @@
-"""Submits the tasks of a ``map`` as a recorded run, which can be resumed, awaited and retried."""
+"""Passes a call of ``map`` to the planner of the Rust core, and submits the planned tasks as a
+recorded run, which can be resumed, awaited and retried.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import os
 import sys
-from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence
+import time
+from typing import TYPE_CHECKING, Any, Mapping, Sequence
 
 from . import _files, _options
-from ._core import MapRecord, MusterError
-from ._newest_outputs import EARLIER_DIR, NEWEST_DIR
-from ._task import Task, protect_earlier_results
+from ._core import MusterError, Pattern, PlannedMap
+from ._formats import find_formats, format_values
+from ._map_keywords import all_texts, check_names, command_text, make_rows, split_keywords, warn, warn_of_unused
+from ._newest_outputs import CALLS_DIR, EARLIER_DIR, NEWEST_DIR, NewestDir, new_call_dir
+from ._task import Task, protect_earlier_results, task_list
 
 if TYPE_CHECKING:
     from ._queue import Queue
 
-#: The options in which the record keeps placeholders. Other options are taken from the first task.
-_FILE_OPTIONS = ("unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "output_to", "checkpoint")
-_PYTHON_NAMES = {"--resume-changed": "resume=True", "a resume option": "resume=", "--input": "inputs=", "--output": "outputs="}
+
+class MapCall:
+    """A call of ``map``, with a :class:`Task` for each planned task."""
+
+    def __init__(self, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
+        given, common = split_keywords(command, fields)
+        rows = make_rows(given, common.pop("cases", None), bool(common.pop("link", False)))
+        rows = [{str(name): value for name, value in row.items()} for row in rows]
+        output_dir = common.pop("output_dir", None)
+        output_dir = None if output_dir is None else os.fspath(output_dir)
+        after_each, resume = common.pop("after_each", None), common.pop("resume", None)
+        common["outputs"] = {**_files.outputs(common.pop("output", None)), **_files.outputs(common.get("outputs"))}
+        names, texts = list(rows[0]) if rows else [], list(all_texts([common, output_dir]))
+        formats = find_formats([*all_texts([command]), *texts], rows)
+        pattern = Pattern(command_text(command), names, formats)
+        check_names(command, names, common, output_dir)
+        warn_of_unused(command, given, texts)
+        self._is_line, self._common = isinstance(command, str), common
+        self._choose_directory(pattern, output_dir, len(rows))
+        self.planned: PlannedMap | None = None
+        self.tasks: list[Task] = []
+        #: The notice about the files that are not sent.
+        self.notice: str | None = None
+        #: The patterns among the outputs, each with its filled text for every task.
+        self.patterns: dict[str, list[str]] = {}
+        if rows:
+            call = {
+                "command": [command] if isinstance(command, str) else command_text(command),
+                "is_line": self._is_line,
+                "names": names,
+                "formats": formats,
+                "rows": [[_as_text(row.get(name, "")) for name in names] + format_values(formats, row) for row in rows],
+            }
+            self.planned = PlannedMap({**call, **self._describe_options(pattern)})
+            self._read_plan(self.planned, rows)
+        if after_each is not None:
+            _wait_for_each(self.tasks, task_list(after_each))
+        _check_shared_limits(self.tasks)
+        self._resume = _parse_resume(resume, self.tasks)
+
+    def _choose_directory(self, pattern: Pattern, output_dir: str | None, count: int) -> None:
+        """Gives the tasks directories of their own if their outputs would have the same paths."""
+        common = self._common
+        returned = [path or name for name, path in common["outputs"].items()] + list(_options.repeated(common.get("output_on_success")))
+        places = returned or [*_options.repeated(common.get("output_on_failure")), *_options.repeated(common.get("checkpoint"))]
+        collides = count > 1 and not all(pattern.fills(os.fspath(place)) or os.path.normpath(place) == "." for place in places)
+        if collides and returned and output_dir is not None and not pattern.fills(output_dir):
+            raise ValueError(
+                "all tasks would return the same files and overwrite each other's; put a placeholder into outputs or output_dir, such as {#}"
+            )
+        self._has_outputs, self._has_own_dirs = bool(places), collides and output_dir is None
+        self._output_dir = new_call_dir() + "/{#}" if self._has_own_dirs else output_dir
+
+    def _describe_options(self, pattern: Pattern) -> dict[str, Any]:
+        """Translates the options, with their placeholders, to those of ``muster run``."""
+        common = self._common
+        values = {name: common[name] for name in _options.NAMES if name in common}
+        values.update(cores=common.get("cores", 1), output_dir=self._output_dir, shell=common.get("shell"))
+        settings = list(_options.settings(_options.variables(common.get("env")).items(), values.items()))
+        inputs = _files.inputs(common.get("input")) + _files.inputs(common.get("inputs")) + _files.made_inputs(common.get("input_from", ()))
+        others = []
+        for source, name in inputs:
+            if not isinstance(source, str):
+                others.append((name, hashlib.sha256(source).hexdigest() if isinstance(source, bytes) else source.name))
+            elif "://" in source:
+                settings.append(("url", (source, name)))
+            else:
+                settings.append(("input", source if name == _files.name_of(source) else f"{source}={name}"))
+        if any(source == "." for source, _ in inputs):
+            # Links to the map's own results are no change of its input directory.
+            settings += [("exclude_input", name) for name in (EARLIER_DIR, *([NEWEST_DIR] if self._has_own_dirs else []))]
+        if isinstance(common.get("software"), str) and pattern.fills(common["software"]):
+            settings.append(("input", common["software"]))
+        outputs = common["outputs"].items()
+        settings += [("output_at_site" if path == _files.AT_SITE else "output", name) for name, path in outputs]
+        return {
+            "settings": settings,
+            "has_generated_dir": self._has_own_dirs,
+            "renamed_outputs": [(name, path) for name, path in outputs if path and path != _files.AT_SITE],
+            "other_inputs": repr(others) if others else "",
+        }
+
+    def _read_plan(self, planned: PlannedMap, rows: Sequence[Mapping[str, Any]]) -> None:
+        # A map without parameters has one planned task, however many cases it has.
+        self.tasks = [self._task(planned, number if rows[0] else 1, values) for number, values in enumerate(rows, 1)]
+        warn(planned.take_warnings())
+        program = getattr(sys.modules.get("__main__"), "__file__", None)
+        made = {name for task in self.tasks for source, name in task.inputs if not isinstance(source, str)}
+        self.notice = planned.sandbox_notice([*made, CALLS_DIR, NEWEST_DIR, *([os.path.relpath(program)] if program else [])])
+        for name in filter(_files.is_pattern, self._common["outputs"]):
+            self.patterns[name] = [_fill(planned, row, name) for row in range(1, len(rows) + 1)]
+
+    def _task(self, planned: PlannedMap, row: int, values: Mapping[str, Any]) -> Task:
+        words, named_files = planned.task(row)
+        fields = {"tag": values, **{name: _fill(planned, row, value) for name, value in self._common.items()}}
+        # An explicit output path is relative to the working directory, not to output_dir.
+        for name, path in fields["outputs"].items():
+            fields["outputs"][name] = os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None
+        directory = _fill(planned, row, self._output_dir or ".").replace("{#}", str(row))
+        # For some shells, the values are passed as variables through `env`, which needs all words.
+        command = words[-1] if self._is_line and words[0] != "env" else words
+        task = Task(command, output_dir=directory if self._has_outputs else None, **fields)
+        explicit = {name for _, name in task.inputs}
+        task.inputs += [(_files.NamedPath(path), name) for path, name in dict.fromkeys(named_files) if name not in explicit]
+        if self._has_own_dirs:
+            task._newest_dir = NewestDir(os.path.abspath(directory), os.path.abspath(f"{NEWEST_DIR}/{row}"), time.monotonic_ns())
+        return task
+
+    def submit(self, queue: Queue) -> None:
+        """Submits the tasks that have to run, and gives the others their earlier results."""
+        planned, tasks = self.planned, self.tasks
+        if planned is None:
+            return
+        predecessors = [_predecessors(task) for task in tasks]
+        steps = frozenset(step for others in predecessors for other in others for step in other._steps)
+        submission = {
+            "resume": self._resume,
+            "is_repeatable": not predecessors[0] and (queue.is_local or queue._is_connected),
+            # A predecessor without a record has just run.
+            "predecessor_runs": [max((other._run or sys.maxsize for other in others), default=0) for others in predecessors],
+            "earlier_commands": list(steps),
+        }
+        try:
+            run, command, warnings = planned.begin(queue._core, submission)
+        except MusterError as error:
+            if self._resume:
+                raise
+            # A full or read-only home directory does not stop the work.
+            protect_earlier_results(tasks)
+            for task in tasks:
+                queue.submit(task)
+            return warn([f"this map is not recorded, so it cannot be resumed: {error}"])
+        number, steps = None, steps | {command}
+        try:
+            warn(warnings)
+            for task in tasks:
+                task._run, task._steps = run, steps
+            _restore_earlier(queue, tasks, planned)
+            protect_earlier_results(task for task in tasks if task.result is None)
+            for row, task in enumerate(tasks, 1):
+                if task.result is None:
+                    queue._post(task, number := planned.reserve(queue._core, row))
+                    number = None
+        finally:
+            planned.close(queue._core, number)
 
 
-def parse_resume(value: object, tasks: Sequence[Task]) -> str | None:
+def _as_text(value: object) -> str:
+    return os.fspath(value) if isinstance(value, os.PathLike) else str(value)
+
+
+def _fill(planned: PlannedMap, row: int, value: Any) -> Any:
+    """Returns the value with its placeholders filled, also in lists, tuples and mappings."""
+    if isinstance(value, str):
+        return planned.fill(value, row) if "{" in value else value
+    if isinstance(value, Mapping):
+        return {_fill(planned, row, key): _fill(planned, row, item) for key, item in value.items()}
+    if isinstance(value, _files.TaskOutput):
+        return value._replace(name=_fill(planned, row, value.name))
+    if isinstance(value, (list, tuple)):
+        return type(value)(_fill(planned, row, item) for item in value)
+    return value
+
+
+def _parse_resume(value: object, tasks: Sequence[Task]) -> str | None:
     """Returns ``"changed"``, ``"failed"``, or ``None`` if all tasks run."""
     if not value:
         return None
@@ -31,76 +195,23 @@ def parse_resume(value: object, tasks: Sequence[Task]) -> str | None:
     return "failed" if value == "failed" else "changed"
 
 
-def describe_options(common: Mapping[str, Any], output_dir: str | None, tasks: Sequence[Task]) -> dict[str, Any]:
-    """Translates the options of a map, with their placeholders, to those of ``muster run``."""
-    first = tasks[0]
-    values = {name: common.get(name) if name in _FILE_OPTIONS else getattr(first, name) for name in _options.NAMES}
-    values.update(output_dir=output_dir, shell=first.shell)
-    settings = list(_options.settings(_options.variables(common.get("env")).items(), values.items()))
-    inputs = _files.inputs(common.get("input")) + _files.inputs(common.get("inputs")) + _files.made_inputs(common.get("input_from", ()))
-    others = []
-    for source, name in inputs:
-        if not isinstance(source, str):
-            others.append((name, hashlib.sha256(source).hexdigest() if isinstance(source, bytes) else source.name))
-        elif "://" in source:
-            settings.append(("url", (source, name)))
-        else:
-            settings.append(("input", source if name == _files.name_of(source) else f"{source}={name}"))
-    if any(source == "." for source, _ in inputs):
-        # Links to the map's own results are no change of its input directory.
-        settings += [("exclude_input", name) for name in (EARLIER_DIR, *([NEWEST_DIR] if first._newest_dir else []))]
-    varying = [name for name in _options.NAMES if name not in _FILE_OPTIONS and "{" in str(common.get(name)) and name != "resource"]
-    if "software" in varying:
-        settings.append(("input", common["software"]))
-    outputs = common["outputs"].items()
-    settings += [("output_at_site" if path == _files.AT_SITE else "output", name) for name, path in outputs]
-    return {
-        "settings": settings,
-        "has_generated_dir": first._newest_dir is not None,
-        "renamed_outputs": [(name, path) for name, path in outputs if path and path != _files.AT_SITE],
-        "other_inputs": repr(others) if others else "",
-        "is_repeatable": not (others or varying or _predecessors(first)) and all(task.resource == first.resource for task in tasks),
-    }
+def _wait_for_each(tasks: list[Task], earlier: list[Task]) -> None:
+    if len(earlier) != len(tasks):
+        raise ValueError(f"after_each has {len(earlier)} tasks, and this ensemble has {len(tasks)}")
+    for task, awaited in zip(tasks, earlier):
+        task.after.append(awaited)
 
 
-def submit(queue: Queue, tasks: Sequence[Task], description: Mapping[str, Any], warn: Callable[[Iterable[str]], None]) -> None:
-    """Submits the tasks that have to run, and gives the others their earlier results."""
-    predecessors = [_predecessors(task) for task in tasks]
-    steps = frozenset(step for others in predecessors for other in others for step in other._steps)
-    fields = {
-        **description,
-        "is_repeatable": description["is_repeatable"] and (queue.is_local or queue._is_connected),
-        # A predecessor without a record has just run.
-        "predecessor_runs": [max((other._run or sys.maxsize for other in others), default=0) for others in predecessors],
-        "earlier_commands": list(steps),
-    }
-    try:
-        record = MapRecord(queue._core, fields, tasks[0]._options())
-    except (MusterError, ValueError) as error:
-        if description["resume"]:
-            raise
-        # A full or read-only home directory does not stop the work.
-        protect_earlier_results(tasks)
-        for task in tasks:
-            queue.submit(task)
-        return warn([f"this map is not recorded, so it cannot be resumed: {error}"])
-    number, steps = None, steps | {record.command}
-    try:
-        warn(_with_python_names(text) for text in record.warnings)
-        for task in tasks:
-            task._run, task._steps = record.number, steps
-        _restore_earlier(queue, tasks, record)
-        protect_earlier_results(task for task in tasks if task.result is None)
-        for row, task in enumerate(tasks, 1):
-            if task.result is None:
-                queue._post(task, number := record.reserve(row))
-                number = None
-    finally:
-        record.close(number)
+def _check_shared_limits(tasks: list[Task]) -> None:
+    """Refuses ``jobs`` and ``delay`` for tasks that the master would not count together."""
+    if tasks and (tasks[0].jobs is not None or tasks[0].delay is not None):
+        first = tasks[0]._options()
+        if not all(first.has_template_of(task._options()) for task in tasks):
+            raise ValueError("jobs and delay need tasks with one category and equal options: only commands and files may have placeholders")
 
 
-def _restore_earlier(queue: Queue, tasks: Sequence[Task], record: MapRecord) -> None:
-    for row, run, directory, outcome in record.take_earlier():
+def _restore_earlier(queue: Queue, tasks: Sequence[Task], planned: PlannedMap) -> None:
+    for row, run, directory, outcome in planned.take_reused(queue._core):
         task = tasks[row - 1]
         task._run = run
         if task._newest_dir is not None and not task.in_place:
@@ -113,9 +224,3 @@ def _restore_earlier(queue: Queue, tasks: Sequence[Task], record: MapRecord) -> 
 def _predecessors(task: Task) -> list[Task]:
     producers = [source.task for source, _ in task.inputs if isinstance(source, _files.TaskOutput) and isinstance(source.task, Task)]
     return [*task.after, *task.after_end, *task.after_failure, *producers]
-
-
-def _with_python_names(text: str) -> str:
-    for option, keyword in _PYTHON_NAMES.items():
-        text = text.replace(option, keyword)
-    return text

@@ -207,8 +207,7 @@ impl FileTransfers {
                     ),
                     Some(file),
                 ) => record_failure(file, None),
-                // A library fails only the affected task, whereas a CLI command exits.
-                (error @ ClientError::Transfer(_), Some(file)) if !places.is_for_command() => {
+                (error @ ClientError::Transfer(_), Some(file)) if !places.stops_at_errors => {
                     record_failure(file, Some(error.to_string()))
                 }
                 (error, _) => return Err(error),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use muster_history::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
 use muster_history::records::recorded_run::EntryReader;
-use muster_history::records::run_record::Settlement;
+use muster_history::records::run_record::{Settlement, TaskEntry};
 use muster_history::records::submitted_tasks::RunPart;
 use muster_history::records::updates::{EncodedChanges, RunUpdate};
 use muster_history::study::{Row, Try};
@@ -18,7 +18,7 @@ use crate::FileError;
 use crate::run::adoption::{AdoptedTask, Adoption};
 use crate::run::changes::Comparison;
 use crate::run::unnamed_files::KeptCounts;
-use crate::run::{OnDoneTask, ResumeNotes, RunPlan, UnnamedChanges};
+use crate::run::{OnDoneTask, ResumeNotes, ReusedTask, RunPlan, UnnamedChanges};
 use crate::submit::plan_recorder::{options_of, recorded_command};
 
 /// Decides about all tasks, and changes `plan` accordingly.
@@ -160,12 +160,8 @@ impl<'a> Decision<'a> {
         notes.with_older_input += u64::from(state == EarlierTask::OlderInput);
         notes.with_lost_output += u64::from(state == EarlierTask::LostOutput);
         if let Some((outcome, submitted)) = outcome.filter(|_| state != EarlierTask::Failed) {
-            if self.plan.start.is_map() {
-                let run = self.earlier.runs[submitted.run].number;
-                self.adoption
-                    .finished_entries
-                    .insert(number, (run, (*submitted.planned).clone(), outcome.clone()));
-            }
+            self.note_reused(number, submitted, Some(outcome));
+            let notes = &mut self.comparison.findings;
             if let Some(run) = history.and_then(|history| history.unfinished_in_run) {
                 notes.unrepeated += 1;
                 notes.interrupted_run = self.earlier.runs[run].number;
@@ -269,6 +265,7 @@ impl<'a> Decision<'a> {
                 self.adoption.with_other_jobs_limit.insert(task);
             }
             self.joined_run = Some(submitted.run);
+            self.note_reused(number, submitted, None);
             self.adoption.to_adopt.push(AdoptedTask {
                 number,
                 task,
@@ -277,6 +274,14 @@ impl<'a> Decision<'a> {
             });
         }
         state
+    }
+
+    fn note_reused(&mut self, number: u64, submitted: &Submitted, end: Option<&TaskEntry>) {
+        if self.plan.start.is_map() {
+            let (run, planned) =
+                (self.earlier.runs[submitted.run].number, (*submitted.planned).clone());
+            self.adoption.reused.insert(number, ReusedTask { run, planned, end: end.cloned() });
+        }
     }
 
     /// Notes what the earlier attempts of a task have left behind, before the task runs again.

@@ -9,6 +9,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use muster_describe::ensemble::{Ensemble, InputFiles};
+use muster_describe::syntax::Syntax;
 use muster_history::paths::local_path;
 use muster_history::records::recorded_run::RecordedRun;
 use muster_history::records::recorded_tasks::RecordedTasks;
@@ -201,7 +202,7 @@ fn warn_of_appended_outputs(ensemble: &Ensemble) -> Option<String> {
     let positions = 0..ensemble.task_count();
     let paths = positions.flat_map(|position| ensemble.appended_outputs(position));
     let notes = ResumeNotes { appended: paths.collect(), ..ResumeNotes::default() };
-    notes.warnings().pop()
+    notes.warnings(Syntax::CommandLine).pop()
 }
 
 /// Returns a warning if a shared input has changed since the original submit. Only the retried

@@ -1,0 +1,223 @@
+//! Gives Python the plan of a `muster.map` call, and records the call when it is submitted.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_describe::ensemble::{Ensemble, EnsembleError, EnsembleSpec, EnsembleTask, MapSpec};
+use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_describe::syntax::Syntax;
+use muster_describe::task_options::TaskHosts;
+use muster_frontend::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
+use muster_frontend::receive::notes::RunNotes;
+use muster_history::paths::{local_path, text_of};
+use muster_proto::earlier_work::Resumed;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::core::Core;
+use crate::errors::{MusterError, value_error};
+use crate::options::{Setting, collect};
+use crate::outcome::Outcome;
+use crate::pattern::to_exception;
+
+/// The planned tasks of a map. A *row* is a task's number in the map, counted from 1.
+#[pyclass(module = "muster._core")]
+pub struct PlannedMap {
+    spec: EnsembleSpec,
+    /// `None` if the map could not be recorded. Shared with the record while that is open.
+    ensemble: Option<Arc<Ensemble>>,
+    /// Set while the tasks are being submitted.
+    begun: Option<BegunRun>,
+    notes: RunNotes,
+}
+
+/// The fields of [`MapSpec`], as Python passes them. Strings that need not be valid UTF-8 are
+/// extracted as `PathBuf`.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Description<'py> {
+    command: Vec<PathBuf>,
+    is_line: bool,
+    names: Vec<String>,
+    formats: Vec<String>,
+    rows: Vec<Vec<String>>,
+    settings: Vec<Setting<'py>>,
+    has_generated_dir: bool,
+    renamed_outputs: Vec<(PathBuf, PathBuf)>,
+    other_inputs: String,
+}
+
+/// The fields of [`RunRequest`] that depend on the queue and its other tasks.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Submission {
+    is_repeatable: bool,
+    resume: Option<String>,
+    predecessor_runs: Vec<u64>,
+    earlier_commands: Vec<u64>,
+}
+
+/// A task's command, and the local path and the name of each file that it names.
+type PlannedTask = (Vec<OsString>, Vec<(OsString, String)>);
+
+/// A reused task's row, run number and output directory, and its outcome if it was kept.
+type ReusedRow = (u64, u64, PathBuf, Option<Outcome>);
+
+#[pymethods]
+impl PlannedMap {
+    #[new]
+    fn new<'py>(py: Python<'py>, mut map: Description<'py>) -> PyResult<PlannedMap> {
+        let renamed = map.renamed_outputs.iter();
+        let mut spec = MapSpec {
+            command: map.command.iter().map(text_of).collect(),
+            is_line: map.is_line,
+            names: map.names,
+            formats: map.formats,
+            rows: map.rows.iter().map(|row| row.iter().map(text_of).collect()).collect(),
+            has_generated_dir: map.has_generated_dir,
+            renamed_outputs: renamed.map(|(name, path)| (text_of(name), text_of(path))).collect(),
+            is_repeatable: map.other_inputs.is_empty(),
+            other_inputs: map.other_inputs,
+            ..MapSpec::default()
+        };
+        for (name, value) in &mut map.settings {
+            if let Ok(text) = value.extract::<String>()
+                && let Some(first) = spec.add_varying(name, &text_of(text)).map_err(to_error)?
+            {
+                *value = PyString::new(py, &local_path(&first).to_string_lossy()).into_any();
+            }
+        }
+        spec.options = collect(&map.settings)?;
+        let marker = spec.options.in_place.then(|| DirectoryMarker::create(MarkerLifetime::Queue));
+        let in_place = marker.transpose()?.map(|(_, settings)| settings);
+        let spec = Arc::new(spec).to_ensemble(TaskHosts::Others, in_place);
+        let ensemble = py.detach(|| Ensemble::new(&spec)).map_err(to_error)?;
+        let notes = RunNotes::new(Syntax::Python, ensemble.related_files());
+        Ok(PlannedMap { spec, ensemble: Some(Arc::new(ensemble)), begun: None, notes })
+    }
+
+    fn task(&self, row: u64) -> PyResult<PlannedTask> {
+        let task = self.ensemble()?.map_task(row - 1).map_err(to_error)?;
+        let decode = |text: &String| local_path(text).into_os_string();
+        let files =
+            task.named_files.iter().map(|file| (decode(&file.path), file.name.as_str().to_owned()));
+        Ok((task.command.iter().map(decode).collect(), files.collect()))
+    }
+
+    /// Expands the placeholders in the text of an option.
+    fn fill(&self, text: PathBuf, row: u64) -> PyResult<OsString> {
+        let ensemble = self.ensemble()?;
+        let filled = ensemble.fill(&ensemble.parse_placeholders(&text_of(text)), row - 1);
+        Ok(local_path(&filled).into_os_string())
+    }
+
+    /// Returns the warnings about the command and its files.
+    fn take_warnings(&self) -> PyResult<Vec<String>> {
+        Ok(self.ensemble()?.take_warnings())
+    }
+
+    /// Describes which files of the current directory the tasks do not get, except the `known` ones.
+    fn sandbox_notice(&self, known: Vec<PathBuf>) -> PyResult<Option<String>> {
+        let ensemble = self.ensemble()?;
+        let output_dir = ensemble.parse_placeholders(&self.spec.result_paths[0]);
+        Ok(ensemble.sandbox_notice(&output_dir, &|| known.iter().map(text_of).collect()))
+    }
+
+    /// Resumes and records the map. Returns its run number, the digest of its command, and warnings.
+    fn begin(
+        &mut self,
+        py: Python<'_>,
+        core: &Core,
+        submission: Submission,
+    ) -> PyResult<(u64, u64, Vec<String>)> {
+        let mut ensemble = self.ensemble.take().and_then(Arc::into_inner).ok_or_else(submitted)?;
+        if !submission.is_repeatable {
+            ensemble.forbid_repeat();
+        }
+        let request = Box::new(RunRequest {
+            spec: self.spec.clone(),
+            ensemble,
+            resumed: match submission.resume.as_deref() {
+                None => Resumed::Nothing,
+                // `Resumed` names the tasks to skip, so rerunning failed tasks skips the successes.
+                Some("failed") => Resumed::Succeeded,
+                Some(_) => Resumed::Unchanged,
+            },
+            predecessor_runs: submission.predecessor_runs,
+            earlier_commands: submission.earlier_commands.into_iter().collect(),
+        });
+        let begun = core.request(py, |reply| QueueRequest::BeginRun(request, reply))?;
+        let begun =
+            self.begun.insert(begun.map_err(|error| MusterError::new_err(error.to_string()))?);
+        self.ensemble = Some(Arc::clone(&begun.run.ensemble));
+        let warnings =
+            [begun.warnings.clone(), begun.resume_notes.warnings(Syntax::Python)].concat();
+        Ok((begun.run.number, begun.run.start.command, warnings))
+    }
+
+    /// Returns the earlier tasks that are reused. The master delivers the missing outcomes.
+    fn take_reused(&mut self, core: &Core) -> Vec<ReusedRow> {
+        let Some(BegunRun { run, reused, .. }) = &mut self.begun else {
+            return Vec::new();
+        };
+        let rows = std::mem::take(reused).into_iter().map(|(row, task)| {
+            let outcome = task.end.map(|end| {
+                EndedTask::from_record(
+                    core.0.state().reserve_number(),
+                    &run.start,
+                    &task.planned,
+                    end,
+                )
+                .into()
+            });
+            (row, task.run, run.start.locate(&task.planned.place), outcome)
+        });
+        rows.collect()
+    }
+
+    /// Reserves the queue's number for the task of a row.
+    fn reserve(&self, core: &Core, row: u64) -> PyResult<u64> {
+        let begun = self.begun.as_ref().ok_or_else(submitted)?;
+        Ok(core.0.state().reserve_in_run(&begun.run, row))
+    }
+
+    /// Marks the end of submission, so that the record is closed once its last task has ended.
+    /// `unsent` is a reserved number that was not submitted, and that the record must not wait for.
+    fn close(&mut self, core: &Core, unsent: Option<u64>) {
+        self.begun = None;
+        unsent.into_iter().for_each(|number| core.0.state().release_from_run(number));
+    }
+
+    /// Adds a row's outcome to the notes.
+    fn add_result(&mut self, row: u64, outcome: &Outcome) {
+        let ended = outcome.ended();
+        if let (Some(ensemble), Some(ran)) = (&self.ensemble, &ended.ran)
+            && let Some(position) = ensemble.position_of(row)
+        {
+            self.notes.add(ran, &ended.downloaded.stderr, &EnsembleTask { ensemble, position });
+        }
+    }
+
+    /// Returns the notes about the results.
+    fn notes(&self) -> Vec<String> {
+        [self.notes.warnings(), self.notes.summary()].concat()
+    }
+}
+
+impl PlannedMap {
+    fn ensemble(&self) -> PyResult<&Ensemble> {
+        self.ensemble.as_deref().ok_or_else(submitted)
+    }
+}
+
+fn submitted() -> PyErr {
+    MusterError::new_err("the map has already been submitted")
+}
+
+fn to_error(error: EnsembleError) -> PyErr {
+    if let EnsembleError::ArgumentSources(error) = error {
+        return to_exception(error);
+    }
+    value_error(error.to_string())
+}
