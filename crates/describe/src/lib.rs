@@ -43,5 +43,6 @@ pub mod sandbox_name;
 pub mod sandbox_path;
 pub mod site_storage;
 pub mod syntax;
+pub mod task_limits;
 pub mod task_options;
 pub mod url_inputs;

@@ -1,6 +1,6 @@
 //! The task queue that all libraries and workflow engines use, through a [`QueueHandle`].
 //!
-//! `QueueConnection` runs a [`Client`] on its own thread. Callers exchange requests and finished
+//! `QueueConnection` runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and finished
 //! tasks with it through [`QueueState`]. An outcome is acknowledged to the master only after the
 //! application has accepted it, so an application that was killed receives the outcome again.
 
@@ -24,17 +24,14 @@ mod task_keys;
 mod unsent_tasks;
 
 use std::io;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
-use muster_describe::library::QueueInputs;
-use muster_describe::url_inputs::UrlInputs;
-use muster_proto::TaskId;
-use muster_proto::diagnostic::CommandError;
-use muster_proto::task_set::TaskSet;
+use muster_describe::library::TaskInputs;
+use muster_transport::identity::Credentials;
+use muster_transport::runtime::Runtime;
 
-use crate::{Client, ClientError, ClientOptions, MasterUse};
+use crate::scratch::Scratch;
 
 pub use call_error::CallError;
 pub use handle::{QueueHandle, QueueParts};
@@ -45,8 +42,7 @@ pub use remote_master::{RemoteMaster, catalog_addresses, check_project, queues_d
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 pub use task_error::TaskError;
 
-use session::{QueueSession, SubmitProgress};
-use submission_log::SubmissionLog;
+use session::QueueSession;
 
 /// A thread that owns the connection to the master. Dropping this value submits the pending tasks
 /// and closes the connection.
@@ -54,65 +50,41 @@ use submission_log::SubmissionLog;
 struct QueueConnection {
     state: Arc<QueueState>,
     thread: Option<JoinHandle<()>>,
-}
-
-#[derive(Debug)]
-struct QueueOptions {
-    pub client: ClientOptions,
-    /// How long to wait for the master's first answer.
-    pub connect_timeout: std::time::Duration,
-    /// Whether other applications share the master.
-    pub master_use: MasterUse,
-    /// The directory that holds large stdout and stderr contents until they are read.
-    pub streams_dir: PathBuf,
-    /// The log from which a later process can resume the submitted tasks, or `None` if the project
-    /// is not resumable.
-    pub submission_log: Option<PathBuf>,
-    /// Inputs from files and memory.
-    pub inputs: Arc<Mutex<QueueInputs>>,
-    /// Inputs from URLs.
-    pub url_inputs: Arc<UrlInputs>,
-}
-
-/// The reason why a queue cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum QueueError {
-    /// The master cannot be reached, or refuses a request.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// A file or thread cannot be created.
-    #[error(transparent)]
-    System(#[from] io::Error),
-    /// Results cannot be delivered.
-    #[error("{0}")]
-    Delivery(CommandError),
+    _scratch: Arc<Scratch>,
 }
 
 impl QueueConnection {
     /// Connects to the master; returns when tasks can be submitted.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached, or a file or thread cannot be created.
-    fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
+    fn start(
+        parts: QueueParts,
+        credentials: Credentials,
+        inputs: Arc<TaskInputs>,
+        state: Arc<QueueState>,
+    ) -> Result<QueueConnection, CallError> {
         let (connected_sender, connected_receiver) = mpsc::sync_channel(1);
-        let thread_state = Arc::clone(&state);
+        let (thread_state, scratch) = (Arc::clone(&state), Arc::clone(&parts.scratch));
         let thread = thread::Builder::new().name("muster-line".to_owned());
         let thread = thread.spawn(move || {
-            let reason = match run(options, &thread_state, &connected_sender) {
-                Ok(()) => QueueFailed::new("the queue is closed"),
-                Err(error) => {
-                    let failure = QueueFailed::from(&error);
-                    // There is a receiver only during startup. Later errors reach callers through
-                    // `QueueState`.
-                    connected_sender.send(Err(error)).ok();
-                    failure
-                }
+            let serve = async {
+                let (session, progress) =
+                    QueueSession::connect(parts, credentials, inputs, &thread_state).await?;
+                connected_sender.send(Ok(())).ok();
+                session.run(progress).await
             };
-            thread_state.fail(reason);
+            match Runtime::new()
+                .map_err(CallError::from)
+                .and_then(|runtime| runtime.block_on(serve))
+            {
+                Ok(()) => thread_state.fail(QueueFailed::new("the queue is closed")),
+                Err(error) => {
+                    thread_state.fail(QueueFailed::from(&error));
+                    // There is a receiver only during startup.
+                    connected_sender.send(Err(error)).ok();
+                }
+            }
         })?;
         connected_receiver.recv().map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))??;
-        let thread = Some(thread);
-        Ok(QueueConnection { state, thread })
+        Ok(QueueConnection { state, thread: Some(thread), _scratch: scratch })
     }
 }
 
@@ -129,37 +101,4 @@ impl Drop for QueueConnection {
             thread.join().ok();
         }
     }
-}
-
-/// Connects, reports it to `connected_sender`, and serves the queue until it is closed.
-fn run(
-    options: QueueOptions,
-    state: &QueueState,
-    connected_sender: &mpsc::SyncSender<Result<(), QueueError>>,
-) -> Result<(), QueueError> {
-    let runtime = muster_transport::runtime::Runtime::new()?;
-    runtime.block_on(async {
-        let client =
-            Client::connect_within(options.client.clone(), options.connect_timeout).await?;
-        let mut progress = SubmitProgress::default();
-        let numbering = client.numbering().await?;
-        // If the master serves only this application, its existing tasks were submitted before the
-        // application restarted. Resume the tasks whose outcomes are undelivered.
-        if options.master_use == MasterUse::Exclusive {
-            let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
-            let pending = client.pending(&all_tasks).await?.unwrap_or_default();
-            let mut log_entries = submission_log::empty_entries(&pending);
-            if let Some(path) = &options.submission_log {
-                (progress.log, log_entries) = SubmissionLog::open(path, &pending)?;
-            }
-            progress.next_task = numbering.next_task();
-            let keyed_entries = log_entries.iter().filter(|(_, entry)| entry.has_key);
-            progress.keys.add_earlier(keyed_entries.map(|(task, _)| *task));
-            state.resume(numbering.last_used, log_entries);
-        }
-        let session = QueueSession::new(client, state, options);
-        // This cannot fail, because `QueueConnection::start` is waiting on the receiver.
-        connected_sender.send(Ok(())).ok();
-        session.run(progress).await
-    })
 }

@@ -41,7 +41,6 @@ use std::sync::Arc;
 
 use muster_describe::ensemble::Ensemble;
 use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::StatusReply;
@@ -272,7 +271,7 @@ impl<'a> Run<'a> {
         self.accepted_batches = Some(batches);
         if !recovered.is_empty() {
             let routes = self.delivery.route(&recovered, Some(submitter)).await?;
-            self.delivery.deliver(&recovered, &routes, observer).await?;
+            Box::pin(self.delivery.deliver(&recovered, &routes, observer)).await?;
             recovered.iter().for_each(|outcome| submitter.rows.mark_ended(outcome.task));
             adopted.remove_saved_copies();
         }
@@ -417,11 +416,6 @@ impl<'a> Run<'a> {
         self.submitter.zip(exit).map_or(Ok(()), |(mut submitter, exit)| submitter.end(exit))
     }
 
-    /// Returns whether the result of a task has arrived.
-    pub fn has_received(&self, task: TaskId) -> bool {
-        self.delivery.received.contains(task)
-    }
-
     fn ensemble(&self) -> Option<&Arc<Ensemble>> {
         self.submitter.as_ref().map(|submitter| &submitter.ensemble)
     }
@@ -473,7 +467,7 @@ impl<'a> Run<'a> {
         }
         let deliver = async {
             let routes = self.delivery.route(&outcomes, self.submitter.as_ref()).await?;
-            self.delivery.deliver(&outcomes, &routes, observer).await
+            Box::pin(self.delivery.deliver(&outcomes, &routes, observer)).await
         };
         let acknowledged = tokio::select! {
             never = self.sending.drive() => match never {},

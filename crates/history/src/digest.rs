@@ -5,11 +5,14 @@ use serde::Serialize;
 
 /// Returns the first 64 bits of the BLAKE3 hash of `value`'s JSON form.
 pub fn short_digest(value: &impl Serialize) -> u64 {
-    let mut digest = [0; 8];
     // Serializing strings, numbers and lists cannot fail.
-    let bytes = serde_json::to_vec(value).unwrap_or_default();
-    digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
-    u64::from_le_bytes(digest)
+    u64::from_le_bytes(hash_prefix(&serde_json::to_vec(value).unwrap_or_default()))
+}
+
+/// Returns the first `N` bytes of the BLAKE3 hash of `bytes`.
+pub fn hash_prefix<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    let hash = blake3::hash(bytes);
+    std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
 /// Returns the first 64 bits of a file's digest, which is what records store.

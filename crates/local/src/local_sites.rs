@@ -12,24 +12,30 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// Describes the sites to start.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct LocalSitesPlan {
-    /// The path of the `muster` executable.
-    pub binary: PathBuf,
+    pub workers: LocalWorkers,
     /// The directory for all files of the sites.
     pub dir: PathBuf,
     /// The directory with the federation's keys.
     pub keys: PathBuf,
     /// The master's address.
     pub master: SocketAddr,
+}
+
+/// Foremen and workers on this host.
+#[derive(Debug)]
+pub struct LocalWorkers {
+    /// The path of the `muster` executable.
+    pub binary: PathBuf,
     /// Number of foremen. Without any, workers connect to the master.
     pub sites: u32,
     /// Number of workers in total.
     pub workers: u32,
     /// Cores of each worker.
-    pub cores_per_worker: u32,
-    /// Memory of each worker; `None` for all that the host has.
-    pub memory_bytes_per_worker: Option<u64>,
+    pub cores: u32,
+    /// Memory of each worker; by default all that the host has.
+    pub memory_bytes: Option<u64>,
 }
 
 /// The child process that supervises the sites. It is restarted if it exits.
@@ -160,20 +166,20 @@ fn supervise(
 fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> {
     let log_path = plan.dir.join("sites.log");
     let log = OpenOptions::new().create(true).append(true).open(&log_path)?;
-    let mut command = Command::new(&plan.binary);
+    let mut command = Command::new(&plan.workers.binary);
     command.arg("__local-cluster");
     for (name, value) in [
         ("parent", plan.master.to_string()),
-        ("sites", plan.sites.to_string()),
-        ("workers", plan.workers.to_string()),
-        ("cores", plan.cores_per_worker.to_string()),
+        ("sites", plan.workers.sites.to_string()),
+        ("workers", plan.workers.workers.to_string()),
+        ("cores", plan.workers.cores.to_string()),
         ("with-parent", std::process::id().to_string()),
     ] {
         command.arg(format!("--{name}={value}"));
     }
     command.arg("--dir").arg(&plan.dir);
     command.arg("--keys").arg(&plan.keys);
-    if let Some(bytes) = plan.memory_bytes_per_worker {
+    if let Some(bytes) = plan.workers.memory_bytes {
         command.arg(format!("--memory-bytes={bytes}"));
     }
     // Use a separate process group, so that Ctrl-C reaches only the application, which then stops

@@ -14,6 +14,7 @@ use crate::embedded_master::EmbeddedMaster;
 use crate::local_sites::{LocalSites, LocalSitesPlan, StopMode};
 use crate::own_workers::{OwnWorkers, check_own_workers};
 
+pub use crate::local_sites::LocalWorkers;
 pub use own_master::{MasterSettings, PortRange};
 
 /// A [`QueueHandle`] that owns the processes which were started for it.
@@ -22,8 +23,6 @@ pub struct OwningQueue {
     handle: QueueHandle,
     /// `None` once the queue is closed.
     open: Mutex<Option<OpenQueue>>,
-    /// Whether only the workers that this queue starts can connect to its master.
-    is_private: bool,
 }
 
 /// What an open queue has started.
@@ -41,21 +40,6 @@ struct OpenQueue {
 /// Returns the directory for the queue's `number`th group of local foremen and workers.
 fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
     scratch.join(format!("sites-{number}"))
-}
-
-/// Foremen and workers on this host.
-#[derive(Debug)]
-pub struct LocalWorkers {
-    /// The path of the `muster` executable.
-    pub binary: PathBuf,
-    /// Number of foremen. Without any, workers connect to the master.
-    pub sites: u32,
-    /// Number of workers in total.
-    pub workers: u32,
-    /// Cores of each worker.
-    pub cores: u32,
-    /// Memory of each worker; by default all that the host has.
-    pub memory_bytes: Option<u64>,
 }
 
 impl OwningQueue {
@@ -88,7 +72,6 @@ impl OwningQueue {
             keys: parts.keys.clone(),
         };
         Ok(OwningQueue {
-            is_private: parts.is_private,
             handle: QueueHandle::start(parts, program)?,
             open: Mutex::new(Some(open)),
         })
@@ -106,21 +89,14 @@ impl OwningQueue {
     }
 
     /// Starts foremen and workers for the master.
-    pub fn add_sites(&self, request: LocalWorkers) -> Result<(), CallError> {
+    pub fn add_sites(&self, workers: LocalWorkers) -> Result<(), CallError> {
         let mut open = self.lock_open()?;
         let open = open.as_mut().ok_or_else(|| self.state().failure())?;
-        let sites = LocalSites::start(LocalSitesPlan {
-            binary: request.binary,
-            dir: sites_dir(open.scratch.path(), open.sites.len()),
-            keys: open.keys.clone(),
-            master: self.address(),
-            sites: request.sites,
-            workers: request.workers,
-            cores_per_worker: request.cores,
-            memory_bytes_per_worker: request.memory_bytes,
-        })?;
-        open.sites.push(sites);
-        open.own_workers.push(OwnWorkers { sites: request.sites, workers: request.workers });
+        let counts = OwnWorkers { sites: workers.sites, workers: workers.workers };
+        let dir = sites_dir(open.scratch.path(), open.sites.len());
+        let plan = LocalSitesPlan { workers, dir, keys: open.keys.clone(), master: self.address() };
+        open.sites.push(LocalSites::start(plan)?);
+        open.own_workers.push(counts);
         Ok(())
     }
 
@@ -139,7 +115,7 @@ impl OwningQueue {
     /// Rejects a task that excludes all the workers that this queue started, if no other workers
     /// can connect.
     fn check_own_workers(&self, excluded: &[String]) -> Result<(), CallError> {
-        if !self.is_private || excluded.is_empty() {
+        if !self.is_private() || excluded.is_empty() {
             return Ok(());
         }
         let open = self.lock_open()?;

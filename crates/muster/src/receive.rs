@@ -121,7 +121,7 @@ impl<'a> Waiter<'a> {
             let (exit, judged) = self.wait_for(&selection).await?;
             let is_selected = |task| match selection.scope {
                 Scope::Submitted | Scope::Named | Scope::All => {
-                    selection.must_succeed.contains(task) || self.run.has_received(task)
+                    selection.must_succeed.contains(task) || self.run.received().contains(task)
                 }
                 Scope::Study => judged.contains(task),
             };

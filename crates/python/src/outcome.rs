@@ -17,46 +17,23 @@ use pyo3::types::PyBytes;
 pub struct Outcome(EndedTask);
 
 /// A part of what a running task has written to a standard stream.
-#[pyclass(frozen, module = "muster._core")]
+#[pyclass(frozen, get_all, module = "muster._core")]
 #[derive(Debug)]
-pub struct Written(LiveChunk);
-
-impl From<LiveChunk> for Written {
-    fn from(part: LiveChunk) -> Written {
-        Written(part)
-    }
+pub struct Written {
+    /// The number that `submit` returned.
+    number: u64,
+    /// Whether it was written to standard error.
+    is_error: bool,
+    attempt: String,
+    /// Its position in the stream.
+    at: u64,
+    data: Vec<u8>,
 }
 
-#[pymethods]
-impl Written {
-    /// The number that `submit` returned.
-    #[getter]
-    fn number(&self) -> u64 {
-        self.0.number
-    }
-
-    /// Whether it was written to standard error.
-    #[getter]
-    fn is_error(&self) -> bool {
-        self.0.source == OutputSource::Stderr
-    }
-
-    /// The attempt that has written it, as text.
-    #[getter]
-    fn attempt(&self) -> String {
-        self.0.chunk.attempt_no.to_string()
-    }
-
-    /// Its position in the stream.
-    #[getter]
-    fn at(&self) -> u64 {
-        self.0.chunk.at
-    }
-
-    /// The part itself.
-    #[getter]
-    fn data(&self) -> &[u8] {
-        &self.0.chunk.bytes
+impl From<LiveChunk> for Written {
+    fn from(LiveChunk { number, source, chunk }: LiveChunk) -> Written {
+        let (is_error, attempt) = (source == OutputSource::Stderr, chunk.attempt_no.to_string());
+        Written { number, is_error, attempt, at: chunk.at, data: chunk.bytes.to_vec() }
     }
 }
 

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use muster_proto::limits::{
-    BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX,
-    PREFERRED_MAX, TEXT_BYTES_MAX,
+    BODY_BYTES_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX,
 };
 use muster_proto::task::{
     Argv, Command, Dependency, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
@@ -16,7 +15,9 @@ use muster_store::glob::{declared_need, is_pattern};
 use super::InvalidTask;
 use crate::destinations::OutputDestination;
 use crate::sandbox_path::parse_sandbox_path;
+use crate::task_limits::check_limits;
 use crate::task_options::host_list::check_excluded;
+use muster_proto::task::TaskBody;
 
 /// The per-task part of a submission. Shared settings are in a `Template`.
 #[derive(Clone, Debug, Default)]
@@ -183,19 +184,8 @@ pub fn check_template(template: &Template) -> Result<(), InvalidTask> {
     check_excluded(&template.excluded)?;
     let variables = template.environment.iter();
     let is_too_long = |text: &String| text.len() > TEXT_BYTES_MAX;
-    if template.environment.len() > ENVIRONMENT_MAX
-        || template.policy.preferred.len() > PREFERRED_MAX
-    {
-        return Err(InvalidTask::invalid(format!(
-            "a task may have at most {ENVIRONMENT_MAX} variables and {PREFERRED_MAX} preferred \
-             hosts"
-        )));
-    }
-    if variables.clone().any(|(name, value)| is_too_long(name) || is_too_long(value)) {
-        return Err(InvalidTask::invalid(format!(
-            "a variable may have at most {TEXT_BYTES_MAX} bytes; pass longer values in files"
-        )));
-    }
+    check_limits(template, &TaskBody::default())
+        .map_err(|error| InvalidTask::invalid(error.to_string()))?;
     for (name, value) in variables {
         if name.is_empty()
             || name.contains('=')

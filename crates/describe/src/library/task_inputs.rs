@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
@@ -23,17 +23,17 @@ use crate::url_inputs::{UrlInputs, parse_url};
 #[derive(Debug)]
 pub struct TaskInputs {
     /// Caches the digests of local files, and holds in-memory data until it is uploaded.
-    pub inputs: Arc<Mutex<QueueInputs>>,
+    inputs: Mutex<QueueInputs>,
     /// Downloads the inputs that are URLs.
-    pub url_inputs: Arc<UrlInputs>,
+    pub url_inputs: UrlInputs,
 }
 
 impl TaskInputs {
     /// Keeps data from memory in `buffers_dir`, and downloads of URLs in `web_dir`.
     pub fn new(buffers_dir: PathBuf, web_dir: PathBuf) -> TaskInputs {
         TaskInputs {
-            inputs: Arc::new(Mutex::new(QueueInputs::new(buffers_dir))),
-            url_inputs: Arc::new(UrlInputs::new(web_dir)),
+            inputs: Mutex::new(QueueInputs::new(buffers_dir)),
+            url_inputs: UrlInputs::new(web_dir),
         }
     }
 

@@ -54,7 +54,6 @@ mod receive_files;
 mod send_files;
 mod session;
 mod submits;
-pub mod task_limits;
 mod task_states;
 pub(crate) mod write_files;
 
@@ -361,23 +360,12 @@ impl Client {
         self.send_request(SessionRequest::Frame(frame, ReplySender::Cancelled(sender))).await
     }
 
-    /// Retries failed tasks under new numbers.
+    /// Retries failed tasks under new numbers, and applies `changes` to the options of
+    /// `tasks_to_change`. Changing options requires [`Client::supports_task_keys`].
     ///
     /// Each entry of `tasks` is a failed task and, if the user has already resubmitted that task,
     /// its new number. Returns the retried tasks with their new numbers, or `None` if the master's
     /// release does not support retries.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
-    pub async fn retry(
-        &self,
-        tasks: &[(TaskId, Option<TaskId>)],
-    ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
-        self.retry_changed(tasks, &TaskSet::default(), OptionChanges::default()).await
-    }
-
-    /// Like [`Client::retry`], but applies `changes` to the options of `tasks_to_change`. Changing
-    /// options requires [`Client::supports_task_keys`].
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -8,7 +8,7 @@ use muster_history::dirs::NoHome;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::IdentityError;
 
-use super::{QueueError, QueueFailed};
+use super::QueueFailed;
 use crate::{ClientError, FileError};
 
 /// The reason why a queue operation failed.
@@ -34,7 +34,7 @@ pub enum CallError {
     NotFound(String),
     /// The master cannot be reached, or refuses the connection.
     #[error(transparent)]
-    Unreachable(ClientError),
+    Unreachable(#[from] ClientError),
     /// The queue is closed, or has lost its master.
     #[error(transparent)]
     Failed(#[from] QueueFailed),
@@ -47,16 +47,6 @@ impl CallError {
     /// Returns the error for an invalid argument.
     pub fn invalid(text: impl Into<String>) -> CallError {
         CallError::Invalid(text.into())
-    }
-}
-
-impl From<QueueError> for CallError {
-    fn from(error: QueueError) -> CallError {
-        match error {
-            QueueError::Client(error) => CallError::Unreachable(error),
-            QueueError::System(error) => error.into(),
-            QueueError::Delivery(_) => QueueFailed::from(&error).into(),
-        }
     }
 }
 

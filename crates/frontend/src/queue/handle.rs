@@ -15,33 +15,31 @@ use muster_describe::library::{
     parse_outputs,
 };
 use muster_describe::task_options::{OptionValue, parse_update};
+use muster_proto::TaskId;
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
-use muster_proto::{Role, TaskId};
 use muster_store::glob::ExcludedPaths;
 
 use super::{
-    CallError, OutputReceiver, PendingTask, QueueConnection, QueueOptions, QueueRequest,
-    QueueState, ReplySender, WatchedOutput,
+    CallError, OutputReceiver, PendingTask, QueueConnection, QueueRequest, QueueState, ReplySender,
+    WatchedOutput,
 };
-use crate::connect::client::task_limits::check_limits;
-use crate::connect::find_master::RECONNECT_TIMEOUT;
 use crate::scratch::Scratch;
-use crate::{ClientOptions, MasterUse, ShareDir, issue_user_credentials};
+use crate::{MasterUse, ShareDir, issue_user_credentials};
+use muster_describe::task_limits::check_limits;
 
 /// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with
 /// [`CallError::Forked`].
 #[derive(Debug)]
 pub struct QueueHandle {
     state: Arc<QueueState>,
-    inputs: TaskInputs,
+    inputs: Arc<TaskInputs>,
     /// Recently used *templates* (the settings that several tasks share), newest first.
     templates: Mutex<VecDeque<Arc<Template>>>,
-    /// The connection, and the directory that it uses. `None` once the queue is closed.
-    open: Mutex<Option<(QueueConnection, Arc<Scratch>)>>,
+    /// `None` once the queue is closed.
+    open: Mutex<Option<QueueConnection>>,
     address: SocketAddr,
-    /// Whether only the workers that this queue starts can connect to its master.
     is_private: bool,
     /// The process that created the queue. Used to detect a fork, which the queue's threads do not
     /// survive.
@@ -77,43 +75,30 @@ impl QueueHandle {
     /// Connects to the master. `program` is the kind of client, as shown on status pages.
     pub fn start(parts: QueueParts, program: &str) -> Result<QueueHandle, CallError> {
         let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
-        let inputs =
-            TaskInputs::new(parts.scratch.create_dir("buffers")?, parts.scratch.create_dir("web")?);
-        let state = Arc::new(QueueState::default());
+        let inputs = Arc::new(TaskInputs::new(
+            parts.scratch.create_dir("buffers")?,
+            parts.scratch.create_dir("web")?,
+        ));
+        let (state, address, is_private) =
+            (Arc::new(QueueState::default()), parts.address, parts.is_private);
         state.notes.set_program(program);
-        // A master in this process is always reachable, so a short timeout is enough.
-        let default_timeout = match parts.master_use {
-            MasterUse::Exclusive => CONNECT_TIMEOUT,
-            MasterUse::Shared => RECONNECT_TIMEOUT,
-        };
-        let options = QueueOptions {
-            client: ClientOptions {
-                durability: parts.durability,
-                role: Role::Master,
-                address: parts.address,
-                project: parts.project,
-                relocation: parts.relocation,
-                credentials: Arc::new(credentials),
-                reconnect_timeout: parts.reconnect_timeout.unwrap_or(default_timeout),
-                share_dir: parts.share_dir,
-            },
-            connect_timeout: parts.reconnect_timeout.unwrap_or(CONNECT_TIMEOUT),
-            master_use: parts.master_use,
-            streams_dir: parts.scratch.create_dir("streams")?,
-            submission_log: parts.submission_log,
-            inputs: Arc::clone(&inputs.inputs),
-            url_inputs: Arc::clone(&inputs.url_inputs),
-        };
-        let open = (QueueConnection::start(options, Arc::clone(&state))?, parts.scratch);
+        let connection =
+            QueueConnection::start(parts, credentials, Arc::clone(&inputs), Arc::clone(&state))?;
+        let (open, pid) = (Mutex::new(Some(connection)), std::process::id());
         Ok(QueueHandle {
             state,
             inputs,
             templates: Mutex::default(),
-            open: Mutex::new(Some(open)),
-            address: parts.address,
-            is_private: parts.is_private,
-            pid: std::process::id(),
+            open,
+            address,
+            is_private,
+            pid,
         })
+    }
+
+    /// Whether only the workers that this queue starts can connect to its master.
+    pub fn is_private(&self) -> bool {
+        self.is_private
     }
 
     /// Returns the shared state, from which callers take finished tasks.
@@ -344,7 +329,5 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Default timeout for the initial connection to the master.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of interned templates.
 const TEMPLATES_MAX: usize = 256;

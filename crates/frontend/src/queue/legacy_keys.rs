@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use muster_describe::task_options::identity_of;
+use muster_history::digest::hash_prefix;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
@@ -138,9 +139,7 @@ fn submit_key(template: &Template) -> SubmitKey {
     if template.running_max.is_some() || template.start_interval.is_some() {
         tagged::append(&identity_of(template), &mut bytes);
     }
-    let mut key = [0; 16];
-    blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut key);
-    SubmitKey(key)
+    SubmitKey(hash_prefix(&bytes))
 }
 
 /// Returns the digest of a keyed task. The high bits hash the key, and the low bits hash the
@@ -165,15 +164,10 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
     let mut bytes = Vec::new();
     tagged::append(&(key, options, is_in_place), &mut bytes);
     tagged::append(&(&body.argv, &body.outputs, software), &mut bytes);
+    let hash = |bytes: &[u8]| u64::from_le_bytes(hash_prefix(bytes));
     let digest = hash(key.as_bytes()) << OPTION_BITS | hash(&bytes) >> (u64::BITS - OPTION_BITS);
     // Avoid zero, which means "no digest".
     Some(digest.max(1))
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    let mut prefix = [0; 8];
-    blake3::Hasher::new().update(bytes).finalize_xof().fill(&mut prefix);
-    u64::from_le_bytes(prefix)
 }
 
 /// Number of low digest bits that hash the options. A collision in the remaining key bits only

@@ -12,16 +12,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::ClientOptions;
+use crate::connect::find_master::RECONNECT_TIMEOUT;
 use muster_describe::destinations::Destinations;
-use muster_describe::library::QueueInputs;
-use muster_describe::url_inputs::UrlInputs;
+use muster_describe::library::TaskInputs;
 use muster_history::dirs;
 use muster_history::file_time::end_of_ms;
 use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_history::signer::Signer;
+use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
@@ -31,6 +33,7 @@ use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup, UpdateTasks};
 use muster_proto::{Digest, TaskId};
+use muster_transport::identity::Credentials;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::awaited::dependency_numbers;
@@ -43,7 +46,7 @@ use super::recorded_run::add_submitted;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
-use super::{PendingTask, QueueError, QueueOptions, QueueRequest, QueueState, TaskError};
+use super::{CallError, PendingTask, QueueFailed, QueueParts, QueueRequest, QueueState, TaskError};
 use crate::places::ResultPlaces;
 use crate::places::replacement::TaskOrigin;
 use crate::receive::obstacles::{watch_blocked, watch_problems};
@@ -56,8 +59,7 @@ use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
 pub(super) struct QueueSession<'a> {
     client: Client,
     state: &'a QueueState,
-    inputs: Arc<Mutex<QueueInputs>>,
-    url_inputs: Arc<UrlInputs>,
+    inputs: Arc<TaskInputs>,
     /// Whether the queue has its own master (`Exclusive`), or shares it with other applications.
     master_use: MasterUse,
     /// The master's name, for this computer's record of each `map` call. Empty if the queue has its
@@ -76,44 +78,70 @@ pub(super) struct QueueSession<'a> {
 /// The state that is carried from one submit to the next.
 #[derive(Default)]
 pub(super) struct SubmitProgress {
-    pub(super) log: SubmissionLog,
+    log: SubmissionLog,
     /// The id that the next task will get, for the submission log. Valid only if the queue has its
     /// own master.
-    pub(super) next_task: TaskId,
-    pub(super) keys: TaskKeys,
+    next_task: TaskId,
+    keys: TaskKeys,
     legacy_keys: LegacyKeys,
     unsent: UnsentTasks,
 }
 
 impl QueueSession<'_> {
-    pub(super) fn new(
-        client: Client,
+    /// Connects to the master, and resumes the tasks of an application that was restarted.
+    pub(super) async fn connect(
+        parts: QueueParts,
+        credentials: Credentials,
+        inputs: Arc<TaskInputs>,
         state: &QueueState,
-        options: QueueOptions,
-    ) -> QueueSession<'_> {
-        let has_dormant_tasks = state.has_dormant_tasks();
-        QueueSession {
+    ) -> Result<(QueueSession<'_>, SubmitProgress), CallError> {
+        let is_shared = parts.master_use == MasterUse::Shared;
+        let master_name =
+            is_shared.then(|| parts.project.clone().unwrap_or_else(|| parts.address.to_string()));
+        // A master in this process is always reachable, so a short timeout is enough.
+        let default_timeout = if is_shared { RECONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let options = ClientOptions {
+            durability: parts.durability,
+            role: Role::Master,
+            address: parts.address,
+            project: parts.project,
+            relocation: parts.relocation,
+            credentials: Arc::new(credentials),
+            reconnect_timeout: parts.reconnect_timeout.unwrap_or(default_timeout),
+            share_dir: parts.share_dir,
+        };
+        let client =
+            Client::connect_within(options, parts.reconnect_timeout.unwrap_or(CONNECT_TIMEOUT))
+                .await?;
+        let (numbering, mut progress) = (client.numbering().await?, SubmitProgress::default());
+        // If the master serves only this application, its existing tasks were submitted before the
+        // application restarted. Resume the tasks whose outcomes are undelivered.
+        if !is_shared {
+            let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
+            let pending = client.pending(&all_tasks).await?.unwrap_or_default();
+            let entries;
+            (progress.log, entries) =
+                SubmissionLog::open(parts.submission_log.as_deref(), &pending)?;
+            progress.next_task = numbering.next_task();
+            let keyed_entries = entries.iter().filter(|(_, entry)| entry.has_key);
+            progress.keys.add_earlier(keyed_entries.map(|(task, _)| *task));
+            state.resume(numbering.last_used, entries);
+        }
+        let session = QueueSession {
             client,
             state,
-            inputs: options.inputs,
-            url_inputs: options.url_inputs,
-            master_use: options.master_use,
-            master_name: match options.master_use {
-                MasterUse::Shared => {
-                    options.client.project.unwrap_or_else(|| options.client.address.to_string())
-                }
-                MasterUse::Exclusive => String::new(),
-            },
-            signer: (options.master_use == MasterUse::Shared)
-                .then(Signer::open)
-                .and_then(Result::ok),
-            has_dormant_tasks,
-            streams_dir: options.streams_dir,
-        }
+            inputs,
+            master_use: parts.master_use,
+            master_name: master_name.unwrap_or_default(),
+            signer: is_shared.then(Signer::open).and_then(Result::ok),
+            has_dormant_tasks: state.has_dormant_tasks(),
+            streams_dir: parts.scratch.create_dir("streams")?,
+        };
+        Ok((session, progress))
     }
 
     /// Serves the queue until it is closed.
-    pub(super) async fn run(self, mut progress: SubmitProgress) -> Result<(), QueueError> {
+    pub(super) async fn run(self, mut progress: SubmitProgress) -> Result<(), CallError> {
         let result = tokio::select! {
             result = self.handle_requests(&mut progress) => result,
             result = self.receive_outcomes() => result,
@@ -143,7 +171,7 @@ impl QueueSession<'_> {
     }
 
     /// Handles the application's requests until it closes the queue.
-    async fn handle_requests(&self, progress: &mut SubmitProgress) -> Result<(), QueueError> {
+    async fn handle_requests(&self, progress: &mut SubmitProgress) -> Result<(), CallError> {
         let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
         next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -229,7 +257,7 @@ impl QueueSession<'_> {
         &self,
         numbers: &[u64],
         mut request: UpdateTasks,
-    ) -> Result<Option<u64>, QueueError> {
+    ) -> Result<Option<u64>, CallError> {
         request.ranges = self.state.open_tasks(Some(numbers));
         Ok(self.client.update(request).await?.map(|updated| updated.selected))
     }
@@ -240,10 +268,10 @@ impl QueueSession<'_> {
         &self,
         numbers: &[u64],
         cancelled: &mut BTreeSet<TaskId>,
-    ) -> Result<u64, QueueError> {
+    ) -> Result<u64, CallError> {
         let open = self.state.open_tasks(Some(numbers)).into_iter();
-        let open = open.flat_map(|(first, last)| (first.0..=last.0).map(TaskId));
-        let newly_cancelled: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
+        let newly_cancelled: Vec<TaskId> =
+            open.flat_map(tasks_of).filter(|task| cancelled.insert(*task)).collect();
         let count = newly_cancelled.len() as u64;
         for ranges in to_ranges(newly_cancelled).chunks(RANGES_MAX) {
             // Do not wait: the outcomes arrive as usual, with any files that the tasks save.
@@ -263,7 +291,7 @@ impl QueueSession<'_> {
 
     /// Returns which of these tasks are leased to a worker or foreman. Older masters do not report
     /// this.
-    async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, QueueError> {
+    async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, CallError> {
         let mut running = Vec::new();
         for (first, last) in self.state.open_tasks(Some(numbers)) {
             let mut next = first;
@@ -287,7 +315,7 @@ impl QueueSession<'_> {
         &self,
         progress: &mut SubmitProgress,
         when_full: WhenFull,
-    ) -> Result<(), QueueError> {
+    ) -> Result<(), CallError> {
         if when_full == WhenFull::Fail {
             let waiting = progress.unsent.take_waiting(usize::MAX);
             self.submit_independent_tasks(waiting, progress, when_full).await?;
@@ -306,7 +334,7 @@ impl QueueSession<'_> {
     async fn take_ready_tasks(
         &self,
         progress: &mut SubmitProgress,
-    ) -> Result<Vec<PendingTask>, QueueError> {
+    ) -> Result<Vec<PendingTask>, CallError> {
         let (mut ready_tasks, mut ready_numbers, mut replaced) =
             (Vec::new(), BTreeSet::new(), Vec::new());
         while let Some(mut task) = progress.unsent.unchecked.pop_front() {
@@ -340,7 +368,7 @@ impl QueueSession<'_> {
             match earlier {
                 EarlierTask::Continued(id) if self.state.reuse_earlier(task.number, id) => {
                     self.client.rely_on(&[(id, id)].into_iter().collect());
-                    self.release_buffers(task.buffers);
+                    self.inputs.release_buffers(task.buffers);
                     continue;
                 }
                 EarlierTask::Replaced(id) => replaced.push(id),
@@ -355,7 +383,7 @@ impl QueueSession<'_> {
 
     /// Submits the next group of the tasks that wait for disk space at the master, if the previous
     /// group has finished.
-    async fn submit_next_group(&self, progress: &mut SubmitProgress) -> Result<(), QueueError> {
+    async fn submit_next_group(&self, progress: &mut SubmitProgress) -> Result<(), CallError> {
         let unsent = &mut progress.unsent;
         unsent.awaited = self.find_open(&unsent.awaited).await?;
         if !unsent.awaited.is_empty() {
@@ -419,7 +447,7 @@ impl QueueSession<'_> {
     ///
     /// If the queue has its own master, the application still receives the outcomes of the
     /// cancelled tasks. At a shared master, these outcomes are dropped.
-    async fn cancel_replaced(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
+    async fn cancel_replaced(&self, mut tasks: Vec<TaskId>) -> Result<(), CallError> {
         tasks.sort_unstable();
         for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
             self.client.cancel(ranges.to_vec()).await?;
@@ -436,7 +464,7 @@ impl QueueSession<'_> {
         tasks: Vec<PendingTask>,
         progress: &mut SubmitProgress,
         when_full: WhenFull,
-    ) -> Result<(), QueueError> {
+    ) -> Result<(), CallError> {
         let templates = if self.client.supports_task_keys() {
             TemplatesPerRequest::Several
         } else {
@@ -498,7 +526,7 @@ impl QueueSession<'_> {
         &self,
         batch: &[PendingTask],
         progress: &mut SubmitProgress,
-    ) -> Result<(), QueueError> {
+    ) -> Result<(), CallError> {
         progress.log.log_before_submit(progress.next_task, batch)?;
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
@@ -537,7 +565,7 @@ impl QueueSession<'_> {
             }
             Err(error) => return Err(error.into()),
         }
-        self.release_buffers(buffers);
+        self.inputs.release_buffers(buffers);
         Ok(())
     }
 
@@ -550,7 +578,7 @@ impl QueueSession<'_> {
         if files.is_empty() {
             return Ok(BTreeMap::new());
         }
-        send_inputs(&self.client, &files, &self.url_inputs.take_source_urls()).await
+        send_inputs(&self.client, &files, &self.inputs.url_inputs.take_source_urls()).await
     }
 
     /// Fails the tasks that need a file whose upload failed, and removes them from the batch.
@@ -558,7 +586,7 @@ impl QueueSession<'_> {
         &self,
         batch: &mut Vec<PendingTask>,
         upload_errors: &BTreeMap<Digest, ClientError>,
-    ) -> Result<(), QueueError> {
+    ) -> Result<(), CallError> {
         let cause_of = |task: &PendingTask| {
             task.files.iter().find_map(|(digest, _)| upload_errors.get(digest))
         };
@@ -586,16 +614,11 @@ impl QueueSession<'_> {
 
     fn fail(&self, task: PendingTask, error: TaskError) {
         self.state.fail_task(task.number, error);
-        self.release_buffers(task.buffers);
-    }
-
-    fn release_buffers(&self, buffers: Vec<Digest>) {
-        let mut inputs = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
-        inputs.release_buffers(buffers);
+        self.inputs.release_buffers(task.buffers);
     }
 
     /// Receives outcomes and downloads their files. Returns only with an error.
-    async fn receive_outcomes(&self) -> Result<(), QueueError> {
+    async fn receive_outcomes(&self) -> Result<(), CallError> {
         // A queue with its own master normally receives the outcomes of all tasks. Nobody would
         // acknowledge the outcomes of dormant tasks, so they would block that stream. If there are
         // dormant tasks, watch only specific tasks, as on a shared master.
@@ -622,7 +645,7 @@ impl QueueSession<'_> {
             if !self
                 .deliver(&mut delivery, arrivals.outcomes)
                 .await
-                .map_err(QueueError::Delivery)?
+                .map_err(|error| QueueFailed::with_code(&error, error.code()))?
             {
                 watch.leave_undelivered();
             }
@@ -693,7 +716,7 @@ impl QueueSession<'_> {
     }
 
     /// Follows the watched outputs of running tasks. Returns only with an error.
-    async fn read_live_output(&self) -> Result<(), QueueError> {
+    async fn read_live_output(&self) -> Result<(), CallError> {
         let mut reader = LiveOutputReader::default();
         loop {
             if !self.state.has_watched_outputs() {
@@ -705,7 +728,7 @@ impl QueueSession<'_> {
     }
 
     /// Acknowledges the outcomes that the application accepts. Returns only with an error.
-    async fn acknowledge_outcomes(&self) -> Result<(), QueueError> {
+    async fn acknowledge_outcomes(&self) -> Result<(), CallError> {
         loop {
             self.state.outcomes_accepted.notified().await;
             // Wait briefly to batch acknowledgements, because applications accept outcomes one by
@@ -715,7 +738,7 @@ impl QueueSession<'_> {
         }
     }
 
-    async fn acknowledge_accepted(&self) -> Result<(), QueueError> {
+    async fn acknowledge_accepted(&self) -> Result<(), CallError> {
         let tasks = self.state.take_accepted();
         if !tasks.is_empty() {
             self.client.mark_delivered(&tasks).await?;
@@ -731,3 +754,5 @@ const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between reads of live output, short enough to feel immediate.
 const LIVE_OUTPUT_INTERVAL: Duration = Duration::from_millis(300);
+/// Default timeout for the initial connection to the master.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use muster_describe::task_options::{TaskOptions, parse_destinations};
 use super::call_error::CallError;
 use super::handle::QueueHandle;
 use super::state::{PendingTask, QueueRequest};
-use crate::connect::client::task_limits::check_limits;
+use muster_describe::task_limits::check_limits;
 
 /// Replaces each `SITE:NAME/PATH` input with a reference to its current contents.
 pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(), CallError> {

@@ -35,7 +35,7 @@ use super::live_output::{LiveChunk, WatchedOutput, WatchedTask};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::recorded_run::{BegunRun, QueueRun, RunRequest, RunTask};
 use super::submission_log::LoggedSubmission;
-use super::{QueueError, TaskError};
+use super::{CallError, TaskError};
 use crate::{ClientError, to_ranges};
 
 /// The shared state of a queue.
@@ -121,7 +121,7 @@ pub struct OpenQueueTask {
     has_inputs: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct StateFields {
     requests: Vec<QueueRequest>,
     /// The open tasks, by number.
@@ -156,8 +156,8 @@ struct StateFields {
     /// task, it finds its earlier tasks by key, so this map is cleared.
     dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the application has taken, and whose keys are released on close.
-    /// `None` if all keys are to be kept.
-    taken: Option<TaskSet>,
+    taken: TaskSet,
+    keeps_keys: bool,
     id_map: TaskIdMap,
     /// The number and identity of each task submitted since the last `take_new_ids`. `None` until
     /// that method is first called.
@@ -166,35 +166,6 @@ struct StateFields {
     newly_registered: Vec<TaskRange>,
     /// The async callers that wait for an ended task.
     wakers: Vec<Waker>,
-}
-
-impl Default for StateFields {
-    fn default() -> StateFields {
-        StateFields {
-            requests: Vec::new(),
-            tasks: BTreeMap::new(),
-            run_tasks: BTreeMap::new(),
-            left_at_master: TaskSet::default(),
-            numbers: BTreeMap::new(),
-            watched_outputs: BTreeMap::new(),
-            live_output: Vec::new(),
-            ready: VecDeque::new(),
-            redirected: BTreeMap::new(),
-            redirected_count: 0,
-            accepted: Vec::new(),
-            failure: None,
-            last_number: 0,
-            last_earlier: TaskId(0),
-            earlier_untaken_count: 0,
-            earlier: BTreeMap::new(),
-            dormant: BTreeMap::new(),
-            taken: Some(TaskSet::default()),
-            id_map: TaskIdMap::default(),
-            new_ids: None,
-            newly_registered: Vec::new(),
-            wakers: Vec::new(),
-        }
-    }
 }
 
 /// The reason why the queue's connection has ended.
@@ -210,15 +181,21 @@ impl QueueFailed {
     pub fn new(message: impl Into<String>) -> QueueFailed {
         QueueFailed { message: message.into(), code: "MU0107" }
     }
+
+    pub(super) fn with_code(error: &impl ToString, code: &'static str) -> QueueFailed {
+        QueueFailed { message: error.to_string(), code }
+    }
 }
 
-impl From<&QueueError> for QueueFailed {
-    fn from(error: &QueueError) -> QueueFailed {
-        let failure = QueueFailed::new(error.to_string());
-        match error {
-            QueueError::Client(error) => QueueFailed { code: error.code(), ..failure },
-            QueueError::Delivery(error) => QueueFailed { code: error.code(), ..failure },
-            QueueError::System(_) => failure,
+impl From<&CallError> for QueueFailed {
+    fn from(error: &CallError) -> QueueFailed {
+        if let CallError::Unreachable(error) = error {
+            return QueueFailed::with_code(error, error.code());
+        }
+        if let CallError::Failed(failure) = error {
+            failure.clone()
+        } else {
+            QueueFailed::new(error.to_string())
         }
     }
 }
@@ -267,21 +244,20 @@ impl QueueState {
     /// Records that the application has taken a task's result, so that the task's key is released
     /// when the queue closes.
     pub fn mark_taken(&self, task: TaskId) {
-        if let Some(taken) = &mut self.lock().taken {
-            taken.insert(task);
-        }
+        self.lock().taken.insert(task);
     }
 
     /// Keeps all keys after the queue closes, so that an application that has failed can reuse the
     /// results when it runs again.
     pub fn keep_keys(&self) {
-        self.lock().taken = None;
+        self.lock().keeps_keys = true;
     }
 
     /// Returns the tasks whose results the application has taken, or an empty set after
     /// `keep_keys`.
     pub(super) fn taken_tasks(&self) -> TaskSet {
-        self.lock().taken.clone().unwrap_or_default()
+        let state = self.lock();
+        if state.keeps_keys { TaskSet::default() } else { state.taken.clone() }
     }
 
     /// Reserves the number of the next task.
@@ -356,22 +332,13 @@ impl QueueState {
     /// Takes over tasks that an earlier process has submitted. Each entry has the task's new
     /// number, its id, and its output destinations.
     pub fn adopt(&self, adopted: Vec<(u64, TaskId, Vec<OutputDestination>)>) {
-        let mut state = self.lock();
         for (number, task, destinations) in adopted {
-            let open_task = OpenQueueTask {
-                destinations,
-                // The task now belongs to this process. A time of 0 would mark it as earlier.
-                submitted_ms: wall_ms(),
-                task: Some(task),
-                ..OpenQueueTask::default()
-            };
-            state.tasks.insert(number, open_task);
-            state.numbers.insert(task, number);
-            state.newly_registered.push((task, task));
-            state.id_map.register(number, task);
+            // The task now belongs to this process. A time of 0 would mark it as earlier.
+            let open_task =
+                OpenQueueTask { destinations, submitted_ms: wall_ms(), ..OpenQueueTask::default() };
+            self.lock().tasks.insert(number, open_task);
+            self.register(&[number], &[(task, task)]);
         }
-        drop(state);
-        self.tasks_registered.notify_one();
     }
 
     /// Maps the queue's task `number` to a `task` that an earlier process submitted. Returns false
@@ -380,16 +347,10 @@ impl QueueState {
         let mut state = self.lock();
         if task > state.last_earlier {
             state.newly_registered.push((task, task));
-        } else if state.earlier.remove(&task).is_some() {
-            state.earlier_untaken_count -= 1;
-        } else {
+        } else if !state.earlier.contains_key(&task) {
             return false;
         }
-        state.numbers.insert(task, number);
-        state.id_map.register(number, task);
-        if let Some(open_task) = state.tasks.get_mut(&number) {
-            open_task.task = Some(task);
-        }
+        state.register(number, task);
         drop(state);
         self.tasks_registered.notify_one();
         true
@@ -421,15 +382,8 @@ impl QueueState {
     /// Records that the tasks `numbers` have the ids of `ranges`, in order.
     pub fn register(&self, numbers: &[u64], ranges: &[TaskRange]) {
         let mut state = self.lock();
-        let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-        for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
-            state.numbers.insert(task, *number);
-            // If the task's key matched an earlier task, stop tracking that task separately.
-            state.earlier_untaken_count -= u64::from(state.earlier.remove(&task).is_some());
-            state.id_map.register(*number, task);
-            if let Some(open_task) = state.tasks.get_mut(number) {
-                open_task.task = Some(task);
-            }
+        for (number, task) in numbers.iter().zip(ranges.iter().copied().flat_map(tasks_of)) {
+            state.register(*number, task);
         }
         state.newly_registered.extend(ranges);
         drop(state);
@@ -565,39 +519,20 @@ impl QueueState {
     /// not belong to this queue or is not registered yet.
     pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
         let mut state = self.lock();
-        let mut was_watched = false;
-        let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
-            was_watched = state.watched_outputs.remove(&number).is_some();
-            (number, state.tasks.remove(&number)?)
-        } else {
+        let (number, open_task) = match state.numbers.remove(&task) {
+            Some(number) => (number, state.tasks.remove(&number)?),
             // An earlier task's number equals its id.
-            (task.0, state.earlier.remove(&task)?.into())
+            None => (task.0, state.earlier.remove(&task)?.into()),
         };
-        let record = QueueTaskRecord {
-            number,
-            submitted_ms: open_task.submitted_ms,
-            finished_ms: wall_ms(),
-            note: open_task.note,
-            producers: open_task.producers,
-            was_watched,
-        };
-        Some((record, open_task.destinations))
+        Some(state.end(number, open_task))
     }
 
     /// Fails a task whose outcome will never arrive, for example because it was not submitted.
     pub fn fail_task(&self, number: u64, error: TaskError) {
         self.release_from_run(number);
         let mut state = self.lock();
-        state.watched_outputs.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
-        let record = QueueTaskRecord {
-            number,
-            submitted_ms: open_task.submitted_ms,
-            finished_ms: wall_ms(),
-            note: open_task.note,
-            producers: open_task.producers,
-            was_watched: false,
-        };
+        let (record, _) = state.end(number, open_task);
         drop(state);
         self.add_ended(vec![EndedTask::not_submitted(record, error)]);
     }
@@ -750,6 +685,31 @@ impl QueueState {
 }
 
 impl StateFields {
+    fn register(&mut self, number: u64, task: TaskId) {
+        self.numbers.insert(task, number);
+        // If this is an earlier task, stop tracking it separately.
+        self.earlier_untaken_count -= u64::from(self.earlier.remove(&task).is_some());
+        self.id_map.register(number, task);
+        if let Some(open_task) = self.tasks.get_mut(&number) {
+            open_task.task = Some(task);
+        }
+    }
+
+    /// Makes the record of a task that ends now, and returns it with the task's destinations.
+    fn end(
+        &mut self,
+        number: u64,
+        task: OpenQueueTask,
+    ) -> (QueueTaskRecord, Vec<OutputDestination>) {
+        let OpenQueueTask { submitted_ms, note, producers, destinations, .. } = task;
+        let (finished_ms, was_watched) =
+            (wall_ms(), self.watched_outputs.remove(&number).is_some());
+        (
+            QueueTaskRecord { number, submitted_ms, finished_ms, note, producers, was_watched },
+            destinations,
+        )
+    }
+
     fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedSubmission>) {
         self.earlier_untaken_count += tasks.len() as u64;
         self.newly_registered.extend(to_ranges(tasks.keys().copied()));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use muster_describe::destinations::OutputDestination;
 use muster_proto::TaskId;
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::TaskSet;
 use serde_json::{Value, json};
 
 use super::PendingTask;
@@ -38,9 +38,14 @@ impl SubmissionLog {
     /// # Errors
     /// Fails if the log cannot be read or written.
     pub fn open(
-        path: &Path,
+        path: Option<&Path>,
         pending: &TaskSet,
     ) -> io::Result<(SubmissionLog, BTreeMap<TaskId, LoggedSubmission>)> {
+        let mut tasks =
+            BTreeMap::from_iter(pending.tasks().map(|task| (task, LoggedSubmission::default())));
+        let Some(path) = path else {
+            return Ok((SubmissionLog(None), tasks));
+        };
         let mut file = OpenOptions::new().append(true).create(true).open(path)?;
         if pending.is_empty() {
             file.set_len(0)?;
@@ -51,7 +56,7 @@ impl SubmissionLog {
         if bytes.last().is_some_and(|byte| *byte != b'\n') {
             file.write_all(b"\n")?;
         }
-        let (text, mut tasks) = (String::from_utf8_lossy(&bytes), empty_entries(pending));
+        let text = String::from_utf8_lossy(&bytes);
         // The last line for a task wins.
         tasks.extend(
             text.lines().filter_map(parse_line).filter(|(task, _)| pending.contains(*task)),
@@ -92,12 +97,6 @@ impl SubmissionLog {
         };
         file.write_all(String::from_iter(lines.map(|line| format!("{line}\n"))).as_bytes())
     }
-}
-
-/// Returns an empty log entry for each task.
-pub fn empty_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
-    let tasks = tasks.ranges().flat_map(tasks_of);
-    tasks.map(|task| (task, LoggedSubmission::default())).collect()
 }
 
 fn to_line(id: TaskId, task: &PendingTask) -> Value {
@@ -143,10 +142,11 @@ mod tests {
         // Cut the second line after each byte, including the first byte of `ü`.
         for length in whole.len() / 2..whole.len() {
             fs::write(&path, &whole.as_bytes()[..length]).expect("a file");
-            let (mut log, _) = SubmissionLog::open(&path, &pending).expect("the log opens");
+            let (mut log, _) = SubmissionLog::open(Some(&path), &pending).expect("the log opens");
             log.write([entry(2)].into_iter()).expect("written");
 
-            let (_, tasks) = SubmissionLog::open(&path, &pending).expect("the log opens again");
+            let (_, tasks) =
+                SubmissionLog::open(Some(&path), &pending).expect("the log opens again");
             let notes = Vec::from_iter(tasks.values().map(|task| task.note.as_deref()));
             assert_eq!(notes, [Some("Zürich"); 2], "cut after {length} bytes");
         }

@@ -129,8 +129,7 @@ fn options_of(template: &Template) -> Template {
 }
 
 fn digest<const N: usize>(value: &impl Serialize) -> [u8; N] {
-    let (mut bytes, mut digest) = (Vec::new(), [0; N]);
+    let mut bytes = Vec::new();
     tagged::append(value, &mut bytes);
-    blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut digest);
-    digest
+    muster_history::digest::hash_prefix(&bytes)
 }

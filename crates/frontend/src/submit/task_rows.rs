@@ -3,7 +3,7 @@
 //! For example, `muster run echo ::: a b c` has rows 0 to 2, which may get task ids 5, 6 and 20.
 
 use muster_proto::TaskId;
-use muster_proto::task_set::TaskRange;
+use muster_proto::task_set::{TaskRange, TaskSet};
 
 use crate::submit::submit_ensemble::SubmittedPart;
 
@@ -69,15 +69,10 @@ impl TaskRows {
 
     /// Returns the id ranges that are still tracked, merging adjacent ones.
     pub fn ranges(&self) -> Vec<TaskRange> {
-        let mut ranges: Vec<TaskRange> = Vec::new();
-        for segment in &self.segments {
-            let last = TaskId(segment.first_task.0 + segment.count - 1);
-            match ranges.last_mut() {
-                Some((_, previous)) if previous.0 + 1 == segment.first_task.0 => *previous = last,
-                Some(_) | None => ranges.push((segment.first_task, last)),
-            }
-        }
-        ranges
+        let range = |segment: &Segment| {
+            (segment.first_task, TaskId(segment.first_task.0 + segment.count - 1))
+        };
+        TaskSet::from_iter(self.segments.iter().map(range)).ranges().collect()
     }
 
     /// Returns the number of submitted rows, including rows with unreadable files.

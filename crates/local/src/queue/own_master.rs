@@ -8,11 +8,17 @@ use muster_frontend::queue::{CallError, QueueParts, check_project, queues_dir, r
 use muster_frontend::scratch::{Cleanup, Scratch};
 use muster_frontend::{MasterUse, ShareDir};
 use muster_history::dirs;
+use muster_node::daemon::{
+    DaemonOptions, Discovery, MasterOptions, MasterStart, ReservePolicy, SiteGrace,
+};
+use muster_proto::counted::Counted;
+use muster_proto::limits::OUTPUT_CACHE_BYTES;
+use muster_proto::wire::QueueSize;
 use muster_store::{Durability, FileError, HostShare};
 
 use super::sites_dir;
 use crate::embedded::home_share_dir;
-use crate::embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
+use crate::embedded_master::EmbeddedMaster;
 
 /// The first and the last port to try; 0 for any.
 pub type PortRange = (u16, u16);
@@ -68,7 +74,9 @@ impl MasterSettings {
 
     /// Makes the master register under `project` on this host, and in the catalog if there is one.
     pub fn register_as(&mut self, project: String, catalog: Vec<String>) -> Result<(), CallError> {
-        self.register = Some(state_subdirectory("projects")?.join(&project));
+        let dir = dirs::state()?.join("projects");
+        dirs::create_private(&dir)?;
+        self.register = Some(dir.join(&project));
         (self.project, self.catalog) = (project, catalog);
         Ok(())
     }
@@ -103,7 +111,7 @@ impl MasterSettings {
             scratch: std::sync::Arc::new(scratch),
             keys,
             master_use: MasterUse::Exclusive,
-            durability: master.durability,
+            durability: self.durability(),
             address,
             project: None,
             relocation: muster_frontend::Relocation::None,
@@ -113,6 +121,10 @@ impl MasterSettings {
             is_private: self.keys.is_none(),
         };
         Ok((parts, master))
+    }
+
+    fn durability(&self) -> Durability {
+        if self.persistent_dir.is_some() { Durability::Synced } else { Durability::Unsynced }
     }
 
     fn start_on_free_port(
@@ -136,20 +148,30 @@ impl MasterSettings {
         ));
         let (first_port, last_port) = self.ports;
         for port in first_port..=last_port {
-            let result = EmbeddedMaster::start(EmbeddedMasterOptions {
-                project: self.project.clone(),
-                listen: resolve(&format!("{}:{port}", self.host))?,
-                state_dir: state_dir.clone(),
-                keys_dir: keys.to_owned(),
-                register: self.register.clone(),
-                durability: if self.persistent_dir.is_some() {
-                    Durability::Synced
-                } else {
-                    Durability::Unsynced
-                },
+            let result = EmbeddedMaster::start(MasterOptions {
+                resources: Counted::NONE,
+                start: MasterStart::Plain,
+                site_grace: SiteGrace::default(),
+                reserves: ReservePolicy::NotDurable,
+                output_cache_bytes: OUTPUT_CACHE_BYTES,
+                open_max: QueueSize::DEFAULT_MAX,
                 keeps_event_log: self.register.is_some() || self.persistent_dir.is_some(),
-                catalog: catalog.clone(),
-                share_dir: share_dir.clone(),
+                common: DaemonOptions {
+                    listen_tcp: Vec::new(),
+                    state_dir: state_dir.clone(),
+                    keys_dir: keys.to_owned(),
+                    listen: Some(resolve(&format!("{}:{port}", self.host))?),
+                    port_file: None,
+                    link_rate: None,
+                    durability: self.durability(),
+                    scratch_dir: None,
+                    share_dir: Some(share_dir.clone()),
+                },
+                project: self.project.clone(),
+                address_file: self.register.clone(),
+                advertise: Vec::new(),
+                discovery: (!catalog.is_empty())
+                    .then(|| Discovery { catalog: catalog.clone(), advertise: Vec::new() }),
             });
             master = result.map_err(|error| CallError::Master(error.into()));
             if master.is_ok() {
@@ -158,10 +180,4 @@ impl MasterSettings {
         }
         master
     }
-}
-
-fn state_subdirectory(name: &str) -> Result<PathBuf, CallError> {
-    let dir = dirs::state()?.join(name);
-    dirs::create_private(&dir)?;
-    Ok(dir)
 }

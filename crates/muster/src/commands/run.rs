@@ -260,7 +260,9 @@ async fn execute(
     if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
         && args.tasks.in_place
     {
-        exit = Some(report_overlaps(client, code, |task| run.has_received(task), print_note).await);
+        exit = Some(
+            report_overlaps(client, code, |task| run.received().contains(task), print_note).await,
+        );
     }
     let run_number = run.number();
     let mut record_result = run.finish(exit).await;

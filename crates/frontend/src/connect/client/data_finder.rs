@@ -24,16 +24,6 @@ pub struct DataFinder {
     pub(super) user: Peer,
 }
 
-impl DataFinder {
-    /// Looks up a file in a site's storage. Blocks until the site has read the file.
-    ///
-    /// # Errors
-    /// Fails if the site does not have the file, or the master cannot be reached.
-    pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
-        self.request_file(site, path)?.map_err(io::Error::other)
-    }
-}
-
 impl SiteStorage for DataFinder {
     fn request_file(&self, site: &str, path: &str) -> io::Result<Result<FileRef, DataUnavailable>> {
         if !self.user.role.may_submit() {
@@ -57,7 +47,7 @@ impl SiteStorage for DataFinder {
 }
 
 impl super::Client {
-    /// The async version of [`DataFinder::find`].
+    /// Looks up a file in a site's storage.
     pub(crate) async fn find_data(
         &self,
         place: DataPlace,

@@ -10,7 +10,7 @@ use muster_proto::{Capabilities, Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
 use muster_transport::route;
 
-use super::task_limits::ExceededLimit;
+use muster_describe::task_limits::ExceededLimit;
 
 /// The reason why a request to a master failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use muster_describe::task_options::identity_of;
+use muster_history::digest::hash_prefix;
 use muster_proto::legacy::{LAST_VERSION, capabilities_of};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
@@ -18,8 +19,8 @@ use muster_proto::wire::{
 use muster_proto::{Capabilities, MasterId, TaskId, TaskKey};
 
 use super::session::ReplySender;
-use super::task_limits::check_weighed;
 use super::{Client, ClientError, TaskRange};
+use muster_describe::task_limits::check_weighed;
 
 /// Tasks that share a template, with the metadata that the master stores about their submit.
 #[derive(Debug, Default)]
@@ -74,18 +75,11 @@ impl Client {
         for body in &tasks.bodies {
             self.check_destinations(&body.destinations).await?;
         }
-        let mut ranges: Vec<TaskRange> = Vec::new();
+        let mut ranges = Vec::new();
         for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
-            for (first, last) in self.submit_frame(frame).await? {
-                match ranges.last_mut() {
-                    Some((_, previous_last)) if previous_last.0 + 1 == first.0 => {
-                        *previous_last = last
-                    }
-                    Some(_) | None => ranges.push((first, last)),
-                }
-            }
+            ranges.extend(self.submit_frame(frame).await?);
         }
-        Ok(ranges)
+        Ok(super::to_ranges(ranges.into_iter().flat_map(muster_proto::task_set::tasks_of)))
     }
 
     /// Submits task groups that fit in one frame, and returns their task ids in order. Requires
@@ -172,9 +166,7 @@ impl Client {
         if template.running_max.is_some() || template.start_interval.is_some() {
             muster_proto::tagged::append(&identity_of(template), &mut bytes);
         }
-        let mut key = [0; 16];
-        blake3::Hasher::new().update(&bytes).finalize_xof().fill(&mut key);
-        Template { submit: Some(SubmitKey(key)), ..template.clone() }
+        Template { submit: Some(SubmitKey(hash_prefix(&bytes))), ..template.clone() }
     }
 
     /// Returns whether the master stores submits and output directories, which older masters do

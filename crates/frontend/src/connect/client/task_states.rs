@@ -9,7 +9,7 @@ use muster_proto::certificates::PEOPLE;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::logs::task_record::TaskState;
-use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
+use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{
     DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,
@@ -55,12 +55,6 @@ impl Client {
     /// Returns the master's id, once it has answered a request.
     pub fn master_id(&self) -> MasterId {
         self.identity.with_numbering(|numbering| numbering.master).unwrap_or_default()
-    }
-
-    /// Splits a range of known tasks by the incarnation that issued them.
-    pub fn identify_range(&self, range: TaskRange) -> Vec<IssuedRange> {
-        let parts = |numbering: &Numbering| numbering.issued_in(range).collect();
-        self.identity.with_numbering(parts).unwrap_or_default()
     }
 
     /// Makes all later calls fail if the master loses any of `tasks`, for example because it is

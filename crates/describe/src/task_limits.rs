@@ -26,7 +26,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
 
 /// Like [`check_limits`], for a caller that already knows the task's `weight`: the estimated size
 /// of `template` and `body` in bytes.
-pub(super) fn check_weighed(
+pub fn check_weighed(
     template: &Template,
     body: &TaskBody,
     weight: usize,
