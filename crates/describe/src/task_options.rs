@@ -8,6 +8,7 @@
 mod by_name;
 mod destinations;
 mod environment;
+pub mod failure_limit;
 pub mod host_list;
 mod update;
 pub mod values;

@@ -30,7 +30,7 @@ mod _core {
     #[pymodule_export]
     use super::map::PlannedMap;
     #[pymodule_export]
-    use super::options::{Options, parse_memory, parse_time_limit, shell_words};
+    use super::options::{FailureLimit, Options, parse_memory, parse_time_limit, shell_words};
     #[pymodule_export]
     use super::outcome::{Outcome, Written, error_message, find_matches};
     #[pymodule_export]

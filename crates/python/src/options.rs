@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 
 use muster_describe::library::CheckedOptions;
+use muster_describe::task_options::failure_limit::parse_failure_limit;
 use muster_describe::task_options::{
     InvalidOption, OptionValue, TaskOptions, identity_of, parse_update,
 };
@@ -53,6 +54,27 @@ impl Options {
     /// Returns whether tasks with these options and with the others share a template.
     fn has_template_of(&self, other: &Options) -> bool {
         identity_of(self.0.template()) == identity_of(other.0.template())
+    }
+}
+
+/// A limit on the failures among a group of tasks.
+#[pyclass(frozen, module = "muster._core")]
+#[derive(Debug)]
+pub struct FailureLimit(muster_proto::task::FailureLimit);
+
+#[pymethods]
+impl FailureLimit {
+    /// Parses a value of `max_fails`, for a group of `total` tasks.
+    #[new]
+    fn new(text: &str, total: u64) -> PyResult<FailureLimit> {
+        let limit = parse_failure_limit(text)
+            .map_err(|usage| value_error(format!("max_fails: {usage}")))?;
+        Ok(FailureLimit(limit.for_master(total, false)))
+    }
+
+    /// Returns the options of a task in the group.
+    fn apply(&self, options: &Options) -> Options {
+        Options(options.0.limiting_failures(self.0))
     }
 }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use muster_history::paths::local_path;
 use muster_proto::task::{
-    Command, FileRef, InputKind, OutputLocation, OutputNeed, Template, WHOLE_DIRECTORY,
+    Command, FailureLimit, FileRef, InputKind, OutputLocation, OutputNeed, Template,
+    WHOLE_DIRECTORY,
 };
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
@@ -82,6 +83,13 @@ impl CheckedOptions {
     pub fn preferring_bash(mut self) -> CheckedOptions {
         Arc::make_mut(&mut self.template).prefers_bash = true;
         self
+    }
+
+    /// Returns a copy whose tasks count towards a limit on failures.
+    #[must_use]
+    pub fn limiting_failures(&self, limit: FailureLimit) -> CheckedOptions {
+        let template = Template { failure_limit: Some(limit), ..Template::clone(&self.template) };
+        CheckedOptions { options: self.options.clone(), template: Arc::new(template) }
     }
 
     pub fn options(&self) -> &TaskOptions {

@@ -40,6 +40,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use crate::DownloadTarget;
 use crate::places::{ResultFile, ResultPlaces};
 
+pub(crate) mod calls;
 mod connect;
 mod data_finder;
 mod error;

@@ -349,7 +349,7 @@ impl QueueSession<'_> {
                 self.fail(task, TaskError::PredecessorNotSubmitted(missing));
                 continue;
             }
-            if let Some(detail) = self.check_key(&task, &mut progress.keys) {
+            if let Some(detail) = self.find_refusal(&task, &mut progress.keys) {
                 self.fail(task, TaskError::Refused(detail.to_owned()));
                 continue;
             }
@@ -431,8 +431,11 @@ impl QueueSession<'_> {
         Ok(open.map(|entry| entry.range).collect())
     }
 
-    /// Registers the task's key. Returns an error message if the key cannot be used.
-    fn check_key(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
+    /// Registers the task's key. Returns an error message if the task cannot be submitted.
+    fn find_refusal(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
+        if task.template.failure_limit.is_some() && !self.client.supports_updates() {
+            return Some("the master runs an earlier release, which cannot enforce max_fails");
+        }
         let key = work_key(task)?;
         if !self.client.stores_submits() {
             return Some(

@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use muster_describe::ensemble::is_session_variable;
 use muster_describe::task_options::identity_of;
 use muster_proto::submit::SubmitKey;
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::task::{Argv, Command, TaskBody, Template};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::WorkKey;
 use muster_proto::{TaskId, tagged};
 use serde::Serialize;
 
 use super::PendingTask;
+use crate::connect::client::calls::in_submit;
 
 /// The keys of one queue.
 #[derive(Debug, Default)]
@@ -78,15 +79,21 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let template = &*task.template;
     let TaskBody { argv, outputs, .. } = &task.body;
     let name = digest(&(&template.category, task.key.as_ref()?));
-    // An in-place task inherits the application's whole environment, so ignore the variables that
-    // differ between login sessions.
-    let variables = template.environment.iter();
-    let variables =
-        variables.filter(|(name, _)| template.in_place.is_none() || !is_session_variable(name));
+    // An in-place task inherits the application's whole environment, and so may a function call.
+    // Ignore the variables that differ between login sessions, and the one that names an executor.
+    let is_call = matches!(template.command, Command::Call(_));
+    let is_ignored = |name: &str| {
+        (is_call || template.in_place.is_some()) && is_session_variable(name)
+            || is_call && name == "MUSTER_EXECUTOR"
+    };
+    let variables = template.environment.iter().filter(|(name, _)| !is_ignored(name));
+    // The key of a call covers its command, whose pickles differ between processes.
+    let (command, argv) =
+        if is_call { (&Command::Noop, &Argv::default()) } else { (&template.command, argv) };
     let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
     let software = task.body.software.as_ref().or(template.software.as_ref());
     let identity = digest(&(
-        (&template.command, argv, Vec::from_iter(variables)),
+        (command, argv, Vec::from_iter(variables)),
         (directory, &template.streams, &template.outputs, outputs),
         software.map(|software| software.file.digest),
     ));
@@ -110,10 +117,7 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));
-    Template {
-        submit: Some(SubmitKey(digest(&("keys", &template.category, options)))),
-        ..template.clone()
-    }
+    in_submit(template, SubmitKey(digest(&("keys", &template.category, options))))
 }
 
 /// Strips a template down to its options, by removing the environment, inputs, directory and

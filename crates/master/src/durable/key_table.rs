@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::outcome::Outcome;
-use muster_proto::task::{InputFile, MadeInput, TaskBody, Template};
+use muster_proto::task::{Command, InputFile, MadeInput, TaskBody, Template};
 use muster_proto::wire::{KnownState, WorkKey};
 use muster_proto::{TaskId, tagged};
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,10 @@ pub(crate) fn directory_of(template: &Template) -> Option<u64> {
 /// Returns `template` reduced to the options that a user cannot change after submission. Inputs and
 /// submitter details are cleared too.
 fn fixed_options(template: &Template) -> Template {
+    let is_call = matches!(template.command, Command::Call(_));
     Template {
+        // A call's server may name a temporary file of its script.
+        command: if is_call { Command::Noop } else { template.command.clone() },
         environment: Vec::new(),
         inputs: Vec::new(),
         in_place: None,
@@ -221,6 +224,9 @@ impl DurableState {
         }
         let files = template.inputs.iter().chain(&body.inputs);
         let files = files.chain(received.iter().flat_map(MadeInput::all_files));
+        // The key of a function call covers its pickles, whose bytes differ between processes.
+        let is_call = matches!(template.command, Command::Call(_));
+        let files = files.filter(|input| !(is_call && input.name.as_str().starts_with(".muster-")));
         let files =
             BTreeSet::from_iter(files.map(|input: &InputFile| (&input.name, input.file.digest)));
         let (mut bytes, mut digest) = (Vec::new(), [0; 8]);

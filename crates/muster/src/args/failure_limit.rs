@@ -1,42 +1,7 @@
 //! Parses `--max-fails` and `--halt`, which stop a run when too many tasks have failed.
 
-use std::hash::{BuildHasher, RandomState};
-
+pub use muster_describe::task_options::failure_limit::{FailureLimit, parse_failure_limit};
 use muster_frontend::run::RunPlan;
-use muster_proto::task;
-
-/// The value of `--max-fails`.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum FailureLimit {
-    Count(u64),
-    Percent(f64),
-}
-
-impl FailureLimit {
-    /// Returns how many of `total` tasks may fail.
-    pub fn of(self, total: u64) -> u64 {
-        match self {
-            FailureLimit::Count(count) => count,
-            FailureLimit::Percent(percent) => (total as f64 * percent / 100.0).floor() as u64,
-        }
-    }
-}
-
-/// Parses a number or a percentage.
-///
-/// # Errors
-/// Returns a usage message if `text` is neither.
-pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
-    let syntax_error =
-        || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
-    match text.strip_suffix('%') {
-        None => text.parse().map(FailureLimit::Count).map_err(|_| syntax_error()),
-        Some(part) => {
-            let percent = part.parse().ok().filter(|part| (0.0..=100.0).contains(part));
-            percent.map(FailureLimit::Percent).ok_or_else(syntax_error)
-        }
-    }
-}
 
 /// The value of `--halt`.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,12 +18,8 @@ impl HaltCondition {
 
     /// Makes the master enforce this condition, so that it still applies after the command exits.
     pub fn add_to(self, plan: &mut RunPlan) {
-        let limit = task::FailureLimit {
-            // A random ID that groups the tasks of this command under one limit.
-            command: RandomState::new().hash_one(std::process::id()),
-            tolerated: self.limit.of(plan.ensemble.task_count()),
-            keeps_running: self.running_tasks == AtFailureLimit::Kept,
-        };
+        let keeps_running = self.running_tasks == AtFailureLimit::Kept;
+        let limit = self.limit.for_master(plan.ensemble.task_count(), keeps_running);
         plan.ensemble_mut().limit_failures(limit);
     }
 }

@@ -39,7 +39,8 @@ pub struct WaitArgs {
     #[command(flatten)]
     receive: ReceiveArgs,
     /// Discard the results of the selected tasks that have ended, instead of waiting. If you
-    /// give numbers or `.`, their failures no longer count for `wait .`, `retry` and `status`
+    /// give numbers or `.`, their failures no longer count for `wait .`, `retry` and `status`. With
+    /// `.`, the results of successful tasks are kept
     #[arg(long, requires = "selector", conflicts_with_all = ["json", "timeout"])]
     discard: bool,
     /// Also collect the results of other people's tasks; those people will then not receive them
@@ -151,6 +152,7 @@ async fn discard(
             discarded.extend(to_ranges(ended));
         }
     }
+    client.release_calls(&tasks).await?;
     let index = SubmittedTasks::read(numbering.master)?;
     index.note_received(&client.known_numbering(), &discarded);
     if filter.is_study() {

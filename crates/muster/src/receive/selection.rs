@@ -118,7 +118,18 @@ impl WaitSelection {
         // If the master cannot report these states, `pending` is `None` and every selected result
         // is requested.
         let states = client.durable_states(&selection.must_succeed).await?;
-        let pending = states.as_deref().map(|states| pending_tasks(states, people));
+        let mut pending = states.as_deref().map(|states| pending_tasks(states, people));
+        if let Some(pending) = &mut pending {
+            let calls = client.find_calls(pending).await?;
+            if !calls.is_empty() {
+                eprintln!(
+                    " {}: function calls, whose results only their script can receive; `muster wait --discard {}` removes abandoned results",
+                    calls.describe(),
+                    calls.to_selector()
+                );
+                *pending = pending.difference(&calls);
+            }
+        }
         let unsuccessful = (states.iter().flatten())
             .filter(|entry| matches!(entry.state, KnownState::Failed | KnownState::Cancelled));
         let unsuccessful: TaskSet = unsuccessful.map(|entry| entry.range).collect();
@@ -197,14 +208,16 @@ pub(super) async fn retry_site_writes(
     Ok(retries)
 }
 
-/// Returns the pending `tasks` of `people`, or all `tasks` if the master cannot tell.
+/// Returns the pending `tasks` of `people`, or all `tasks` if the master cannot tell. Function calls
+/// are left out.
 pub(super) async fn find_pending(
     client: &Client,
     tasks: &TaskSet,
     people: People,
 ) -> Result<TaskSet, CommandError> {
     let states = client.durable_states(tasks).await?;
-    Ok(states.map_or_else(|| tasks.clone(), |states| pending_tasks(&states, people)))
+    let pending = states.map_or_else(|| tasks.clone(), |states| pending_tasks(&states, people));
+    Ok(pending.difference(&client.find_calls(&pending).await?))
 }
 
 /// Returns the tasks submitted by `people` that are unfinished or have undelivered results.

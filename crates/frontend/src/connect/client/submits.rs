@@ -166,7 +166,7 @@ impl Client {
         if template.running_max.is_some() || template.start_interval.is_some() {
             muster_proto::tagged::append(&identity_of(template), &mut bytes);
         }
-        Template { submit: Some(SubmitKey(hash_prefix(&bytes))), ..template.clone() }
+        super::calls::in_submit(template, SubmitKey(hash_prefix(&bytes)))
     }
 
     /// Returns whether the master stores submits and output directories, which older masters do
