@@ -6,7 +6,7 @@ import os
 from typing import Any, Callable
 
 from . import _runner
-from ._calls import WorkerCrashed, error_of
+from ._calls import QueueFailed, WorkerCrashed, error_of
 from ._core import MusterError, Outcome
 from ._interpreter import REFUSAL, wrong_version
 
@@ -14,34 +14,44 @@ from ._interpreter import REFUSAL, wrong_version
 Parts = tuple[bytes, "bytes | str"]
 
 
+class InitializerFailed(Exception):
+    """Carries the exception of an initializer."""
+
+
 def answer(
     outcome: Outcome | MusterError,
     interpreter: str,
     parts: Parts | None = None,
     explain: Callable[[ModuleNotFoundError, str], None] | None = None,
+    compare: Callable[[dict[str, _runner.Versions]], None] | None = None,
 ) -> Any:
     """Returns the result of a function, and removes the result file if there is one.
 
     :param parts: The result of :func:`split`, if it is known.
     :param explain: Called with the error for a missing module and the worker's interpreter path.
+    :param compare: Called with the versions of the packages that the process has newly imported.
     :raises WorkerCrashed: if the process returned no result.
+    :raises QueueFailed: if the connection to the master has ended.
+    :raises InitializerFailed: if the initializer raised an exception.
     :raises WrongPython: if the worker has a different Python version.
     :raises BaseException: any exception that the function raised.
     """
     if isinstance(outcome, MusterError):
-        raise WorkerCrashed(str(outcome))
+        raise WorkerCrashed(str(outcome)) if "the queue is closed" in str(outcome) else QueueFailed(str(outcome))
     _, data = parts or split(outcome)
     if data:
-        kind, value, executable = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)
+        kind, value, executable, versions = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)
+        if versions and compare is not None:
+            compare(versions)
         if kind == "version":
             raise wrong_version(value)
-        if kind == "raised":
+        if kind in ("raised", "broken"):
             error = error_of(_runner.loads(value))
             if explain is not None and isinstance(error, ModuleNotFoundError) and error.name:
                 explain(error, executable)
             if outcome.code == _runner.MISSING_SOFTWARE:
                 _name_site(error, outcome)
-            raise error
+            raise InitializerFailed(error) if kind == "broken" else error
         if outcome.kind == "done":
             return value
     last = outcome.stderr.decode(errors="replace").strip().splitlines()[-1:]
@@ -64,6 +74,15 @@ def split(outcome: Outcome) -> Parts:
     end = len(printed) - _runner.LENGTH.size
     begin = end - _runner.LENGTH.unpack(printed[end:])[0]
     return printed[: begin - len(_runner.ANSWER_MARK)], printed[begin:end]
+
+
+def is_from_other_executor(data: bytes | str, executor: str) -> bool:
+    """Whether there is a result, and a process of another executor has produced it."""
+    if isinstance(data, str):
+        with open(data, "rb") as file:
+            file.seek(-len(executor), os.SEEK_END)
+            data = file.read()
+    return bool(data) and not data.endswith(executor.encode())
 
 
 def _name_site(error: BaseException, outcome: Outcome) -> None:

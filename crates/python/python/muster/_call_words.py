@@ -10,7 +10,7 @@ import pickle
 import threading
 import types
 from pathlib import Path
-from typing import Any, Callable, NamedTuple
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from . import _runner, _starters
 from ._files import CallFiles
@@ -20,6 +20,10 @@ from ._own_modules import OwnModules
 from ._pickler import Dumper
 from ._program import Definition, Definitions, Needs
 from ._references import Key, References, is_sent_by_value, key_of, module_of_globals
+
+if TYPE_CHECKING:
+    from ._call_keys import CallKeys
+    from ._digests import Digest
 
 #: Maximum size of a pickle that is sent as an argument. Larger pickles are sent as files, which are
 #: transferred once per site.
@@ -35,6 +39,8 @@ class Prepared(NamedTuple):
     word: str
     files: list[Any]
     references: References
+    #: Set if the calls get keys.
+    digest: Digest | None
 
 
 class Words(NamedTuple):
@@ -45,6 +51,7 @@ class Words(NamedTuple):
     files: list[Any]
     #: Handles whose files must be kept until the master has the task.
     handles: list[Handle]
+    key: str | None
 
 
 class Packer:
@@ -66,6 +73,8 @@ class Packer:
         self._cached: tuple[Any, Key | types.CodeType | None, Prepared | None] = None, None, None
         #: Whether the next call compares the contents of large globals.
         self.is_thorough = True
+        #: Set if the calls get keys.
+        self.keys: CallKeys | None = None
 
     def prepare(self, function: Callable[..., Any], role: str = "function") -> Prepared:
         """Pickles a function.
@@ -78,17 +87,29 @@ class Packer:
             return prepared
         data, references = self.dumper.dump(function)
         files: list[Any] = []
-        prepared = Prepared(_name_of(function), _word(data, role, files), files, references)
+        prepared = Prepared(_name_of(function), _word(data, role, files), files, references, self.digest(function))
         if key is not None:
             self._cached = function, key, prepared
         return prepared
 
+    def digest(self, value: Any) -> Digest | None:
+        """Returns the digest of a part of a call, if calls get keys."""
+        return None if self.keys is None else self.keys.digest(value)
+
     def words(
-        self, function: Prepared, args: Any, kwargs: Any, call_context: str, is_many: bool = False, initializer: Prepared | None = None
+        self,
+        function: Prepared,
+        args: Any,
+        kwargs: Any,
+        call_context: str,
+        is_many: bool = False,
+        initializer: Prepared | None = None,
+        setting: Any = None,
     ) -> Words:
         """Returns the task of a call.
 
         :param initializer: Called by each process before its first call.
+        :param setting: What else the call's key covers.
         :raises Unsendable: if something cannot be pickled.
         """
         data, of_arguments = self.dumper.dump_arguments(args, kwargs)
@@ -107,6 +128,10 @@ class Packer:
                 entries = [self._entry(definition, more) for definition in (modules, *needs.definitions) if definition is not None]
                 self._defined = needs, modules, self._lasting_word(pickle.dumps(entries), more), more
             _, _, defined, files = self._defined
+            key = None
+            if self.keys is not None:
+                digests = (function.digest, initializer and initializer.digest, self.keys.digest((is_many, args, kwargs, setting)))
+                key = self.keys.key([digest for digest in digests if digest], needs)
         handles, files = [*references.handles, *needs.handles], files + function.files
         for handle in handles:
             files.append((handle._path, handle._name, "data"))
@@ -115,7 +140,7 @@ class Packer:
         if initializer is not None:
             words.append(initializer.word)
             files += initializer.files
-        return Words(words, files, handles)
+        return Words(words, files, handles, key)
 
     def _entry(self, definition: Definition, files: list[Any]) -> tuple[Any, ...]:
         """Converts a definition for :meth:`muster._runner.Server.learn`. Large definitions and
@@ -155,11 +180,10 @@ def _cache_key(function: Any) -> Key | types.CodeType | None:
         return None
     if (key := key_of(function)) is not None:
         return key
-    if function.__closure__ or function.__defaults__ or function.__kwdefaults__ or vars(function):
-        return None
     # The globals of an importable module are copied into the pickle.
     module = module_of_globals(function.__globals__)
-    return function.__code__ if module is not None and is_sent_by_value(module) else None
+    is_shared = module is not None and is_sent_by_value(module)
+    return function.__code__ if is_shared and _runner.is_stateless(function) else None
 
 
 def _word(pickled: bytes, name: str, files: list[Any]) -> str:
@@ -191,6 +215,12 @@ class CallContext:
         self._is_here = is_here
         self._before = self._last = _starters.call_context()
         self._word = ""
+
+    def setting(self, files: CallFiles | None) -> Any:
+        """Returns the parts of a call's directory and environment that can affect its result."""
+        now = _starters.call_context()
+        variables = sorted(_starters.changes(self._before, now)[2].items()) if self._is_here else None
+        return now[0] if self._is_here or self._in_place else None, variables, files and (files.inputs, list(files.outputs), files.env)
 
     def word(self, files: CallFiles | None = None) -> str:
         """Returns the task argument for the current directory and environment.

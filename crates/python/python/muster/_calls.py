@@ -9,6 +9,7 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Protocol, TypeVar
 
 from . import _runner
+from ._core import MusterError
 
 Value = TypeVar("Value")
 
@@ -21,6 +22,17 @@ class WorkerCrashed(BrokenProcessPool):
         error = WorkerCrashed(*self.args)
         error.__cause__ = self.__cause__
         return error
+
+
+def initializer_failed(cause: BaseException) -> WorkerCrashed:
+    """Returns the error that makes an executor unusable, because the initializer would fail in every process."""
+    error = WorkerCrashed("an initializer failed, so the executor cannot run calls")
+    error.__cause__ = cause
+    return error
+
+
+class QueueFailed(MusterError, concurrent.futures.BrokenExecutor):
+    """The connection to the master has ended. A project may still run the call."""
 
 
 class WrongPython(concurrent.futures.BrokenExecutor):
@@ -86,7 +98,16 @@ class Future(concurrent.futures.Future[Value]):
 
     def _cancel_alone(self) -> bool:
         """Cancels the call without notifying the backend, so that notifications can be batched."""
-        return super().cancel()
+        if not super().cancel():
+            return False
+        # Without this, `wait` and `as_completed` would never return the future.
+        self.set_running_or_notify_cancel()
+        return True
+
+    def set_running_or_notify_cancel(self) -> bool:
+        """Marks the call as running, unless it was cancelled. Returns whether it may run."""
+        with self._condition:
+            return self._state != "CANCELLED_AND_NOTIFIED" and super().set_running_or_notify_cancel()
 
     def cancelled(self) -> bool:
         """Whether the call was cancelled or killed."""
@@ -117,7 +138,7 @@ class Future(concurrent.futures.Future[Value]):
         self._fail(concurrent.futures.CancelledError())
 
     def _end(self, end: Any) -> None:
-        self._call.handles = []
+        self._call.handles, self._call.task = [], ([], [])
         try:
             end()
         except concurrent.futures.InvalidStateError:
@@ -130,7 +151,7 @@ class Call:
 
     __slots__ = (
         "future", "function", "args", "is_many", "defined", "retries", "is_begun", "is_killed", "until", "problem", "number", "task", "outputs",
-        "handles", "names",
+        "handles", "names", "key",
     )  # fmt: skip
 
     def __init__(self, future: Future[Any]) -> None:
@@ -155,6 +176,8 @@ class Call:
         self.number: int | None = None
         self.task: tuple[list[str], list[Any]] = [], []
         self.outputs: list[Any] = []
+        #: The key of its task, if a restarted script can find it.
+        self.key: str | None = None
         #: The handles in the arguments, which are kept until the call is done, and the defined
         #: names that the call needs.
         self.handles: list[Any] = []

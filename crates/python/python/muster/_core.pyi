@@ -71,6 +71,10 @@ class Outcome:
     @property
     def stderr(self) -> bytes: ...
 
+class FailureLimit:
+    def __init__(self, text: str, total: int) -> None: ...
+    def apply(self, options: Options) -> Options: ...
+
 class Written:
     number: int
     is_error: bool

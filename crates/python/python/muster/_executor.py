@@ -24,9 +24,13 @@ from ._handles import Handle
 from ._pool import ProcessPool
 
 if TYPE_CHECKING:
+    from typing_extensions import ParamSpec
+
     from ._amounts import Seconds, Size
     from ._files import Inputs, Outputs
     from ._queue import Queue
+
+    Arguments = ParamSpec("Arguments")
 
 Value = TypeVar("Value")
 
@@ -56,8 +60,8 @@ class Executor(concurrent.futures.Executor):
 
     With ``asyncio`` use ``loop.run_in_executor(executor, function, ...)`` or ``asyncio.wrap_future``.
 
-    :param queue: A :class:`muster.Queue` to run the calls on, or the number of processes to start
-        on this host. The queue may also run other tasks.
+    :param queue: A :class:`muster.Queue` to run the calls on, the name of a project, or the number
+        of processes to start on this host. The queue may also run other tasks.
     :param max_workers: Maximum number of calls running at once. Defaults to one per CPU core, or
         with a queue to as many as fit.
     :param mp_context: A context from ``multiprocessing.get_context``, to start local processes by a
@@ -81,6 +85,8 @@ class Executor(concurrent.futures.Executor):
     :param in_place: With a queue, run calls in the current directory and with your environment
         variables, like local calls. Only workers that can access the directory run the calls. By
         default, a call on a queue runs in an empty directory, and its files are discarded.
+    :param resume: On a project, a script that is started again after it was killed or has failed
+        receives the results of its earlier calls, and computes only the others.
     :param feature: See :class:`muster.Task`, which also describes ``resource``, ``allocation``,
         ``delay``, ``fast_abort``, ``speculate``, ``algorithm``, ``prefer``, ``exclude`` and
         ``env_all``. Without a queue, these options start a local federation. Use ``max_workers``
@@ -89,7 +95,7 @@ class Executor(concurrent.futures.Executor):
 
     def __init__(
         self,
-        queue: Queue | int | None = None,
+        queue: Queue | str | int | None = None,
         mp_context: Any = None,
         initializer: Callable[..., object] | None = None,
         initargs: tuple[Any, ...] = (),
@@ -119,9 +125,12 @@ class Executor(concurrent.futures.Executor):
         exclude: str | Sequence[str] = (),
         env_all: bool = False,
         in_place: bool = False,
+        resume: bool = False,
     ) -> None:
         if isinstance(queue, SupportsIndex):
             max_workers, queue = operator.index(queue), None
+        if resume and not (isinstance(queue, str) or queue is not None and (queue._is_connected or queue._keeps)):
+            raise ValueError('resume=True needs a project, which keeps the results: write Executor("lab", resume=True)')
         max_workers = max_workers if max_workers is not None else workers
         if isinstance(max_workers, SupportsIndex):
             max_workers = operator.index(max_workers)
@@ -173,6 +182,7 @@ class Executor(concurrent.futures.Executor):
                 category=category,
                 env_all=env_all,
                 in_place=in_place,
+                resume=resume,
                 **scheduling,
             )
         # Submitted calls still complete if the executor is garbage-collected.
@@ -182,7 +192,8 @@ class Executor(concurrent.futures.Executor):
 
     # -- the executor interface
 
-    def submit(self, fn: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
+    # With `Any`, a dictionary of these futures accepts the standard futures that `as_completed` is declared to yield.
+    def submit(self, fn: Callable[Arguments, Value], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Future[Value] | Any:
         """Schedules ``fn(*args, **kwargs)`` on a worker and returns its future.
 
         Pickling errors are reported through the future.

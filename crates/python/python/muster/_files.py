@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from ._task import Result, Task
 
 PathLike = Union[str, "os.PathLike[str]"]
+#: A shell command, or a program and its arguments.
+Command = Union[str, Sequence[PathLike]]
 
 
 class Maker:

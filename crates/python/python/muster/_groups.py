@@ -5,10 +5,8 @@ from __future__ import annotations
 import types
 from typing import Any, Iterator, Mapping
 
-from ._references import Key, key_of
+from ._references import Key, functions_in
 from ._snapshot import Snapshot
-
-_DEFAULTS = ("__defaults__", "__kwdefaults__")
 
 
 def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
@@ -29,15 +27,11 @@ def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
 
 
 def assignments(key: Key, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yields the names and values to assign for a group member. A plain function or class is not
-    replaced; only its defaults are assigned.
+    """Yields the names and values to assign for a group member. A class or a plain function is not
+    replaced; only the function's defaults and attributes are assigned.
     """
-    if isinstance(value, type):
-        for name, method in vars(value).items():
-            if type(method) is types.FunctionType and set(method.__code__.co_freevars) <= {"__class__"}:
-                yield from ((f"{key[1]}.{name}.{part}", getattr(method, part)) for part in _DEFAULTS if getattr(method, part))
-    elif type(value) is types.FunctionType and key_of(value) == key and not value.__closure__:
-        for part in (*_DEFAULTS, "__dict__"):
-            yield f"{key[1]}.{part}", getattr(value, part)
-    else:
+    is_own_name = (getattr(value, "__module__", None), getattr(value, "__qualname__", None)) == key
+    if is_own_name and type(value) is types.FunctionType and set(value.__code__.co_freevars) <= {"__class__"}:
+        yield from ((f"{key[1]}.{part}", getattr(value, part)) for part in ("__defaults__", "__kwdefaults__", "__dict__"))
+    elif not isinstance(value, type) and not ("." in key[1] and functions_in(value)):
         yield key[1], value

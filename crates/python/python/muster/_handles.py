@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from . import _runner
 
 if TYPE_CHECKING:
+    from ._digests import Digest
     from ._pickler import Dumper
 
 #: Maximum number of recently deleted handles that are reported to processes.
@@ -42,6 +43,8 @@ class Handle:
         number = next(_numbers)
         self._name = f"{_runner.HIDDEN}{uuid.uuid4().hex}-{number}"
         self._kind = type(value).__name__
+        #: Set by an executor that resumes.
+        self._digest: Digest | None = None
         # The suffix tells the queue that the file never changes, so a master on this host links it instead of copying it.
         descriptor, self._path = tempfile.mkstemp(prefix=f"muster-object-{number}-", suffix=".muster-buffer")
         _live[number] = None

@@ -57,6 +57,10 @@ class Importer:
         shutil.rmtree(self._directory, ignore_errors=True)
         self.write_data()
 
+    def names(self) -> list[str]:
+        """Returns the names of the modules that were sent."""
+        return list(self._sources)
+
     def write_data(self) -> None:
         """Writes the data files. The worker empties ``TMPDIR`` before each call."""
         if not self._data or os.path.exists(self._directory):

@@ -65,6 +65,7 @@ class Mailbox:
         body: tuple[Sequence[str], list[Any], list[Any], list[Any]],
         reader: Reader | None = None,
         reserved: int | None = None,
+        key: str | None = None,
     ) -> int:
         """Submits a task or call with its arguments, inputs, outputs and dependencies. Returns its number."""
         number = reserved or self._core.reserve()
@@ -80,7 +81,7 @@ class Mailbox:
             if reader is not None:
                 self._readers[number] = reader
         try:
-            self._core.submit(number, options, (*body, note, owner.key if isinstance(owner, Task) else None))
+            self._core.submit(number, options, (*body, note, owner.key if isinstance(owner, Task) else key))
         except BaseException:
             # A signal may have arrived after it was submitted.
             if not self._core.holds(number):

@@ -6,16 +6,17 @@ import math
 import os
 import sys
 import warnings
-from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, NoReturn
 
 from . import _files
 from ._core import find_matches
-from ._map_keywords import project_keywords, warn
+from ._map_keywords import check_positional, project_keywords, warn
 from ._map_run import MapCall
 from ._progress import track
 from ._task import Result, Task, TaskFailed
 
 if TYPE_CHECKING:
+    from ._files import Command
     from ._queue import Queue
 
 #: Sandbox notices already printed, so that a loop of identical calls prints each notice once.
@@ -52,6 +53,8 @@ class Ensemble:
     gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
     holds hard links to the newest files.
 
+    With ``max_fails=3`` or ``max_fails="5%"``, the remaining tasks are cancelled when more tasks than that have failed.
+
     Each call is recorded, like ``muster run``. With ``resume=True`` (or ``"changed"``), only the tasks run
     that are new, have not succeeded, or whose inputs or outputs have changed. ``resume="failed"`` keeps
     every success. The other tasks return their earlier results, and tasks that a project still has are
@@ -60,7 +63,7 @@ class Ensemble:
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude``, ``exclude_input``, ``resume`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
 
@@ -68,7 +71,7 @@ class Ensemble:
     files that tasks wrote but you did not declare as outputs.
     """
 
-    def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
+    def __init__(self, queue: Queue, command: Command, fields: Mapping[str, Any]) -> None:
         for name in project_keywords(command, fields):
             message = f"{name}= is treated as a parameter, and the tasks run on this queue; to choose a project, use muster.map()"
             warnings.warn(message, stacklevel=3)
@@ -163,7 +166,7 @@ class Ensemble:
         return f"<Ensemble of {len(self.tasks)} tasks, {ended} ended>"
 
 
-def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = None, **fields: Any) -> list[Result]:
+def map(command: Command, *values: NoReturn, sites: int = 1, workers: int | None = None, **fields: Any) -> list[Result]:
     """Runs ``command`` for every value of its parameters and returns the results in order.
 
     By default, the tasks run in a temporary federation on this host. Pass ``on="lab"`` or
@@ -171,12 +174,18 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
     named ``on`` or ``project``, that keyword is an ordinary parameter. Progress is shown in a
     terminal or notebook.
 
+    >>> results = muster.map("gzip -c {file} > {file}.gz", file=glob("*.dat"), output="{file}.gz")
+
+    ``{file}`` is a placeholder for each value of the keyword ``file``. :class:`muster.Ensemble` lists
+    the other placeholders. To run a Python function, use :class:`muster.Executor`.
+
     :param sites: See :meth:`muster.Federation.local`, which also describes ``workers``.
     :param fields: See :class:`muster.Ensemble`.
     """
     from ._federation import Federation
     from ._queue import connect
 
+    check_positional(command, values)
     projects = {fields.pop(name) for name in project_keywords(command, fields)} - {None}
     if len(projects) > 1 or projects and (sites != 1 or workers is not None):
         raise ValueError("give either one project (on= or project=) or the size of a local federation (sites=, workers=)")
@@ -198,7 +207,8 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
 
 
 def to_pandas(results: Iterable[Result]) -> Any:
-    """Returns a pandas data frame with one row per result.
+    """Returns a pandas data frame with one row per result. If a parameter has the name of one of
+    Muster's columns, such as ``id``, Muster's column is called ``muster_id``.
 
     :raises ImportError: if pandas is not installed.
     """
@@ -206,13 +216,15 @@ def to_pandas(results: Iterable[Result]) -> Any:
         import pandas
     except ImportError as error:
         raise ImportError("to_pandas() needs pandas: pip install pandas") from error
-    rows = []
-    for result in results:
-        row = result.row()
-        if isinstance(row["tag"], Mapping):
-            row = {**row.pop("tag"), **row}
-        rows.append(row)
+    rows = [result.row() for result in results]
+    tags: list[Mapping[str, Any]] = [row.pop("tag") if isinstance(row["tag"], Mapping) else {} for row in rows]
+    taken = {name for tag in tags for name in tag}
+    rows = [{**tag, **{_free_name(name, taken): value for name, value in row.items()}} for tag, row in zip(tags, rows)]
     return pandas.DataFrame(rows)
+
+
+def _free_name(name: str, taken: set[str]) -> str:
+    return _free_name(f"muster_{name}", taken) if name in taken else name
 
 
 def _may_match(pattern: str, directory: str) -> bool:

@@ -11,7 +11,8 @@ from typing import Any, Iterable, Iterator, Mapping, Sequence
 
 from . import _options
 from ._core import Pattern, is_uploaded
-from ._task import Task, meant
+from ._files import Command
+from ._task import Task, meant, refuse_function
 
 #: Keywords of ``map`` that are never parameters.
 _RESERVED = frozenset(
@@ -20,9 +21,9 @@ _RESERVED = frozenset(
 )
 #: Keywords that are options unless they are used as parameters. Scripts written for earlier
 #: releases may have parameters with these names.
-_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume"}) - {"self", "command"} - _RESERVED
+_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume", "max_fails"}) - {"self", "command"} - _RESERVED
 #: The shared keywords that take a single value. A list makes them parameters.
-_SINGLE = _SHARED & {"key", "shell", "resume", *_options.NAMES} - set(_options.REPEATED)
+_SINGLE = _SHARED & {"key", "shell", "resume", "max_fails", *_options.NAMES} - set(_options.REPEATED)
 
 
 def warn(messages: Iterable[str]) -> None:
@@ -34,7 +35,14 @@ def warn(messages: Iterable[str]) -> None:
         warnings.warn(message, stacklevel=level)
 
 
-def project_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> list[str]:
+def check_positional(command: object, values: Sequence[object]) -> None:
+    """Rejects the arguments of the built-in ``map``."""
+    refuse_function(command)
+    if values:
+        raise TypeError('map() takes its values as keywords, as in map("gzip {file}", file=files)')
+
+
+def project_keywords(command: Command, fields: Mapping[str, Any]) -> list[str]:
     """Returns the keywords that select a project: ``on`` and ``project``, if they have a single
     value and no placeholder uses them.
     """
@@ -49,7 +57,7 @@ def _is_named(name: str, texts: Iterable[str]) -> bool:
     return any(placeholder.search(text) for text in texts)
 
 
-def split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+def split_keywords(command: Command, fields: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Splits the keywords of ``map`` into parameters and options."""
     names = [name for name in fields if name not in _RESERVED]
     undecided = [name for name in names if name in _SHARED]
@@ -75,7 +83,7 @@ def split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> t
     return {name: fields[name] for name in names if name not in options}, options
 
 
-def _is_used(name: str, names: list[str], command: str | Sequence[str], texts: list[str]) -> bool:
+def _is_used(name: str, names: list[str], command: Command, texts: list[str]) -> bool:
     """Whether the command or one of the texts would be filled differently without the parameter ``name``."""
 
     def fill(present: list[str]) -> list[str]:
@@ -112,7 +120,7 @@ def _is_list(value: Any) -> bool:
     return isinstance(value, Iterable) and not isinstance(value, (str, bytes, os.PathLike))
 
 
-def check_names(command: str | Sequence[str], names: list[str], *others: Any) -> None:
+def check_names(command: Command, names: list[str], *others: Any) -> None:
     """Rejects an unused parameter whose name looks like a misspelled task option."""
     texts = [*all_texts(command), *all_texts(others)]
     for name in names:
@@ -139,7 +147,7 @@ def check_names(command: str | Sequence[str], names: list[str], *others: Any) ->
             warn([f"{name!r} is a parameter that no placeholder uses: did you mean the option {field!r}?"])
 
 
-def warn_of_unused(command: str | Sequence[str], parameters: Mapping[str, Any], texts: list[str]) -> None:
+def warn_of_unused(command: Command, parameters: Mapping[str, Any], texts: list[str]) -> None:
     """Warns about single-valued keywords that are neither options nor used by a placeholder."""
     names = list(parameters)
     single = [name for name in names if not _is_list(parameters[name]) and not _is_file(parameters[name]) and name not in ("on", "project")]
@@ -157,7 +165,7 @@ def all_texts(value: Any) -> Iterator[str]:
         yield from itertools.chain.from_iterable(all_texts(part) for part in value)
 
 
-def command_text(command: str | Sequence[str]) -> str | list[str]:
+def command_text(command: Command) -> str | list[str]:
     if isinstance(command, str):
         return command
     if isinstance(command, (bytes, bytearray)):

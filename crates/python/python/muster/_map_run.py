@@ -11,26 +11,31 @@ import time
 from typing import TYPE_CHECKING, Any, Mapping, Sequence
 
 from . import _files, _options
-from ._core import MusterError, Pattern, PlannedMap
+from ._core import FailureLimit, MusterError, Pattern, PlannedMap
 from ._formats import find_formats, format_values
 from ._map_keywords import all_texts, check_names, command_text, make_rows, split_keywords, warn, warn_of_unused
 from ._newest_outputs import CALLS_DIR, EARLIER_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._task import Task, protect_earlier_results, task_list
 
 if TYPE_CHECKING:
+    from ._files import Command
     from ._queue import Queue
 
 
 class MapCall:
     """A call of ``map``, with a :class:`Task` for each planned task."""
 
-    def __init__(self, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
+    def __init__(self, command: Command, fields: Mapping[str, Any]) -> None:
         given, common = split_keywords(command, fields)
         rows = make_rows(given, common.pop("cases", None), bool(common.pop("link", False)))
         rows = [{str(name): value for name, value in row.items()} for row in rows]
         output_dir = common.pop("output_dir", None)
         output_dir = None if output_dir is None else os.fspath(output_dir)
         after_each, resume = common.pop("after_each", None), common.pop("resume", None)
+        self._max_fails = common.pop("max_fails", None)
+        if self._max_fails is not None:
+            # Check the value before anything is started.
+            FailureLimit(str(self._max_fails), 0)
         common["outputs"] = {**_files.outputs(common.pop("output", None)), **_files.outputs(common.get("outputs"))}
         names, texts = list(rows[0]) if rows else [], list(all_texts([common, output_dir]))
         formats = find_formats([*all_texts([command]), *texts], rows)
@@ -148,8 +153,7 @@ class MapCall:
             if self._resume:
                 raise
             # A full or read-only home directory does not stop the work.
-            protect_earlier_results(tasks)
-            for task in tasks:
+            for task in self._begin(tasks):
                 queue.submit(task)
             return warn([f"this map is not recorded, so it cannot be resumed: {error}"])
         number, steps = None, steps | {command}
@@ -158,13 +162,21 @@ class MapCall:
             for task in tasks:
                 task._run, task._steps = run, steps
             _restore_earlier(queue, tasks, planned)
-            protect_earlier_results(task for task in tasks if task.result is None)
+            self._begin([task for task in tasks if task.result is None])
             for row, task in enumerate(tasks, 1):
                 if task.result is None:
                     queue._post(task, number := planned.reserve(queue._core, row))
                     number = None
         finally:
             planned.close(queue._core, number)
+
+    def _begin(self, tasks: list[Task]) -> list[Task]:
+        """Prepares the tasks that will run, and returns them."""
+        protect_earlier_results(tasks)
+        limit = None if self._max_fails is None else FailureLimit(str(self._max_fails), len(tasks))
+        for task in tasks:
+            task._failure_limit = limit
+        return tasks
 
 
 def _as_text(value: object) -> str:

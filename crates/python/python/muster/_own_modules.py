@@ -87,6 +87,11 @@ class OwnModules:
             self._definition = Definition(False, MODULES, "", pickle.dumps((_IMPORTER.read_text(), parts)))
         return self._definition
 
+    def files(self) -> list[tuple[str, bytes, list[tuple[bytes, bytes]]]]:
+        """Returns each module's name, its source, and the paths and contents of its data files."""
+        data = {name: sorted((os.fsencode(path), contents) for path, contents in files.items()) for name, files in self._data.items()}
+        return [(name, source, data.get(name, [])) for name, (_, source, _) in self._sources.items()]
+
     def explain(self, error: ModuleNotFoundError, interpreter: str) -> None:
         """Adds the cause and the remedy to the error of a worker that lacks a module."""
         name = error.name or ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import dataclasses
 import enum
@@ -17,7 +18,19 @@ import cloudpickle
 
 from . import _annotations, _runner
 from ._handles import Handle, releases
-from ._references import ATOMS, CODE_TYPES, HINT_READERS, Key, References, globals_used_by, is_sent_by_value, key_of, module_of_globals
+from ._references import (
+    ATOMS,
+    CODE_TYPES,
+    HINT_READERS,
+    Key,
+    References,
+    globals_used_by,
+    is_defined_by,
+    is_own,
+    is_sent_by_value,
+    key_of,
+    module_of_globals,
+)
 from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
@@ -62,6 +75,10 @@ class Dumper:
             return self.dump_plainly(value, (), buffers)
         except (pickle.PicklingError, TypeError, AttributeError, NotImplementedError, RecursionError) as error:
             # Any other error comes from the script's own code.
+            if buffers is None:
+                # A function may use a global of its module, such as a lock, that only an import can make.
+                with contextlib.suppress(Exception):
+                    return self.dump_plainly(value, defined=("__main__", ""))
             raise unsendable(value, error, self.dump_plainly) from error
 
     def dump_arguments(self, args: Any, kwargs: Any) -> Pickled:
@@ -71,25 +88,43 @@ class Dumper:
         return self.dump((args, kwargs))
 
     def dump_plainly(
-        self, value: Any, by_value: Container[Key] = (), buffers: Callable[[pickle.PickleBuffer], object] | None = None
+        self,
+        value: Any,
+        by_value: Container[Key] = (),
+        buffers: Callable[[pickle.PickleBuffer], object] | None = None,
+        defined: Key | None = None,
     ) -> Pickled:
         """Pickles a value, with the errors of ``pickle``.
 
         :param by_value: Names that the other process does not have yet.
+        :param defined: The name whose value this is.
         """
         file = io.BytesIO()
-        pickler = _Pickler(file, self, by_value, buffers)
+        pickler = _Pickler(file, self, by_value, buffers, defined)
         pickler.dump(value)
         return Pickled(file.getvalue(), pickler.references)
+
+    def reducer(self) -> Callable[[Any], Any]:
+        """Returns a function that takes an object apart as its pickle would."""
+        pickler = _Pickler(io.BytesIO(), self, (), None, None)
+
+        def reduce(value: Any) -> Any:
+            if (reduced := pickler.reducer_override(value)) is not NotImplemented:
+                return reduced
+            special = pickler.dispatch_table.get(type(value))
+            return special(value) if special else value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+
+        return reduce
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles objects by name if they have a name in the script, and otherwise by value."""
 
-    def __init__(self, file: io.BytesIO, dumper: Dumper, by_value: Container[Key], buffers: Any) -> None:
+    def __init__(self, file: io.BytesIO, dumper: Dumper, by_value: Container[Key], buffers: Any, defined: Key | None) -> None:
         super().__init__(file, pickle.HIGHEST_PROTOCOL, buffers)
         self._dumper = dumper
         self._by_value = by_value
+        self._defined = defined
         self._has_buffers = buffers is not None
         self.references = References()
 
@@ -139,7 +174,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif (key := (value.__module__, value.__name__)) in self._by_value:
             reduced = _annotations.reduce_alias(value)
         else:
-            self.references.add_name(key)
+            self.references.add_name(key, value)
             return NotImplemented
         for function in _annotations.deferred_parts(value):
             self.references.add_code(function)
@@ -147,8 +182,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _reduce_code(self, value: Any) -> Any:
         key = key_of(value)
-        if key is not None and key not in self._by_value:
-            self.references.add_name(key)
+        if key is not None and key not in self._by_value and not (self._defined and is_defined_by(self._defined, key, value)):
+            self.references.add_name(key, value)
             self.references.reads_hints |= key[1] in HINT_READERS
             return NotImplemented
         if isinstance(value, type) and value is getattr(sys.modules.get(value.__module__), "_TypedDict", None):
@@ -162,7 +197,13 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return _runner.cached, (value.__wrapped__, *value.cache_parameters().values())
         if isinstance(value, types.FunctionType) and hasattr(value, "registry") and hasattr(value, "dispatch"):
             return _runner.dispatching, (list(value.registry.items()),)
-        reduced = super().reducer_override(value)
+        if key is None:
+            reduced = super().reducer_override(value)
+        elif isinstance(value, type):
+            # cloudpickle would refer to it by its name.
+            reduced = cloudpickle.cloudpickle._dynamic_class_reduce(value)
+        else:
+            reduced = self._dynamic_function_reduce(value)
         has_slots = isinstance(value, type) and "__slots__" in vars(value) and not issubclass(value, tuple)
         if has_slots and reduced is not NotImplemented:
             # Without the slots, instances would have a `__dict__` only in the other process. Named
@@ -185,7 +226,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(plain)
         slots.update(annotations)
         self.references.add_code(function)
-        shared = self._reduce_globals(function.__globals__)
+        shared = self._reduce_globals(function.__globals__, "<" in function.__qualname__)
         if shared is not None:
             names, slots["__globals__"] = shared, {}
         elif _annotations.CLASS_NAMESPACE in code.co_freevars:
@@ -194,13 +235,19 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             slots["__globals__"].update((name, function.__globals__[name]) for name in used)
         return make, (code, names, *rest), (state, slots), *more
 
-    def _reduce_globals(self, names: dict[str, Any]) -> _Reduced | None:
+    def _reduce_globals(self, names: dict[str, Any], is_local: bool = True) -> Reduced | None:
         """Returns a placeholder for a module's globals, if the other process is sure to have the
         module.
         """
         module = module_of_globals(names)
-        if module is not None and (self._dumper.is_fork or is_sent_by_value(module) or module in _annotations.ANNOTATING_MODULES):
-            return _Reduced(_runner.globals_of, module)
+        if module is None:
+            return None
+        # A call's own lambda gets copies of its globals, so that the worker need not have what its module imports.
+        is_imported = is_own(module) and (self._defined is not None or not is_local)
+        # A module that is imported brings along the packages whose decorators it uses.
+        is_imported |= self._defined is not None and not is_sent_by_value(self._defined[0])
+        if self._dumper.is_fork or is_imported or is_sent_by_value(module) or module in _annotations.ANNOTATING_MODULES:
+            return Reduced(_runner.globals_of, module)
         return None
 
 
@@ -216,7 +263,7 @@ def _with_whole_members(kind: type[enum.Enum], reduced: tuple[Any, ...]) -> tupl
     return make, (bases, name, qualname, values, *rest), (set_state, (state, slots), own), None, None, _runner.set_enum_state
 
 
-class _Reduced:
+class Reduced:
     """A placeholder that unpickles as the result of a function call in the other process."""
 
     def __init__(self, function: Callable[..., Any], *args: Any) -> None:

@@ -17,7 +17,7 @@ from typing import Any, Callable
 
 from . import _pool_processes as processes
 from . import _runner, _starters
-from ._calls import Call, WorkerCrashed, error_of
+from ._calls import Call, WorkerCrashed, error_of, initializer_failed
 from ._files import CallFiles, landings
 from ._handles import Handle
 from ._pickler import Dumper, Pickled
@@ -420,14 +420,10 @@ class ProcessPool:
         call.future._fail(WorkerCrashed(f"the call {call.problem or f'failed: its process ended with {how}'}"))
 
     def _break(self, answer: bytes) -> None:
-        """Marks the pool as broken after an initializer fails, because it would fail in every
-        process.
-        """
-        cause = error_of(_runner.loads(answer))
+        """Marks the pool as broken after an initializer fails."""
         if self.broken is not None:
             return
-        self.broken = WorkerCrashed("an initializer failed, so the executor cannot run calls")
-        self.broken.__cause__ = cause
+        self.broken = initializer_failed(error_of(_runner.loads(answer)))
         self._fail_all(self.broken)
         while self._idle:
             self._end(self._idle.pop())

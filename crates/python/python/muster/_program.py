@@ -5,29 +5,47 @@ them separately, along with the globals that their code uses, and pickles a valu
 changes. Calls refer to these definitions by name. As a result, a large value is sent once, and
 returned objects are instances of the script's own classes. Globals that share objects are sent as
 one group.
+
+The script is the only source of code and values. A process imports the script's other modules for
+their side effects, and keeps from an import only its classes and the values that cannot be pickled.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import sys
 import types
 import uuid
 import weakref
-from typing import Any, Iterator
+from typing import TYPE_CHECKING, Any, Iterable, Iterator
 
 import cloudpickle
 
-from ._annotations import is_alias
 from ._groups import assignments, groups_of
 from ._handles import Handle
-from ._pickler import Dumper
-from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, is_sent_by_value, key_of, value_of
-from ._runner import GROUP, RELOAD
+from ._pickler import Dumper, Pickled, Reduced
+from ._references import (
+    ATOMS,
+    CODE_TYPES,
+    MISSING,
+    Key,
+    References,
+    functions_in,
+    is_own,
+    is_sent_by_value,
+    key_of,
+    tracked_attributes,
+    value_of,
+)
+from ._runner import GROUP, RELOAD, imported_class, shape_of
 from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
 from ._unsendable import unsendable
+
+if TYPE_CHECKING:
+    from ._digests import Digest
 
 #: Maximum number of reference sets whose resolved dependencies are cached.
 _NEEDS_MAX = 1_000
@@ -39,7 +57,7 @@ class Definition:
     :param is_sent_by_value: The module is sent by value, so the process does not need to import it.
     """
 
-    __slots__ = ("is_sent_by_value", "module", "name", "pickled", "handles", "_digest")
+    __slots__ = ("is_sent_by_value", "module", "name", "pickled", "handles", "basis", "_digest")
 
     def __init__(self, is_sent_by_value: bool, module: str, name: str, pickled: bytes) -> None:
         self.is_sent_by_value = is_sent_by_value
@@ -48,25 +66,29 @@ class Definition:
         self.pickled = pickled
         #: Handles whose files must be kept while this definition may still be loaded.
         self.handles: list[Handle] = []
+        #: The digests of the definitions that it refers to. A process loads it again when they change.
+        self.basis = ""
         self._digest: str | None = None
 
     @property
     def digest(self) -> str:
-        """A digest that identifies the pickle."""
+        """A digest that identifies the pickle and its basis."""
         if self._digest is None:
-            self._digest = hashlib.blake2b(self.pickled, digest_size=16).hexdigest()
+            hasher = hashlib.blake2b(self.basis.encode(), digest_size=16)
+            hasher.update(self.pickled)
+            self._digest = hasher.hexdigest()
         return self._digest
 
 
 class _Global:
     """The state of one of the script's globals in the processes."""
 
-    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "group")
+    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "is_unsendable", "group", "digest")
 
     def __init__(self, key: Key, snapshot: Snapshot) -> None:
         self.key = key
         self.snapshot = snapshot
-        #: ``None`` if the processes have the value from a fork, an import or its class.
+        #: ``None`` if the processes have the value from a fork or its class, or keep their own.
         self.definition: Definition | None = None
         #: What the definition needs.
         self.references = References()
@@ -76,8 +98,12 @@ class _Global:
         self.attribute_names = set(vars(snapshot.value)) if _is_class_of(key, snapshot.value) else set()
         #: Whether the processes inherited this value through the fork.
         self.is_inherited = False
+        #: Whether the processes keep their own value, because the script's cannot be pickled.
+        self.is_unsendable = False
         #: The latest group that has set it.
         self.group: Definition | None = None
+        #: Set by an executor that resumes.
+        self.digest: Digest | None = None
 
     def is_current(self, is_thorough: bool) -> bool:
         return self.snapshot.is_current(value_of(self.key), is_thorough)
@@ -87,7 +113,7 @@ class Needs:
     """The definitions that a process needs before it can use a pickle."""
 
     def __init__(self, found: list[_Global], groups: list[Definition]) -> None:
-        self._found = found
+        self.found = found
         self._classes = [(known.snapshot.value, known.attributes) for known in found if known.attributes]
         #: In dependency order.
         self.definitions = [known.definition for known in found if known.definition is not None and not _is_set_by(groups, known)]
@@ -96,7 +122,7 @@ class Needs:
 
     def is_current(self, is_thorough: bool) -> bool:
         """Whether no name has changed."""
-        for known in self._found:
+        for known in self.found:
             if not known.is_current(is_thorough):
                 return False
         return all(len(vars(owner)) == count for owner, count in self._classes)
@@ -182,6 +208,7 @@ class Definitions:
         """Notes that the processes have the attributes of a class as they are now."""
         for inner in _attribute_keys(key, value):
             self._globals[inner] = _Global(inner, Snapshot(inner, value_of(inner), is_quick=True))
+            self._take_attributes(inner, value_of(inner))
 
     def _search(self, references: References, is_thorough: bool) -> Needs:
         """A depth-first search. It has its own stack, since chains of functions may be long."""
@@ -216,14 +243,14 @@ class Definitions:
             for known in members
             for assignment in assignments(known.key, known.snapshot.value)
         ]
-        by_value = {known.key for known in members if self.dumper.is_fork or is_sent_by_value(known.key[0])}
         try:
-            data, references = self.dumper.dump_plainly(values, by_value & {(module, name) for _, module, name, _ in values})
+            data, references = self.dumper.dump_plainly(values, {(module, name) for _, module, name, _ in values})
         except Exception:
             # The process keeps its own value of a member.
             return None
         definition = Definition(False, GROUP, name, data)
         definition.handles += references.handles
+        definition.basis = "".join(self._digest_of(known.key) for known in members)
         for known in members:
             known.group = definition
         self._needs.clear()
@@ -236,13 +263,13 @@ class Definitions:
             yield key[0], RELOAD
         known = self._globals.get(key)
         is_new = known is None or not known.is_current(is_thorough) or self._must_send(known, waiting)
+        if known is not None and not is_new:
+            # What it refers to may get a new definition now.
+            yield from self._before(known, waiting)
+            is_new = self._has_old_basis(known)
         if known is None or is_new:
             known = self._renew(key, known, waiting)
-        if known.definition is not None:
-            waiting.add(key)
-        yield from known.references.names
-        waiting.discard(key)
-        if is_new:
+            yield from self._before(known, waiting)
             self._commit(known)
         found[key] = known
         snapshot = known.snapshot
@@ -252,13 +279,43 @@ class Definitions:
             present = vars(snapshot.value)
             known.attributes = len(present)
             known.attribute_names.update(present)
-            deleted = sorted(known.attribute_names.difference(present)) if "." not in key[1] else []
+            deleted = sorted(known.attribute_names.difference(present))
             attributes += [(key[0], f"{key[1]}.{name}") for name in deleted]
         if isinstance(snapshot.value, CODE_TYPES) and snapshot.mutable_parts and not is_sent_by_value(key[0]):
-            # After an import, the defaults refer to the initial values of these globals.
+            # Defaults may be the values of these globals.
             names = list(vars(sys.modules[key[0]]).items())
             attributes += [(key[0], name) for name, value in names if id(value) in snapshot.mutable_parts]
         yield from (*attributes, *snapshot.references.names, *snapshot.references.globals_read(), *known.references.globals_read())
+
+    def _before(self, known: _Global, waiting: set[Key]) -> Iterator[Key]:
+        """Yields the functions and classes that a value refers to by name."""
+        if known.definition is None:
+            yield from known.snapshot.references.names
+            return
+        waiting.add(known.key)
+        yield from known.references.names
+        waiting.discard(known.key)
+
+    def _basis_of(self, known: _Global) -> str:
+        """Returns the digests of the definitions that create the objects which a definition uses."""
+        keys = [(known.key[0], RELOAD), _owner_of(known.key), *known.references.names, *map(_whole_key, known.references.named.values())]
+        return "".join(self._digest_of(key) for key in keys if key != known.key)
+
+    def _has_old_basis(self, known: _Global) -> bool:
+        """Whether the processes' copy of an unchanged value holds a function or class that is not the script's any more."""
+        value = known.snapshot.value
+        if known.definition is not None:
+            return _has_lost_name(known.references.named.values()) or known.definition.basis != self._basis_of(known)
+        if not self.dumper.is_fork or known.key[1] == RELOAD or known.is_unsendable or known.snapshot.has_shared_memory:
+            return False
+        # The value came with the fork, or with its class. The attributes of a class are tracked separately.
+        named = [part for part in known.snapshot.references.named.values() if _whole_key(part) != _owner_of(known.key)]
+        named = [part for part in named if part in value.__bases__] if _is_class_of(known.key, value) else named
+        return _has_lost_name(named) or any(self._digest_of(_whole_key(part)) for part in named)
+
+    def _digest_of(self, key: Key) -> str:
+        known = self._globals.get(key)
+        return "" if known is None or known.definition is None else known.definition.digest
 
     def _must_send(self, known: _Global, waiting: set[Key]) -> bool:
         """Whether an unchanged value needs a new definition."""
@@ -286,24 +343,33 @@ class Definitions:
             return known
         if self._is_in_fork(known):
             return known
-        is_imported = not is_sent and self._is_imported(key, value)
-        if is_same and type(value) is types.FunctionType and (is_imported or "." in name):
-            # The function was changed in place, as IPython's autoreload does.
-            parts = [(is_sent, module, f"{name}.{part}", getattr(value, part)) for part in ("__code__", "__defaults__")]
-            module, name, value = GROUP, f"{module}:{name}", parts
-        elif is_imported:
+        if name in ("__file__", "__path__") and not is_sent and not self.dumper.is_fork:
+            # A worker may have the module at another place.
             return known
         by_value = {key, *waiting}
         try:
-            data, known.references = self.dumper.dump_plainly(value, by_value)
+            if not is_sent and _is_class_of(key, value):
+                data, known.references = self._dump_imported_class(key, value, by_value)
+            else:
+                data, known.references = self.dumper.dump_plainly(value, by_value, defined=key)
         except Exception as error:
             if not is_sent or self.dumper.is_fork and (before is not None and before.snapshot.value is not MISSING or key in self._unused):
                 # The process keeps its own value.
+                known.is_unsendable = True
                 return known
             raise unsendable(value, error, lambda part: self.dumper.dump_plainly(part, by_value), f"the global {name}") from error
         known.definition = Definition(is_sent, module, name, data)
         known.definition.handles += known.references.handles
         return known
+
+    def _dump_imported_class(self, key: Key, kind: type, by_value: set[Key]) -> Pickled:
+        whole, references = None, References()
+        with contextlib.suppress(Exception):
+            whole, references = self.dumper.dump_plainly(kind, by_value, defined=key)
+        reduced = Reduced(imported_class, *key, kind.__bases__, shape_of(kind), list(vars(kind)), whole)
+        pickled = self.dumper.dump_plainly(reduced, by_value)
+        pickled.references.update(references)
+        return pickled
 
     def _is_in_fork(self, known: _Global) -> bool:
         """Whether the forks can keep their inherited copy of a previously unused value. A small
@@ -313,24 +379,6 @@ class Definitions:
         is_same = held is not None and held() is snapshot.value
         return is_same and not snapshot.references.handles and (snapshot.has_shared_memory or not snapshot.is_small)
 
-    def _is_imported(self, key: Key, value: Any) -> bool:
-        """Whether importing the module gives the correct value, so that it need not be sent."""
-        if isinstance(value, types.ModuleType) or type(value) is object or key_of(value) == key:
-            return True
-        if is_alias(value) and (value.__module__, value.__name__) == key:
-            return True
-        if key[1] in ("__file__", "__path__") and not self.dumper.is_fork:
-            # A worker may have the module at another place.
-            return True
-        if "." in key[1] and is_method(value):
-            function = getattr(value, "__func__", None) or getattr(value, "fget", value)
-            return not is_sent_by_value(str(getattr(function, "__module__", None)))
-        is_code = isinstance(value, (*CODE_TYPES, types.BuiltinFunctionType))
-        is_set_by_program = (
-            is_sent_by_value(str(value.__module__)) or key_of(value) is not None and is_own(value.__module__) if is_code else True
-        )
-        return not is_set_by_program and not self.dumper.is_fork
-
     def _commit(self, known: _Global) -> None:
         key, value = known.key, known.snapshot.value
         self._globals[key] = known
@@ -338,11 +386,13 @@ class Definitions:
         self._needs.clear()
         if known.definition is None:
             return
+        known.definition.basis = self._basis_of(known)
         if key[1] == RELOAD:
             # Reloading resets the module's globals in the processes.
             self._globals = {other: value for other, value in self._globals.items() if other[0] != key[0] or other == key}
             self._unused = {other: value for other, value in self._unused.items() if other[0] != key[0]}
-        self._take_attributes(key, value)
+        if is_sent_by_value(key[0]):
+            self._take_attributes(key, value)
         # Later entries may refer to a function or class.
         self._add_entry(key, known.definition, is_replaceable=not isinstance(value, CODE_TYPES) and key[1] != RELOAD)
 
@@ -374,7 +424,7 @@ def _is_set_by(groups: list[Definition], known: _Global) -> bool:
     """Whether one of the groups already defines the name. Functions and classes still need their
     own definitions, because other pickles may refer to them.
     """
-    return known.group in groups and not isinstance(known.snapshot.value, CODE_TYPES)
+    return known.group in groups and not (isinstance(known.snapshot.value, type) or functions_in(known.snapshot.value))
 
 
 def _is_class_of(key: Key, value: Any) -> bool:
@@ -383,10 +433,22 @@ def _is_class_of(key: Key, value: Any) -> bool:
 
 def _attribute_keys(key: Key, value: Any) -> list[Key]:
     """Returns the names of the data and the methods of a class."""
-    if not _is_class_of(key, value) or "." in key[1]:
-        return []
-    methods = [name for name, part in list(vars(value).items()) if is_method(part)]
-    return [(key[0], f"{key[1]}.{name}") for name in (*data_attributes(value), *methods)]
+    return [(key[0], f"{key[1]}.{name}") for name in tracked_attributes(value)] if _is_class_of(key, value) else []
+
+
+def _has_lost_name(values: Iterable[Any]) -> bool:
+    """Whether one of these functions and classes has been replaced under its name, for example by a reload."""
+    return any(isinstance(value, CODE_TYPES) and key_of(value) is None for value in values)
+
+
+def _owner_of(key: Key) -> Key:
+    """Returns the name of the class that has this attribute. For a global, nothing has the returned name."""
+    return key[0], key[1].rpartition(".")[0]
+
+
+def _whole_key(value: Any) -> Key:
+    """Returns the name of a function or class, with that of its class if it has one."""
+    return value.__module__, getattr(value, "__qualname__", value.__name__)
 
 
 def _is_small_atom(value: Any) -> bool:

@@ -15,6 +15,7 @@ from typing import (
     Iterable,
     Iterator,
     Mapping,
+    NoReturn,
     Sequence,
     TypeVar,
 )
@@ -22,16 +23,34 @@ from typing import (
 from . import _files, _options, _places
 from ._core import Core, MusterError
 from ._mailbox import Mailbox
+from ._map_keywords import check_positional
 from ._stats import Stats
 from ._task import Result, Task
 
 if TYPE_CHECKING:
     from types import TracebackType
 
+    from typing_extensions import Concatenate, ParamSpec
+
     from ._amounts import Seconds, Size
     from ._executor import Executor
     from ._map import Ensemble
     from ._workflows import Border, Graph
+
+    Options = ParamSpec("Options")
+    Made = TypeVar("Made")
+
+    def _typed_like(_: Callable[Concatenate[Any, Options], None]) -> Callable[[Callable[..., Made]], Callable[Concatenate[Queue, Options], Made]]:
+        """Tells type checkers that a method takes the arguments of a constructor."""
+
+    def _typed_like_task(
+        _: Callable[Concatenate[Any, Any, Options], None],
+    ) -> Callable[[Any], Callable[Concatenate[Queue, Task | _files.Command, Options], Task]]:
+        """Tells type checkers that a method takes a task, or the arguments of one."""
+
+    _like_executor, _like_task = _typed_like(Executor.__init__), _typed_like_task(Task.__init__)
+else:
+    _like_executor = _like_task = lambda method: method
 
 Self = TypeVar("Self", bound="Queue")
 
@@ -93,7 +112,8 @@ class Queue:
 
     # -- submitting tasks
 
-    def submit(self, task: Task | str | Sequence[str], **fields: Any) -> Task:
+    @_like_task
+    def submit(self, task: Task | _files.Command, **fields: Any) -> Task:
         """Submits a task and returns it. ``fields`` are the options of :class:`Task`.
 
         The master writes the task to disk shortly afterwards. Call :meth:`flush` to wait for that.
@@ -119,7 +139,8 @@ class Queue:
         if task.in_place:
             _files.await_in_place(task.inputs, awaited)
         inputs = _files.staged([] if task.in_place else _files.from_predecessors(task.inputs, task.after), awaited)
-        self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited), None, number)
+        options = task._options() if task._failure_limit is None else task._failure_limit.apply(task._options())
+        self._mailbox.post(task, options, (task.words, inputs, _files.landings(task.outputs, ""), awaited), None, number)
         for source, _ in task.inputs:
             if isinstance(source, _files.TaskOutput) and source.task.result is not None:
                 self._core.mark_taken(source.task.result.task_number)
@@ -208,12 +229,14 @@ class Queue:
 
     # -- the rest
 
-    def map(self, command: str | Sequence[str], **fields: Any) -> Ensemble:
+    def map(self, command: _files.Command, *values: NoReturn, **fields: Any) -> Ensemble:
         """Runs ``command`` for every value of its parameters; see :func:`muster.map`."""
         from ._map import Ensemble
 
+        check_positional(command, values)
         return Ensemble(self, command, fields)
 
+    @_like_executor
     def executor(
         self,
         max_workers: int | None = None,
@@ -435,7 +458,7 @@ def start_master(project: str, **fields: Any) -> Core:
     return Core.open({"project": project, "base": str(_places.queues()), **defaults, **fields})
 
 
-def _has_failed() -> bool:
+def has_failed() -> bool:
     """Whether the script is handling an exception or exiting because of one."""
     error = sys.exc_info()[1]
     if error is None and not hasattr(sys, "ps1"):
@@ -447,7 +470,7 @@ def _has_failed() -> bool:
 
 def _close(core: Core, kill: bool) -> None:
     try:
-        if _has_failed():
+        if has_failed():
             core.keep_keys()
         core.close(kill)
     except (MusterError, OSError):

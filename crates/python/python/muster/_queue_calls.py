@@ -11,24 +11,26 @@ import sys
 import tempfile
 import threading
 import uuid
+import warnings
 from collections import deque
 from typing import TYPE_CHECKING, Any, Callable, Mapping, Sequence
 
 from . import _binary, _files, _options, _runner
-from ._answers import answer, split
+from ._answers import InitializerFailed, answer, is_from_other_executor, split
+from ._call_keys import CallKeys
 from ._call_words import CallContext, Packer, Prepared
-from ._calls import Call
+from ._calls import Call, WorkerCrashed, initializer_failed
 from ._core import MusterError, Outcome
 from ._files import CallFiles
 from ._handles import Handle
 from ._interpreter import VERSION, if_visible, refusing_runner, runner
 from ._own_modules import OwnModules
 from ._printed_text import PrintedText
+from ._queue import Queue, connect, has_failed
 from ._task import environment
 
 if TYPE_CHECKING:
     from ._core import Options, Written
-    from ._queue import Queue
 
 #: Seconds between two checks of whether all workers have refused the calls.
 _WATCH_SECONDS = 0.5
@@ -43,16 +45,14 @@ _OPEN_CALLS_MIN = 64
 class QueueCalls:
     """Runs each call as a task on a queue's workers.
 
-    :param queue: The queue. By default, a temporary local federation is started.
+    :param queue: The queue, or the name of a project. By default, a temporary local federation is started.
     :param limit: Maximum number of calls running at once.
+    :param resume: The calls get keys.
     """
-
-    #: A queue replaces processes that have ended.
-    broken = None
 
     def __init__(
         self,
-        queue: Queue | None,
+        queue: Queue | str | None,
         limit: int | None,
         initializer: Callable[..., object] | None,
         initargs: tuple[Any, ...],
@@ -61,9 +61,10 @@ class QueueCalls:
         software: _files.PathLike | None,
         env: Mapping[str, str],
         in_place: bool = False,
+        resume: bool = False,
         **fields: Any,
     ) -> None:
-        self._is_local = queue is None or queue.is_local
+        self._is_local = queue is None or not isinstance(queue, str) and queue.is_local
         # An uploaded software environment has its own modules and variables.
         is_here = self._is_local and software is None
         self._interpreter = python or (sys.executable if is_here else "python3")
@@ -75,7 +76,7 @@ class QueueCalls:
         if is_here:
             # Children can import and start what this process can.
             variables = {**environment(), "MUSTER_BIN": _binary.find(), **variables}
-        variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
+        variables["MUSTER_EXECUTOR"] = self._id = uuid.uuid4().hex
         self._call_context = CallContext(is_here, in_place)
         server, probe = refusing_runner(self._interpreter, preferred), runner(self._interpreter, preferred)
         #: This file proves that a worker sees the script's directory, rather than another directory
@@ -90,13 +91,17 @@ class QueueCalls:
         self._options = _options.for_server(server, variables, fields)
         #: The options of a call that asks a worker for its version of Python.
         self._probe_options = functools.partial(_options.for_server, probe, variables, fields)
-        self._own = queue is None
-        self._queue: Queue = _federation(limit, self._options.cores) if queue is None else queue
+        self._own = queue is None or isinstance(queue, str)
+        self._queue: Queue = _federation(limit, self._options.cores) if queue is None else connect(queue) if isinstance(queue, str) else queue
         self._limit = None if queue is None else limit
         self._initializer = None if initializer is None else functools.partial(initializer, *initargs)
         self._prepared_initializer: Prepared | None = None
         self._lock = threading.RLock()
         self.is_closing = False
+        #: The error that made the executor unusable, if any.
+        self.broken: WorkerCrashed | None = None
+        #: The packages that have been warned of, or ``None`` if the processes have this one's packages.
+        self._mismatched: set[str] | None = None if is_here and python is None else set()
         self._is_open = True
         #: The number of calls submitted as tasks, and the calls held back by the limit.
         self._sent = 0
@@ -107,6 +112,9 @@ class QueueCalls:
         #: The directory for long values and results.
         self._place = tempfile.TemporaryDirectory(prefix="muster-answers-")
         self._packer = Packer(self._place.name, self._modules)
+        if resume:
+            settings = VERSION, python, dict(env), in_place, runner("", None)[-2]
+            self._packer.keys = CallKeys(self._queue, settings, self._packer.dumper, self._modules)
         self._numbers = itertools.count()
         #: The number of calls that have come back from workers.
         self._answered = 0
@@ -142,7 +150,10 @@ class QueueCalls:
         if not self._pending:
             self._packer.is_thorough = True
         context = self._call_context.word(files)
-        words, more, call.handles = self._packer.words(function, args, kwargs, context, call.is_many, self._prepared_initializer)
+        setting = self._packer.keys and self._call_context.setting(files)
+        words, more, call.handles, call.key = self._packer.words(
+            function, args, kwargs, context, call.is_many, self._prepared_initializer, setting
+        )
         call.task = words, [*more, *inputs]
         with self._lock:
             self._pending[call] = None
@@ -150,7 +161,9 @@ class QueueCalls:
 
     def put(self, value: Any) -> Handle:
         """Stores an object for many calls."""
-        return Handle(value, self._packer.dumper)
+        handle = Handle(value, self._packer.dumper)
+        handle._digest = self._packer.digest(value)
+        return handle
 
     def slots(self) -> int:
         """The number of calls that keep all workers busy."""
@@ -209,6 +222,9 @@ class QueueCalls:
 
     def close(self, wait: bool, kill: bool = False) -> None:
         """Closes the connection with the queue when the calls are done."""
+        if self._own and has_failed():
+            # Another thread may close the queue, and would not know of the exception.
+            self._queue._core.keep_keys()
         with self._lock:
             self.is_closing = True
             if kill:
@@ -232,10 +248,11 @@ class QueueCalls:
         told: Callable[[Any], None],
         reader: Callable[[Written], None] | None = None,
         options: Options | None = None,
+        key: str | None = None,
     ) -> int:
         place = f"{self._place.name}/{next(self._numbers)}"
         files, outputs = [*files, *self._software], [(_runner.ANSWER, place, False, "always"), *outputs]
-        return self._queue._mailbox.post(told, options or self._options, (words, files, outputs, []), reader)
+        return self._queue._mailbox.post(told, options or self._options, (words, files, outputs, []), reader, key=key)
 
     def _send(self, call: Call) -> None:
         with self._lock:
@@ -243,17 +260,23 @@ class QueueCalls:
                 self._kept.append(call)
                 return
             self._sent += 1
+        self._post_call(call)
+
+    def _post_call(self, call: Call) -> None:
+        if self.broken is not None:
+            call.future._fail(self.broken._again())
         if call.future.done():
             return self._forget(call)
         try:
             words, files = call.task
             printed = PrintedText()
             told = functools.partial(self._arrived, call, printed)
-            call.number = self._post(words, files, call.outputs, told, printed.add)
+            call.number = self._post(words, files, call.outputs, told, printed.add, key=call.key)
         except Exception as error:
             call.future._fail(error)
             return self._forget(call)
-        call.task = [], []
+        if call.key is None:
+            call.task = [], []
         if call.future.cancelled():
             self._cancel([call.number])
 
@@ -267,8 +290,7 @@ class QueueCalls:
         refused, answered = 0, 0
         while not self._has_ended.wait(_WATCH_SECONDS):
             with self._lock:
-                oldest = next(iter(self._pending), None)
-            number = None if oldest is None or answered != self._answered else oldest.number
+                number = next(iter(self._pending)).number if self._pending and answered == self._answered else None
             answered = self._answered
             try:
                 refused = refused + 1 if number is not None and self._queue._core.is_refused(number) else 0
@@ -303,18 +325,51 @@ class QueueCalls:
             self._probe = None
 
     def _arrived(self, call: Call, printed: PrintedText, what: Outcome | MusterError) -> None:
+        end: Callable[[Any], None] = call.future._succeed
+        parts, is_earlier = None, False
         try:
-            parts = None
             if not isinstance(what, MusterError):
                 if what.kind != "cancelled":
                     self._answered, self._probe = self._answered + 1, None
                 parts = split(what)
-                printed.finish(what.attempt, parts[0], what.stderr)
-            value = answer(what, self._interpreter, parts, None if self._modules is None else self._modules.explain)
+                if call.key is not None:
+                    self._queue._core.mark_taken(what.task)
+                    is_earlier = is_from_other_executor(parts[1], self._id)
+            explain = None if self._modules is None else self._modules.explain
+            value = answer(what, self._interpreter, parts, explain, functools.partial(self._compare_versions, what))
         except BaseException as error:
-            self._settle(call, call.future._fail, error)
-        else:
-            self._settle(call, call.future._succeed, value)
+            if is_earlier:
+                # The cause of an earlier script's exception may be gone. A later script derives the same new key.
+                call.key = f"{call.key}+"
+                return self._post_call(call)
+            end, value = call.future._fail, self._break(error.args[0]) if isinstance(error, InitializerFailed) else error
+        try:
+            if parts is not None and not isinstance(what, MusterError):
+                printed.finish(what.attempt, parts[0], what.stderr)
+        finally:
+            self._settle(call, end, value)
+
+    def _break(self, cause: BaseException) -> WorkerCrashed:
+        """Fails all calls after an initializer has failed, and returns the error."""
+        with self._lock:
+            self.broken = broken = self.broken or initializer_failed(cause)
+            calls = list(self._pending)
+        for call in calls:
+            call.future._fail(broken._again())
+        self._give_up(calls)
+        return broken._again()
+
+    def _compare_versions(self, outcome: Any, packages: dict[str, _runner.Versions]) -> None:
+        """Warns once of each package whose version at a worker differs from the script's."""
+        for package in sorted(packages.keys() - self._mismatched) if self._mismatched is not None else ():
+            known = [pair for pair in zip(packages[package], _runner.versions_of(package)) if all(pair)]
+            if known and known[0][0] != known[0][1] and self._mismatched is not None:
+                self._mismatched.add(package)
+                warnings.warn(
+                    f"worker {outcome.worker} at site {outcome.site} has {package} {known[0][0]}, and this script has {known[0][1]}, "
+                    "so results may differ; choose an environment with Executor(python=...) or Executor(software=...)",
+                    stacklevel=1,
+                )
 
     def _settle(self, call: Call, end: Callable[[Any], None], value: Any) -> None:
         # A thread woken by this result may change a global and submit again before `_forget` runs.

@@ -27,6 +27,16 @@ Key = tuple[str, str]
 #: Types whose values are pickled by name.
 CODE_TYPES = (type, types.FunctionType, functools._lru_cache_wrapper)
 
+#: The types of methods and cached functions, with the attributes that hold their functions.
+_WRAPPERS: dict[type, tuple[str, ...]] = {
+    staticmethod: ("__func__",),
+    classmethod: ("__func__",),
+    property: ("fget", "fset", "fdel"),
+    functools.cached_property: ("func",),
+    functools.partialmethod: ("func",),
+    functools._lru_cache_wrapper: ("__wrapped__",),
+}
+
 #: Types whose values cannot change, and refer to nothing.
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 
@@ -43,11 +53,13 @@ MISSING: Any = object()
 class References:
     """The references found while pickling. The dictionaries are used as ordered sets."""
 
-    __slots__ = ("names", "codes", "handles", "annotated", "reads_hints")
+    __slots__ = ("names", "named", "codes", "handles", "annotated", "reads_hints")
 
     def __init__(self) -> None:
         #: Functions and classes that were pickled by name. They must exist when the pickle is loaded.
         self.names: dict[Key, None] = {}
+        #: The objects that have these names, by their ids.
+        self.named: dict[int, Any] = {}
         #: The code of functions that were pickled by value, with the module whose globals it reads when it runs.
         self.codes: dict[tuple[str, types.CodeType], None] = {}
         self.handles: dict[Handle, None] = {}
@@ -55,10 +67,11 @@ class References:
         self.annotated: list[Any] = []
         self.reads_hints = False
 
-    def add_name(self, key: Key) -> None:
+    def add_name(self, key: Key, value: Any) -> None:
         """Records a function or class, unless it belongs to an installed package."""
         if is_own(key[0]) or is_sent_by_value(key[0]):
             self.names[key] = None
+            self.named[id(value)] = value
 
     def add_code(self, function: types.FunctionType) -> None:
         """Notes that a function may run."""
@@ -70,6 +83,7 @@ class References:
     def update(self, other: References) -> None:
         """Adds the references that another pickler found."""
         self.names.update(other.names)
+        self.named.update(other.named)
         self.codes.update(other.codes)
         self.handles.update(other.handles)
         self.annotated += other.annotated
@@ -119,11 +133,12 @@ def value_of(key: Key) -> Any:
     """Returns the present value of a name, or :data:`MISSING`."""
     module, name = key
     try:
-        names = sys.modules[module].__dict__
+        found = sys.modules[module]
         if "." not in name:
-            return names.get(name, MISSING)
-        owner, _, attribute = name.partition(".")
-        return vars(names[owner]).get(attribute, MISSING)
+            return found.__dict__.get(name, MISSING)
+        for part in name.split("."):
+            found = vars(found)[part]
+        return found
     except (KeyError, AttributeError, TypeError):
         return MISSING
 
@@ -139,23 +154,39 @@ def key_of(value: Any) -> Key | None:
     return (module, name.partition(".")[0]) if found is value else None
 
 
+def is_defined_by(definition: Key, key: Key, value: Any) -> bool:
+    """Whether a function or class that is found under ``key`` is part of the value of the name ``definition``.
+
+    The definition of a method has the method's function, but refers to its class by name.
+    """
+    if "." not in definition[1]:
+        return key == definition
+    is_inside = key == (definition[0], definition[1].partition(".")[0])
+    return is_inside and (not isinstance(value, type) or f"{value.__qualname__}.".startswith(f"{definition[1]}."))
+
+
 def module_of_globals(names: dict[str, Any]) -> str | None:
     """Returns the name of the module that owns these globals, if any."""
     module = str(names.get("__name__"))
     return module if getattr(sys.modules.get(module), "__dict__", None) is names else None
 
 
-def data_attributes(owner: type) -> list[str]:
-    """Returns the names of a class's own attributes, excluding methods and descriptors."""
-    if issubclass(owner, enum.Enum):
-        return []
-    attributes = list(vars(owner).items())
-    return [name for name, value in attributes if not name.startswith("__") and not callable(value) and not hasattr(value, "__get__")]
+def tracked_attributes(owner: type) -> list[str]:
+    """Returns the names of a class's own methods and data, without those that Python or a library manages."""
+
+    def is_data(name: str, value: Any) -> bool:
+        is_descriptor = hasattr(type(value), "__get__") and not is_own(type(value).__module__)
+        return not name.startswith("__") and name != "_abc_impl" and not is_descriptor and not issubclass(owner, enum.Enum)
+
+    return [name for name, value in list(vars(owner).items()) if functions_in(value) or is_data(name, value)]
 
 
-def is_method(value: Any) -> bool:
-    """Whether an attribute of a class is code."""
-    return type(value) in (types.FunctionType, staticmethod, classmethod, property)
+def functions_in(value: Any) -> list[types.FunctionType]:
+    """Returns the plain functions of a function or a method, or none for any other value."""
+    kind = type(value)
+    if kind is types.FunctionType:
+        return [value]
+    return [function for part in _WRAPPERS.get(kind, ()) for function in functions_in(getattr(value, part))]
 
 
 def is_sent_by_value(module: str) -> bool:

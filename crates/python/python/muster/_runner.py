@@ -16,7 +16,8 @@ The task for a call has these arguments:
 
 Arguments 4 to 7 are Base64 pickles, or ``<`` followed by a file name in the sandbox. The pickled
 result is appended to standard output, between :data:`ANSWER_MARK` and its length. A large result
-goes to the file :data:`ANSWER` instead.
+goes to the file :data:`ANSWER` instead. The id of the executor that started the process follows the
+pickle, by which a restarted script recognises the results of its predecessor.
 """
 
 from __future__ import annotations
@@ -29,13 +30,17 @@ import io
 import mmap
 import os
 import pickle
+import re
 import socket
 import struct
 import sys
 import traceback
 import types
 import zlib
-from typing import IO, Any, Callable, Iterator
+from typing import IO, Any, Callable, Iterator, Optional, Tuple
+
+#: The result of :func:`versions_of`.
+Versions = Tuple[Optional[str], Optional[str]]
 
 #: The number of functions that are kept from one call to the next.
 FUNCTIONS_MAX = 64
@@ -63,6 +68,8 @@ GROUP = "*"
 MODULES = "+"
 #: A special global name: the script has reloaded the module.
 RELOAD = "__spec__"
+#: The attributes in which Python and popular packages list the fields or members of a class.
+_FIELD_LISTS = ("__slots__", "_fields", "_field_defaults", "_member_map_", "__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__")
 
 
 # -- the script's modules
@@ -160,7 +167,12 @@ def sentinel(number: int, key: tuple[str, str] | None) -> object:
 def new_class(make: Callable[..., type], bases: tuple[type, ...], arguments: tuple[Any, ...]) -> type:
     """Makes an empty class. An ``__init_subclass__`` that fails is left out: its effects are sent with the class and the globals."""
     try:
-        return make(*arguments)
+        made = make(*arguments)
+        if made.__bases__ != bases:
+            # This process already has the class, and one of its bases has been replaced since.
+            with contextlib.suppress(TypeError):
+                made.__bases__ = bases
+        return made
     except Exception:
         above = {owner: vars(owner).get("__init_subclass__") for base in bases for owner in base.__mro__}
         hooks = {owner: hook for owner, hook in above.items() if isinstance(hook, classmethod)}
@@ -171,6 +183,27 @@ def new_class(make: Callable[..., type], bases: tuple[type, ...], arguments: tup
     finally:
         for owner, hook in hooks.items():
             type.__setattr__(owner, "__init_subclass__", hook)
+
+
+def shape_of(kind: type) -> str:
+    """Describes the parts of a class that cannot be changed in place."""
+    parts = [type(kind).__qualname__, sorted(getattr(kind, "__abstractmethods__", ())), *map(vars(kind).get, _FIELD_LISTS)]
+    return re.sub(r" at 0x\w+", "", repr(parts))
+
+
+def imported_class(module: str, name: str, bases: tuple[type, ...], shape: str, attributes: list[str], whole: bytes | None) -> Any:
+    """Returns the class that an import has made, so that the import's objects are its instances. Its attributes are defined separately.
+
+    :param whole: A pickle of the script's class, for the case that the module's file has another kind of class by now.
+    """
+    kind = getattr(*_place_of(False, module, name), None)
+    is_class = isinstance(kind, type) and (kind.__module__, kind.__qualname__) == (module, name)
+    if whole is not None and not (is_class and kind.__bases__ == bases and shape_of(kind) == shape):  # type: ignore[union-attr,arg-type]
+        return loads(whole)
+    for added in vars(kind).keys() - attributes:
+        with contextlib.suppress(AttributeError, TypeError):
+            delattr(kind, added)
+    return kind
 
 
 def set_enum_state(kind: Any, parts: tuple[Any, Any, dict[str, dict[str, Any]]]) -> None:
@@ -383,6 +416,19 @@ def in_sandbox(name: str) -> str:
     return os.path.join(os.environ["MUSTER_SANDBOX"], name)
 
 
+def versions_of(package: str) -> Versions:
+    """Returns a package's ``__version__`` if it is loaded, and the version of the distribution with its name."""
+    stated = getattr(sys.modules.get(package), "__dict__", {}).get("__version__")
+    stated = stated if isinstance(stated, str) else None
+    # Importing `importlib.metadata` would delay the first call of every process.
+    for place in sys.path:
+        with contextlib.suppress(OSError):
+            for name in os.listdir(place):
+                if name.lower().startswith(package.lower() + "-") and name.endswith(".dist-info"):
+                    return stated, name[len(package) + 1 : -len(".dist-info")]
+    return stated, None
+
+
 class Server:
     """The state that the process keeps from one call to the next."""
 
@@ -397,6 +443,20 @@ class Server:
         self.is_begun = False
         #: The importer for the script's own modules, if any were sent.
         self.importer: Any = None
+        #: The modules whose versions need no report.
+        self.reported = set(sys.modules)
+
+    def new_versions(self) -> dict[str, Versions]:
+        """Returns the versions of the packages that have been imported since the last call."""
+        if len(self.reported) == len(sys.modules):
+            return {}
+        new, sent = set(sys.modules) - self.reported, () if self.importer is None else self.importer.names()
+        stdlib = os.path.dirname(os.__file__)
+        files = {name: getattr(sys.modules[name], "__dict__", {}).get("__file__") for name in new if "." not in name and name not in sent}
+        found = [name for name, file in files.items() if isinstance(file, str) and ("-packages/" in file or not file.startswith(stdlib))]
+        versions = {name: versions_of(name) for name in found}
+        self.reported = set(sys.modules)
+        return versions
 
     def learn(self, word: str) -> None:
         """Sets the script's new or changed globals."""
@@ -470,12 +530,18 @@ class Server:
         function = self.functions.get(word)
         if function is None:
             function = load(word)
-            if isinstance(function, types.FunctionType) and not function.__closure__:
-                # Other callables, such as bound methods, could leak state between calls.
+            if is_stateless(function):
                 if len(self.functions) >= FUNCTIONS_MAX:
                     self.functions.clear()
                 self.functions[word] = function
         return function
+
+
+def is_stateless(function: Any) -> bool:
+    """Whether a callable is a plain function in which a call cannot leave anything for the next."""
+    if type(function) is not types.FunctionType:
+        return False
+    return not (function.__closure__ or function.__defaults__ or function.__kwdefaults__ or vars(function))
 
 
 @contextlib.contextmanager
@@ -493,22 +559,28 @@ def run(words: list[str], known: Server) -> tuple[int, bytes]:
     """Runs one call, and returns its exit status and its result."""
     own = "%d.%d" % sys.version_info[:2]
     if words[0] != own:
-        return 0, returned(("version", own, sys.executable))
+        return 0, returned(("version", own, sys.executable, {}))
     if len(words) == 1:
-        return 0, returned(("value", own, ""))
+        return 0, returned(("value", own, "", {}))
+    failure, versions = "raised", {}
     try:
         variables = known.surround(words[2])
         if known.importer is not None:
             known.importer.write_data()
         known.learn(words[1])
+        failure = "broken"
         for initializer in words[5:]:
             known.begin(initializer)
+        failure = "raised"
         is_many = words[3].startswith("*")
         function = known.function_of(words[3][is_many:])
         with variables_set(variables) if variables else contextlib.nullcontext():
-            return 0, returned(("value", call(function, is_many, *load(words[4])), ""))
+            value = call(function, is_many, *load(words[4]))
+        versions = known.new_versions()
+        return 0, returned(("value", value, "", versions))
     except BaseException as error:
-        return MISSING_SOFTWARE if lacks_software(error) else 0, returned(("raised", raised(error), sys.executable))
+        status = MISSING_SOFTWARE if lacks_software(error) else 0
+        return status, returned((failure, raised(error), sys.executable, versions or known.new_versions()))
 
 
 def lacks_software(error: BaseException) -> bool:
@@ -567,7 +639,7 @@ def main() -> None:
     nothing = os.open(os.devnull, os.O_RDONLY)
     os.dup2(nothing, 0)
     home, own = os.environ["MUSTER_SANDBOX"], os.getpid()
-    known = Server()
+    known, executor = Server(), os.environ.get("MUSTER_EXECUTOR", "").encode()
     while True:
         number, length = struct.unpack("<II", read(link, 8))
         words = read(link, length).decode().split("\0")[2:]
@@ -579,11 +651,11 @@ def main() -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         if len(answer) <= ANSWER_BYTES_MAX:
-            os.write(1, ANSWER_MARK + answer + LENGTH.pack(len(answer)))
+            os.write(1, ANSWER_MARK + answer + executor + LENGTH.pack(len(answer) + len(executor)))
         else:
             os.chdir(home)
             with open(ANSWER, "wb") as file:
-                file.write(answer)
+                file.writelines((answer, executor))
         link.sendall(struct.pack("<IiB", number, status, childless()))
 
 

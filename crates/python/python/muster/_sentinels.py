@@ -22,6 +22,13 @@ def reduce_sentinel(value: object) -> Any:
     return _runner.sentinel, (id(value), key)
 
 
+def names_of_sentinel(value: object) -> list[Key]:
+    """Returns the name of an ``object()`` in an imported module, or else its names in the script."""
+    imported, sent = _modules(len(sys.modules))
+    names = sorted((module, name) for module in sent for name, part in _names_of(module).items() if part is value)
+    return [imported[id(value)]] if id(value) in imported else names
+
+
 def keep_sentinel(value: object) -> None:
     """Keeps a sentinel alive, so that its id is not reused and later forks can find it."""
     _runner.sentinels[id(value)] = value

@@ -17,7 +17,7 @@ from typing import Any
 
 from ._annotations import CLASS_NAMESPACE, is_forward_reference
 from ._handles import Handle
-from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, key_of
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, functions_in, is_defined_by, is_own, key_of, tracked_attributes
 
 #: Values whose pickles are at most this size are compared in full at each call.
 SMALL_BYTES_MAX = 16 << 10
@@ -42,9 +42,10 @@ class Snapshot:
     def __init__(self, key: Key, value: Any, is_quick: bool = False) -> None:
         self.value = value
         self._key = key
-        self._is_fixed = _is_fixed(value) or "." in key[1] and is_method(value)
+        #: The parts of functions that can be replaced in place, as IPython's autoreload does.
+        self._functions = [(function, *_replaceable_parts(function)) for function in functions_in(value)]
+        self._is_fixed = _is_fixed(value) or "." in key[1] and bool(self._functions)
         self._is_changed = False
-        self._function_parts = (value.__code__, value.__defaults__) if type(value) is types.FunctionType else None
         self._taken, self._spent = time.monotonic(), 0.0
         self._take(SMALL_BYTES_MAX if is_quick else None)
 
@@ -60,8 +61,11 @@ class Snapshot:
         """
         if value is not self.value:
             return False
-        if self._function_parts and (value.__code__ is not self._function_parts[0] or value.__defaults__ is not self._function_parts[1]):
-            return False
+        for function, code, defaults, keywords, count in self._functions:
+            if function.__code__ is not code or function.__defaults__ is not defaults:
+                return False
+            if function.__kwdefaults__ is not keywords or len(function.__dict__) != count:
+                return False
         if not self._is_fixed and not self._is_changed:
             self._is_changed = not self._has_same_contents(is_thorough)
         return not self._is_changed
@@ -178,14 +182,14 @@ class _Scanner(pickle.Pickler):
 
     def _parts_of_code(self, value: Any) -> tuple[Any, ...]:
         key = key_of(value)
-        if key is not None and key != self._key:
-            self.references.add_name(key)
+        if key is not None and not is_defined_by(self._key, key, value):
+            self.references.add_name(key, value)
             return ()
         if isinstance(value, type):
             if not is_own(value.__module__) and key is None and "<locals>" not in value.__qualname__:
                 return ()
-            # The data attributes of a named class are tracked as separate globals.
-            apart = data_attributes(value) if value.__qualname__ == self._key[1] else ()
+            # The attributes of a named class are tracked as separate globals.
+            apart = tracked_attributes(value) if value.__qualname__ == self._key[1] else ()
             return type(value), value.__bases__, [part for name, part in vars(value).items() if name not in apart]
         if not isinstance(value, types.FunctionType):
             return (value.__wrapped__,)
@@ -193,7 +197,13 @@ class _Scanner(pickle.Pickler):
         if hasattr(value, "registry") and hasattr(value, "dispatch"):
             return (list(value.registry.items()),)
         cells = zip(value.__code__.co_freevars, value.__closure__ or ())
-        return [_contents(cell) for name, cell in cells if name != CLASS_NAMESPACE], value.__defaults__, value.__kwdefaults__, vars(value)
+        self.held.append(value.__code__)
+        contents = [_contents(cell) for name, cell in cells if name != CLASS_NAMESPACE]
+        return id(value.__code__), contents, value.__defaults__, value.__kwdefaults__, vars(value)
+
+
+def _replaceable_parts(function: types.FunctionType) -> tuple[Any, ...]:
+    return function.__code__, function.__defaults__, function.__kwdefaults__, len(function.__dict__)
 
 
 def _is_generator(kind: type) -> bool:

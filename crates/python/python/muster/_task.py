@@ -20,8 +20,8 @@ from ._newest_outputs import link_aside
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
-    from ._core import Options, Outcome
-    from ._files import Inputs, MadeInput, Outputs, PathLike
+    from ._core import FailureLimit, Options, Outcome
+    from ._files import Command, Inputs, MadeInput, Outputs, PathLike
     from ._map import Ensemble
     from ._newest_outputs import NewestDir
     from ._options import Amounts, Names, Sources
@@ -170,6 +170,8 @@ class Task(_files.Maker):
     exclude_input: tuple[Any, ...] = ()
     #: The directory that links to the task's outputs until a later ``map`` reuses it.
     _newest_dir: NewestDir | None = None
+    #: The limit of the ``map`` that the task belongs to.
+    _failure_limit: FailureLimit | None = None
     #: The recorded run that has submitted the task, if it belongs to a ``map``.
     _run = 0
     #: The digests of the commands of that run and of the steps before it.
@@ -178,7 +180,7 @@ class Task(_files.Maker):
     @_known_fields
     def __init__(
         self,
-        command: str | Sequence[str],
+        command: Command,
         *,
         input: Inputs | None = None,
         exclude_input: Names = (),
@@ -555,7 +557,14 @@ def _is_text(value: str) -> bool:
     return True
 
 
-def _words(command: str | Sequence[str], shell: str | None) -> list[str]:
+def refuse_function(command: object) -> None:
+    """Raises an error if a function is given in place of a command."""
+    if callable(command):
+        raise TypeError("a task runs a command, not a Python function: use muster.Executor() or queue.executor(), which have map() and submit()")
+
+
+def _words(command: Command, shell: str | None) -> list[str]:
+    refuse_function(command)
     if isinstance(command, str):
         if not command.strip():
             raise ValueError("a task needs a command")
@@ -579,7 +588,7 @@ def _path(word: Any) -> str:
     return path
 
 
-def _program(command: str | Sequence[str]) -> str:
+def _program(command: Command) -> str:
     if isinstance(command, str):
         words = command.split()
         return words[0] if words else ""

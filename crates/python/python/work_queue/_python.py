@@ -82,7 +82,7 @@ class PythonTask(Task):
         packer: _call_words.Packer = queue._muster_packer()
         function, args, kwargs = self._muster_call
         packer.is_thorough = True
-        words, pickles, self._muster_handles = packer.words(packer.prepare(function), args, kwargs, _call_words.ELSEWHERE)
+        words, pickles, self._muster_handles, _ = packer.words(packer.prepare(function), args, kwargs, _call_words.ELSEWHERE)
         handle, self._muster_place = tempfile.mkstemp(prefix="muster-answer-")
         os.close(handle)
         answer = (_runner.ANSWER, self._muster_place, False, "always")

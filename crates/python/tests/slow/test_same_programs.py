@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import json
 import os
@@ -11,10 +12,18 @@ import sys
 from pathlib import Path
 
 import pytest
+from conftest import running_site
 
 #: The import that the programs have, and the one that replaces it.
 HERE = "from muster import Executor"
 THERE = "from concurrent.futures import ProcessPoolExecutor as Executor"
+#: Executors on a queue. The project's workers run the calls in place, because the programs use the files of their directory.
+ON_QUEUE = """import muster as _muster
+def Executor(max_workers=None, mp_context=None, initializer=None, initargs=()):
+    return _muster.Executor({}, None, initializer, initargs, max_workers=max_workers, in_place=True)"""
+QUEUES = {"federation": "_muster.Federation.local(0, 2)", "project": "'lab'"}
+#: The programs that depend on what only a fork inherits. See the first table in ``docs/python/executor.md``.
+NEED_FORKS = {}
 
 PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.py"))
 
@@ -57,6 +66,15 @@ def test_a_program_does_the_same(program: Path, home: Path) -> None:
         pytest.skip(f"it needs Python 3.{since[1]}")
     assert HERE in program.read_text().splitlines()
     assert run(program, HERE) == run(program, THERE)
+
+
+@pytest.mark.parametrize("queue", QUEUES)
+def test_programs_do_the_same_on_a_queue(queue: str, home: Path) -> None:
+    def differs(program: Path) -> bool:
+        return run(program, ON_QUEUE.format(QUEUES[queue])) != run(program, THERE)
+
+    with running_site() if queue == "project" else contextlib.nullcontext():
+        assert {program.stem for program in PROGRAMS if not program.read_text().startswith("# ") and differs(program)} == NEED_FORKS
 
 
 def test_there_are_forty() -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from concurrent.futures import as_completed
 from glob import glob
+from pathlib import Path
 
 import muster
 from work_queue import Factory, PythonTask, Task, WorkQueue
@@ -43,3 +45,14 @@ with WorkQueue(0, name="project") as queue:
             back = queue.wait(5)
             if back:
                 print(back.output)
+
+# Each `ignore` marks a mistake that must be found: `--strict` reports an `ignore` that is not needed.
+with muster.connect("lab") as lab, lab.executor(4, resume=True) as resuming:
+    numbers = {resuming.submit(square, number): number for number in range(3)}
+    for finished in as_completed(numbers):
+        print(numbers[finished], finished.result())
+    lab.submit(["gzip", Path("data")], memory="1G")
+    resuming.submit(square, "3")  # type: ignore[arg-type]
+    text: str = resuming.submit(square, 3).result()  # type: ignore[assignment]
+    lab.submit("true", memroy="1G")  # type: ignore[call-arg]
+    lab.executor(memroy="1G")  # type: ignore[call-arg]
