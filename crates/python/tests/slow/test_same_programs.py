@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib.util
 import json
 import os
@@ -17,13 +16,13 @@ from conftest import running_site
 #: The import that the programs have, and the one that replaces it.
 HERE = "from muster import Executor"
 THERE = "from concurrent.futures import ProcessPoolExecutor as Executor"
-#: Executors on a queue. The project's workers run the calls in place, because the programs use the files of their directory.
-ON_QUEUE = """import muster as _muster
-def Executor(max_workers=None, mp_context=None, initializer=None, initargs=()):
-    return _muster.Executor({}, None, initializer, initargs, max_workers=max_workers, in_place=True)"""
-QUEUES = {"federation": "_muster.Federation.local(0, 2)", "project": "'lab'"}
-#: The programs that depend on what only a fork inherits. See the first table in ``docs/python/executor.md``.
-NEED_FORKS = {}
+#: An executor on a queue, in one line, because warnings name line numbers. Its calls run in place, where the programs have their files.
+ON_QUEUE = "Executor = lambda max_workers=None, **options: (m := __import__('muster')).Executor({}, max_workers=max_workers, in_place=True, **options)"
+QUEUES = {"federation": "m.Federation.local(0, 2)", "project": "'lab'"}
+#: Only forks inherit locks and the settings of libraries. See the first table in ``docs/python/executor.md``.
+NEED_FORKS = {"library_settings", "lock_by_initializer", "logging_messages", "logging_to_file", "patched_library", "shared_counter", "warnings_as_errors"}
+#: A remote worker keeps the variables that the script lacks, and does not get the secret of the script's ``multiprocessing`` manager.
+NEED_THIS_HOST = {"environment", "manager_queue"}
 
 PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.py"))
 
@@ -65,16 +64,13 @@ def test_a_program_does_the_same(program: Path, home: Path) -> None:
     if since is not None and sys.version_info < (3, int(since[1])):
         pytest.skip(f"it needs Python 3.{since[1]}")
     assert HERE in program.read_text().splitlines()
-    assert run(program, HERE) == run(program, THERE)
-
-
-@pytest.mark.parametrize("queue", QUEUES)
-def test_programs_do_the_same_on_a_queue(queue: str, home: Path) -> None:
-    def differs(program: Path) -> bool:
-        return run(program, ON_QUEUE.format(QUEUES[queue])) != run(program, THERE)
-
-    with running_site() if queue == "project" else contextlib.nullcontext():
-        assert {program.stem for program in PROGRAMS if not program.read_text().startswith("# ") and differs(program)} == NEED_FORKS
+    expected = run(program, THERE)
+    assert run(program, HERE) == expected
+    if program.stem not in NEED_FORKS:
+        assert run(program, ON_QUEUE.format(QUEUES["federation"])) == expected
+    if program.stem not in NEED_FORKS | NEED_THIS_HOST:
+        with running_site():
+            assert run(program, ON_QUEUE.format(QUEUES["project"])) == expected
 
 
 def test_there_are_forty() -> None:
