@@ -17,8 +17,9 @@ use crate::wait::{SOON, until_true};
 
 #[test]
 fn u2_commands_agree_on_a_study_and_waiting_changes_nothing() {
-    // In the last three, a resume follows a retry or a cancellation, where a wait could matter.
-    for seed in seeds(6).chain([80, 85, 223]) {
+    // In 80, 85 and 223, a resume follows a retry or a cancellation, where a wait could matter. In
+    // 1050, an old success and an old failure arrive after a later run with the same output.
+    for seed in seeds(6).chain([80, 85, 223, 1050]) {
         let [without_waits, with_waits] =
             [None, Some(Rng::new(!seed))].map(|waits| play(seed, waits));
         assert_eq!(without_waits, with_waits, "seed {seed}");

@@ -337,9 +337,11 @@ impl ResultPlaces {
             _ if !self.protects_files => None,
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
-            Some(other) => {
-                Some(ExistingFile::JustPlaced(other.task, other.source, other.provenance))
-            }
+            // What was just placed may equal a later run's result, and then counts as that result.
+            Some(other) => state
+                .classify_existing(dir, name, path, origin, digest)
+                .filter(|file| file.is_later_than(origin))
+                .or(Some(ExistingFile::JustPlaced(other.task, other.source, other.provenance))),
             None => state.classify_existing(dir, name, path, origin, digest),
         };
         let mut reason = None;

@@ -56,6 +56,16 @@ pub(super) enum ExistingFile {
     Unknown { is_since_submit: bool },
 }
 
+impl ExistingFile {
+    /// Returns whether the file is a successful result of a later run than `result`.
+    pub fn is_later_than(self, result: TaskOrigin) -> bool {
+        let ExistingFile::Delivered { source, .. } = self else {
+            return false;
+        };
+        result.recorded.is_some_and(|incoming| is_later(source, incoming))
+    }
+}
+
 /// What happens to the existing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -111,9 +121,7 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
     // The first rule that applies decides.
     match (result.provenance, source.zip(incoming)) {
         (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
-        (_, Some((source, incoming))) if is_later(source, incoming) => {
-            Verdict::Keep(RenameReason::LaterRun)
-        }
+        _ if file.is_later_than(result) => Verdict::Keep(RenameReason::LaterRun),
         (Provenance::OtherDirectory, _) if !is_from_same_directory => {
             Verdict::Keep(RenameReason::OtherDirectory)
         }
