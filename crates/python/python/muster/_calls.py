@@ -59,6 +59,9 @@ class Backend(Protocol):
     def cancel(self, calls: list[Call]) -> None:
         """Receives the calls that were cancelled before they ran."""
 
+    def mark_read(self, call: Call) -> None:
+        """Notes that the script has the result of a call with a key."""
+
     def is_running(self, call: Call) -> bool:
         """Whether a call runs although its future is not marked as running."""
 
@@ -113,6 +116,13 @@ class Future(concurrent.futures.Future[Value]):
         """Whether the call was cancelled or killed."""
         return self._is_killed or super().cancelled()
 
+    def result(self, timeout: float | None = None) -> Value:
+        """Returns the value that the call returned, or raises its exception."""
+        value = super().result(timeout)
+        if self._call.tasks:
+            self._backend.mark_read(self._call)
+        return value
+
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Returns the exception that the call raised, or ``None``.
 
@@ -151,7 +161,7 @@ class Call:
 
     __slots__ = (
         "future", "function", "args", "is_many", "defined", "retries", "is_begun", "is_killed", "until", "problem", "number", "task", "outputs",
-        "handles", "names", "key",
+        "handles", "names", "key", "tasks",
     )  # fmt: skip
 
     def __init__(self, future: Future[Any]) -> None:
@@ -178,6 +188,8 @@ class Call:
         self.outputs: list[Any] = []
         #: The key of its task, if a restarted script can find it.
         self.key: str | None = None
+        #: The tasks whose keys expire once the result has been read.
+        self.tasks: list[int] = []
         #: The handles in the arguments, which are kept until the call is done, and the defined
         #: names that the call needs.
         self.handles: list[Any] = []

@@ -177,6 +177,9 @@ class ProcessPool:
     def cancel(self, calls: list[Call]) -> None:
         """Does nothing: calls that were cancelled are not handed out."""
 
+    def mark_read(self, call: Call) -> None:
+        """Does nothing: these calls have no keys."""
+
     def is_running(self, call: Call) -> bool:
         """False: futures are told when their calls begin."""
         return False

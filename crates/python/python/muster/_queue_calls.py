@@ -41,6 +41,9 @@ _REFUSED_CHECKS = 4
 #: workers.
 _OPEN_CALLS_MIN = 64
 
+#: The queues of the latest resuming executors. They are closed when the script ends, or when they drop out.
+_lingering: deque[Queue] = deque(maxlen=16)
+
 
 class QueueCalls:
     """Runs each call as a task on a queue's workers.
@@ -102,7 +105,7 @@ class QueueCalls:
         self.broken: WorkerCrashed | None = None
         #: The packages that have been warned of, or ``None`` if the processes have this one's packages.
         self._mismatched: set[str] | None = None if is_here and python is None else set()
-        self._is_open = True
+        self._is_open, self._has_failed = True, False
         #: The number of calls submitted as tasks, and the calls held back by the limit.
         self._sent = 0
         self._kept: deque[Call] = deque()
@@ -225,6 +228,7 @@ class QueueCalls:
         if self._own and has_failed():
             # Another thread may close the queue, and would not know of the exception.
             self._queue._core.keep_keys()
+            self._has_failed = True
         with self._lock:
             self.is_closing = True
             if kill:
@@ -333,7 +337,7 @@ class QueueCalls:
                     self._answered, self._probe = self._answered + 1, None
                 parts = split(what)
                 if call.key is not None:
-                    self._queue._core.mark_taken(what.task)
+                    self._take(call, what.task)
                     is_earlier = is_from_other_executor(parts[1], self._id)
             explain = None if self._modules is None else self._modules.explain
             value = answer(what, self._interpreter, parts, explain, functools.partial(self._compare_versions, what))
@@ -348,6 +352,17 @@ class QueueCalls:
                 printed.finish(what.attempt, parts[0], what.stderr)
         finally:
             self._settle(call, end, value)
+
+    def _take(self, call: Call, task: int) -> None:
+        """Lets the task's key expire with the queue. A notebook that is restarted has not received what it has not read."""
+        call.tasks.append(task)
+        if not hasattr(sys, "ps1"):
+            self.mark_read(call)
+
+    def mark_read(self, call: Call) -> None:
+        """Notes that the script has the result of a call with a key."""
+        while call.tasks:
+            self._queue._core.mark_taken(call.tasks.pop())
 
     def _break(self, cause: BaseException) -> WorkerCrashed:
         """Fails all calls after an initializer has failed, and returns the error."""
@@ -404,7 +419,10 @@ class QueueCalls:
         if probe is not None:
             # The reply is not awaited, because it needs a worker.
             self._cancel([probe])
-        if self._own:
+        if self._own and self._packer.keys is not None and not self._has_failed:
+            # Closing releases the keys, and the script may still fail before it has saved the results.
+            _lingering.append(self._queue)
+        elif self._own:
             self._queue.close()
         self._place.cleanup()
 

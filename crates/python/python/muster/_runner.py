@@ -198,6 +198,8 @@ def imported_class(module: str, name: str, bases: tuple[type, ...], shape: str, 
     """
     kind = getattr(*_place_of(False, module, name), None)
     is_class = isinstance(kind, type) and (kind.__module__, kind.__qualname__) == (module, name)
+    # A class that came from a pickle stands for one class of the script, which may have lost its name since.
+    is_class = is_class and kind not in sys.modules["cloudpickle.cloudpickle"]._DYNAMIC_CLASS_TRACKER_BY_CLASS
     if whole is not None and not (is_class and kind.__bases__ == bases and shape_of(kind) == shape):  # type: ignore[union-attr,arg-type]
         return loads(whole)
     for added in vars(kind).keys() - attributes:
@@ -436,6 +438,8 @@ class Server:
         self.functions: dict[str, Any] = {}
         #: The defined names, with the argument or file that defined each.
         self.defined: dict[tuple[str, str], str] = {}
+        #: The classes whose attributes have been defined.
+        self.classes: set[tuple[str, str]] = set()
         #: The last argument of each kind, and the present environment.
         self.learnt = ""
         self.call_context = ""
@@ -486,6 +490,10 @@ class Server:
                 self.importer.redirect_path(module, name)
             if name == RELOAD:
                 self.defined = {key: known for key, known in self.defined.items() if key[0] != module}
+            if (module, name) in self.classes:
+                # Defining a class resets its attributes.
+                self.defined = {key: known for key, known in self.defined.items() if key[0] != module or not key[1].startswith(name + ".")}
+            self.classes.add((module, name.rpartition(".")[0]))
             self.defined.update(dict.fromkeys(keys, digest))
             # A cached name may now refer to a different function.
             self.functions.clear()

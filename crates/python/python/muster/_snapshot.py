@@ -44,7 +44,9 @@ class Snapshot:
         self._key = key
         #: The parts of functions that can be replaced in place, as IPython's autoreload does.
         self._functions = [(function, *_replaceable_parts(function)) for function in functions_in(value)]
-        self._is_fixed = _is_fixed(value) or "." in key[1] and bool(self._functions)
+        # A class that a reload has replaced has no tracked attributes, and autoreload still changes it.
+        is_replaced = isinstance(value, type) and is_own(value.__module__) and key_of(value) is None
+        self._is_fixed = _is_fixed(value) and not is_replaced or "." in key[1] and bool(self._functions)
         self._is_changed = False
         self._taken, self._spent = time.monotonic(), 0.0
         self._take(SMALL_BYTES_MAX if is_quick else None)
@@ -189,7 +191,7 @@ class _Scanner(pickle.Pickler):
             if not is_own(value.__module__) and key is None and "<locals>" not in value.__qualname__:
                 return ()
             # The attributes of a named class are tracked as separate globals.
-            apart = tracked_attributes(value) if value.__qualname__ == self._key[1] else ()
+            apart = tracked_attributes(value) if (value.__module__, value.__qualname__) == self._key else ()
             return type(value), value.__bases__, [part for name, part in vars(value).items() if name not in apart]
         if not isinstance(value, types.FunctionType):
             return (value.__wrapped__,)

@@ -246,6 +246,20 @@ def test_methods_that_are_replaced_added_or_changed_in_place_are_seen(run):
         """)
 
 
+def test_a_method_that_is_added_stays_when_an_old_class_shares_data_with_its_class(run):
+    run("""
+        import pathlib
+        pathlib.Path("mine.py").write_text("import dataclasses\\n@dataclasses.dataclass\\nclass Point:\\n    x: int = 1")
+        import mine
+
+        Old = type("Point", (), {"__module__": "mine", "__dataclass_fields__": mine.Point.__dataclass_fields__})
+        assert at(lambda: mine.Point().x) == 1
+        mine.Point.late = lambda self: 9
+        for _ in range(4):
+            assert at(lambda: Old and mine.Point().late()) == at(lambda: mine.Point().late()) == 9
+        """)
+
+
 def test_a_module_that_goes_along_is_as_in_the_program(run):
     run("""
         import cloudpickle, importlib, pathlib, sys

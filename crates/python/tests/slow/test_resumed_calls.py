@@ -33,8 +33,7 @@ with muster.Executor("lab", resume=True, env={"SEED": os.environ.get("SEED", "1"
     print([call.exception() or call.result().number for call in calls], len({call.result() for call in draws}), flush=True)
     if sys.argv[1] == "killed":
         os.kill(os.getpid(), 9)
-    if sys.argv[1] == "failed":
-        sys.exit(1)
+assert sys.argv[1] != "failed"
 """
 HELPERS = "def scale(x): return inner(x)\ndef inner(x): return 2 * x\ndef plot(): return 1\n"
 RIGHT = "[5004, 5006, 5008, 5010, 5012] 3\n"
