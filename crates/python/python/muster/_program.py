@@ -12,6 +12,7 @@ their side effects, and keeps from an import only its classes and the values tha
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import functools
 import hashlib
@@ -32,14 +33,16 @@ from ._references import (
     MISSING,
     Key,
     References,
+    codes_in,
     functions_in,
+    globals_used_by,
     is_own,
     is_sent_by_value,
     key_of,
     tracked_attributes,
     value_of,
 )
-from ._runner import GROUP, RELOAD, imported_class, shape_of
+from ._runner import GROUP, NOT_YET, RELOAD, imported_class, shape_of
 from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
 from ._unsendable import unsendable
@@ -83,7 +86,7 @@ class Definition:
 class _Global:
     """The state of one of the script's globals in the processes."""
 
-    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "is_unsendable", "group", "digest")
+    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "is_unsendable", "was_there", "group", "digest")
 
     def __init__(self, key: Key, snapshot: Snapshot) -> None:
         self.key = key
@@ -100,6 +103,8 @@ class _Global:
         self.is_inherited = False
         #: Whether the processes keep their own value, because the script's cannot be pickled.
         self.is_unsendable = False
+        #: Whether the script has ever had a value under this name.
+        self.was_there = snapshot.value is not MISSING
         #: The latest group that has set it.
         self.group: Definition | None = None
         #: Set by an executor that resumes.
@@ -151,6 +156,8 @@ class Definitions:
         #: functions used at the time of the fork.
         self._unused: dict[Key, weakref.ref[Any] | None] = {}
         self._needs: dict[tuple[Any, ...], Needs] = {}
+        #: During a search, the globals that each module's code reads.
+        self._read: dict[str, set[str]] = {}
         #: The modules registered for pickling by value, as of the last check.
         self._registered = cloudpickle.list_registry_pickle_by_value()
         if dumper.is_fork:
@@ -213,6 +220,7 @@ class Definitions:
     def _search(self, references: References, is_thorough: bool) -> Needs:
         """A depth-first search. It has its own stack, since chains of functions may be long."""
         found: dict[Key, _Global] = {}
+        self._read.clear()
         #: Names whose definitions wait for others.
         waiting: set[Key] = set()
         seen: set[Key] = set()
@@ -332,14 +340,16 @@ class Definitions:
         known = _Global(key, Snapshot(key, value))
         is_sent = is_sent_by_value(module)
         is_same = before is not None and before.snapshot.value is value
+        known.was_there |= before is not None and before.was_there
         if before is not None and is_same:
             known.attribute_names |= before.attribute_names
         if name == RELOAD:
             known.definition = None if before is None or is_sent else Definition(False, module, name, uuid.uuid4().bytes)
             return known
         if value is MISSING:
-            was_there = before is not None or "." in name or key in self._unused
-            known.definition = Definition(is_sent, module, name, b"") if was_there else None
+            was_there = before is not None and before.was_there or "." in name or key in self._unused
+            if was_there or self._may_be_in_file(key):
+                known.definition = Definition(is_sent, module, name, b"" if was_there else NOT_YET)
             return known
         if self._is_in_fork(known):
             return known
@@ -361,6 +371,15 @@ class Definitions:
         known.definition = Definition(is_sent, module, name, data)
         known.definition.handles += known.references.handles
         return known
+
+    def _may_be_in_file(self, key: Key) -> bool:
+        """Whether a module's own code reads a global that the module lacks."""
+        module, name = key
+        if is_sent_by_value(module) or hasattr(builtins, name) or module not in sys.modules:
+            return False
+        if module not in self._read:
+            self._read[module] = {name for code in _codes_of(sys.modules[module]) for name in globals_used_by(code)}
+        return name in self._read[module]
 
     def _dump_imported_class(self, key: Key, kind: type, by_value: set[Key]) -> Pickled:
         whole, references = None, References()
@@ -464,16 +483,17 @@ def _weak(value: Any) -> weakref.ref[Any] | None:
 
 def _names_in_code(module: types.ModuleType) -> set[str]:
     """Returns a superset of the names that a module's functions read."""
-    names: set[str] = set()
+    return {name for code in _codes_of(module) for inner in codes_in(code) for name in inner.co_names}
+
+
+def _codes_of(module: types.ModuleType) -> Iterator[types.CodeType]:
+    """Yields the code of a module's functions and methods."""
     waiting: list[Any] = list(vars(module).values())
     while waiting:
         thing = waiting.pop()
         if isinstance(thing, type):
             waiting += vars(thing).values() if thing.__module__ == module.__name__ else ()
-        elif isinstance(thing, types.CodeType):
-            names.update(thing.co_names)
-            waiting += thing.co_consts
         elif isinstance(thing, (types.FunctionType, staticmethod, classmethod, functools._lru_cache_wrapper, property)):
             function: Any = thing.fget if isinstance(thing, property) else getattr(thing, "__wrapped__", thing)
-            waiting.append(getattr(function, "__code__", None))
-    return names
+            if isinstance(code := getattr(function, "__code__", None), types.CodeType):
+                yield code

@@ -68,6 +68,8 @@ GROUP = "*"
 MODULES = "+"
 #: A special global name: the script has reloaded the module.
 RELOAD = "__spec__"
+#: A special pickle: the script's module lacks this function or class, even if its edited file has one.
+NOT_YET = b"-"
 #: The attributes in which Python and popular packages list the fields or members of a class.
 _FIELD_LISTS = ("__slots__", "_fields", "_field_defaults", "_member_map_", "__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__")
 
@@ -106,6 +108,11 @@ def define(is_sent_by_value: bool, module: str, name: str, pickled: bytes) -> No
         if module in sys.modules:
             importlib.invalidate_caches()
             importlib.reload(sys.modules[module])
+    elif pickled == NOT_YET:
+        names = vars(module_of(module))
+        # Other values may come from an initializer.
+        if isinstance(names.get(name), (type, types.FunctionType)) and names[name].__module__ == module:
+            del names[name]
     elif pickled:
         setattr(*_place_of(is_sent_by_value, module, name), loads(pickled))
     else:
