@@ -11,6 +11,7 @@ import io
 import marshal
 import pickle
 import sys
+import threading
 import types
 from typing import Any, Callable, Container, NamedTuple
 
@@ -30,12 +31,14 @@ from ._references import (
     is_sent_by_value,
     key_of,
     module_of_globals,
+    value_of,
 )
 from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
 #: The process-wide random generators: maps each class name to the instance's module and name.
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
+_LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 _NO_REFERENCES = References()
 #: The attributes of a module that describe its import.
 _OF_IMPORT = ("__builtins__", "__cached__", "__loader__", "__spec__")
@@ -125,6 +128,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._dumper = dumper
         self._by_value = by_value
         self._defined = defined
+        self._renews_locks = defined is not None and not is_sent_by_value(defined[0])
+        self._root = None if defined is None else value_of(defined)
         self._has_buffers = buffers is not None
         self.references = References()
 
@@ -139,6 +144,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is types.ModuleType and is_sent_by_value(value.__name__) and not value.__name__.startswith("__"):
             self.references.names.update(dict.fromkeys((value.__name__, name) for name in vars(value) if name not in _OF_IMPORT))
             return _runner.module_of, (value.__name__, True)
+        if kind in _LOCKS and self._renews_locks and value is not self._root:
+            # Otherwise the script's other values in an object with a lock would be lost.
+            return _LOCKS[kind], ()
         if kind is object:
             return reduce_sentinel(value)
         if kind is types.CodeType:

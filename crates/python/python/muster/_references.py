@@ -119,6 +119,9 @@ class References:
                 ):
                     seen.add(value.__name__)
                     waiting += [(value.__name__, name) for name in attributes]
+                    if not {"getattr", "vars"}.isdisjoint(names) and not is_sent_by_value(value.__name__):
+                        # The code may compute the name.
+                        waiting += [(value.__name__, name) for name in list(vars(value)) if not name.startswith("__")]
 
 
 def _absolute(imports: tuple[str, ...], module: str) -> Iterator[str]:

@@ -195,7 +195,8 @@ def new_class(make: Callable[..., type], bases: tuple[type, ...], arguments: tup
 def shape_of(kind: type) -> str:
     """Describes the parts of a class that cannot be changed in place."""
     parts = [type(kind).__qualname__, sorted(getattr(kind, "__abstractmethods__", ())), *map(vars(kind).get, _FIELD_LISTS)]
-    return re.sub(r" at 0x\w+", "", repr(parts))
+    # Addresses and the order of sets differ between processes.
+    return re.sub(r"\{([^{}:]*)\}", lambda found: str(sorted(found[1].split(", "))), re.sub(r" at 0x\w+", "", repr(parts)))
 
 
 def imported_class(module: str, name: str, bases: tuple[type, ...], shape: str, attributes: list[str], whole: bytes | None) -> Any:

@@ -7,15 +7,17 @@ import sys
 from typing import Any
 
 from . import _runner
-from ._references import Key, is_sent_by_value
+from ._references import Key, is_own_path, is_sent_by_value
 
 
 def reduce_sentinel(value: object) -> Any:
     """Returns the reduction of an ``object()``, or ``NotImplemented`` if no module has it."""
     imported, sent = _modules(len(sys.modules))
     key = imported.get(id(value))
-    if key is not None and getattr(sys.modules.get(key[0]), key[1], None) is not value:
-        key = None
+    if key is None or getattr(sys.modules.get(key[0]), key[1], None) is not value:
+        # A reload makes new sentinels.
+        own = [module for module in list(sys.modules) if module not in sent and is_own_path(module, _file_of(module))]
+        key = next(((module, name) for module in own for name, part in _names_of(module).items() if part is value), None)
     if key is None and not any(part is value for name in sent for part in _names_of(name).values()):
         return NotImplemented
     keep_sentinel(value)
@@ -44,6 +46,14 @@ def _modules(count: int) -> tuple[dict[int, Key], list[str]]:
             if type(part) is object:
                 imported.setdefault(id(part), (module, name))
     return imported, sent
+
+
+def _file_of(module: str) -> str | None:
+    try:
+        file = object.__getattribute__(sys.modules.get(module), "__file__")
+    except AttributeError:
+        return None
+    return file if isinstance(file, str) else None
 
 
 def _names_of(module: str) -> dict[str, Any]:

@@ -260,6 +260,23 @@ def test_a_method_that_is_added_stays_when_an_old_class_shares_data_with_its_cla
         """)
 
 
+def test_settings_beside_a_lock_computed_names_and_reloaded_sentinels_arrive(run):
+    run("""
+        import importlib, pathlib
+        pathlib.Path("mine.py").write_text('''if True:
+            import threading
+            SETTINGS, K, UNSET = {"lock": threading.Lock(), "T": 1}, 1, object()
+            def is_unset(x=UNSET): return x is UNSET
+            ''')
+        import mine
+
+        assert at(mine.is_unset)
+        importlib.reload(mine)
+        mine.SETTINGS["T"] = mine.K = 5
+        assert at(mine.is_unset) and at(lambda: mine.SETTINGS["T"]) == at(lambda name: getattr(mine, name), "K") == 5
+        """)
+
+
 def test_a_module_that_goes_along_is_as_in_the_program(run):
     run("""
         import cloudpickle, importlib, pathlib, sys

@@ -14,7 +14,7 @@ STARTS, NAMES, UNSET = os.path.abspath("starts"), {"a", "b", "c", "d"}, object()
 @dataclasses.dataclass
 class Case:
     number: int
-    labels: frozenset
+    labels: frozenset = frozenset("abcdef")
 def start(name, number):
     with open(STARTS, "a") as file:
         print(name, number, file=file)
