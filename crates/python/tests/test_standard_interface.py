@@ -58,12 +58,6 @@ with muster.Executor("lab", env={"PYTHONPATH": os.path.abspath("there/site-packa
     assert (ended.stdout, ended.stderr.count("has solver 2.0, and this script has 1.0")) == ("190\n", 1), ended.stderr
 
 
-def test_a_table_keeps_the_columns_of_the_user(federation):
-    pytest.importorskip("pandas")
-    table = federation.map("echo {id} {status}", id=["S1"], status=["case"]).to_pandas()
-    assert table[["id", "status", "muster_status", "ok"]].to_numpy().tolist() == [["S1", "case", "done", True]]
-
-
 def test_max_fails_cancels_the_rest_of_a_map(federation):
     results = federation.map("[ {n} -le 2 ] || sleep 600; exit 1", n=range(1, 13), max_fails=1).results(120)
     assert [result.status for result in results] == ["exit"] * 2 + ["cancelled"] * 10

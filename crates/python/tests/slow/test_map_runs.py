@@ -115,3 +115,9 @@ def test_results_become_a_data_frame(federation):
     pytest.importorskip("pandas")
     table = federation.map("exit {x}", x=[0, 1]).to_pandas()
     assert list(table["x"]) == [0, 1] and list(table["ok"]) == [True, False]
+
+
+def test_a_table_keeps_the_columns_of_the_user(federation):
+    pytest.importorskip("pandas")
+    table = federation.map("echo {id} {status}", id=["S1"], status=["case"]).to_pandas()
+    assert table[["id", "status", "muster_status", "ok"]].to_numpy().tolist() == [["S1", "case", "done", True]]
