@@ -187,6 +187,11 @@ pub fn check_template(template: &Template) -> Result<(), InvalidTask> {
     check_limits(template, &TaskBody::default())
         .map_err(|error| InvalidTask::invalid(error.to_string()))?;
     for (name, value) in variables {
+        if is_too_long(name) {
+            return Err(InvalidTask::invalid(format!(
+                "a variable's name may have at most {TEXT_BYTES_MAX} bytes"
+            )));
+        }
         if name.is_empty()
             || name.contains('=')
             || name.contains(char::is_control)
