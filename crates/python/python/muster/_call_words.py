@@ -9,6 +9,7 @@ import os
 import pickle
 import threading
 import types
+import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
@@ -87,7 +88,8 @@ class Packer:
             return prepared
         data, references = self.dumper.dump(function)
         files: list[Any] = []
-        prepared = Prepared(_name_of(function), _word(data, role, files), files, references, self.digest(function))
+        word = _compressed(data) if isinstance(key, types.CodeType) and len(data) <= _WORD_BYTES_MAX else _word(data, role, files)
+        prepared = Prepared(_name_of(function), word, files, references, self.digest(function))
         if key is not None:
             self._cached = function, key, prepared
         return prepared
@@ -157,7 +159,7 @@ class Packer:
         definitions that it has already seen.
         """
         if len(pickled) <= _WORD_BYTES_MAX:
-            return _base64(pickled)
+            return _compressed(pickled)
         return "<" + self._store(Definition(False, "", "", pickled), files)
 
     def _store(self, definition: Definition, files: list[Any]) -> str:
@@ -243,6 +245,11 @@ class CallContext:
         if files is None:
             self._last, self._word = now, word
         return word
+
+
+def _compressed(pickled: bytes) -> str:
+    """Encodes a pickle that many calls repeat, because the master journals and forwards each copy."""
+    return "~" + _base64(zlib.compress(pickled))
 
 
 def _base64(pickled: bytes) -> str:

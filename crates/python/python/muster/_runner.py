@@ -14,10 +14,10 @@ The task for a call has these arguments:
 7. The function's arguments.
 8. Optionally, an initializer that the process runs before its first call.
 
-Arguments 4 to 7 are Base64 pickles, or ``<`` followed by a file name in the sandbox. The pickled
-result is appended to standard output, between :data:`ANSWER_MARK` and its length. A large result
-goes to the file :data:`ANSWER` instead. The id of the executor that started the process follows the
-pickle, by which a restarted script recognises the results of its predecessor.
+Arguments 4 to 7 are Base64 pickles, which a ``~`` marks as compressed, or ``<`` followed by a file
+name in the sandbox. The pickled result is appended to standard output, between :data:`ANSWER_MARK`
+and its length. A large result goes to the file :data:`ANSWER` instead. The id of the executor that
+started the process follows the pickle, by which a restarted script recognises earlier results.
 """
 
 from __future__ import annotations
@@ -418,6 +418,8 @@ def load(word: str) -> Any:
     """Decodes an argument."""
     if word.startswith("<"):
         return load_file(in_sandbox(word[1:]))
+    if word.startswith("~"):
+        return loads(zlib.decompress(base64.b64decode(word[1:])))
     return loads(base64.b64decode(word))
 
 
