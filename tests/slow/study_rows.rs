@@ -104,7 +104,7 @@ fn a_step_is_named_while_it_is_older_than_its_predecessor() {
     let _daemons = start_project(&fixture);
     let first = "submit --resume-changed --output {}.0 cp {} {}.0 ::: a b";
     let second = "submit --resume-changed --after-each here --output {}.1 cp {}.0 {}.1 ::: a b";
-    ["a", "b"].into_iter().for_each(|name| drop(fixture.write(name, "old")));
+    ["a", "b"].into_iter().for_each(|name| fixture.write(name, "old"));
     run(&fixture, first, 0);
     run(&fixture, second, 0);
     assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));

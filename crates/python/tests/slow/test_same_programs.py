@@ -20,7 +20,10 @@ THERE = "from concurrent.futures import ProcessPoolExecutor as Executor"
 ON_QUEUE = "Executor = lambda max_workers=None, **options: (m := __import__('muster')).Executor({}, max_workers=max_workers, in_place=True, **options)"
 QUEUES = {"federation": "m.Federation.local(0, 2)", "project": "'lab'"}
 #: Only forks inherit locks and the settings of libraries. See the first table in ``docs/python/executor.md``.
-NEED_FORKS = {"library_settings", "lock_by_initializer", "logging_messages", "logging_to_file", "patched_library", "shared_counter", "warnings_as_errors"}
+NEED_FORKS = {
+    "library_settings", "lock_by_initializer", "logging_messages", "logging_to_file", "numpy_arrays", "patched_library", "shared_counter",
+    "warnings_as_errors",
+}  # fmt: skip
 #: A remote worker keeps the variables that the script lacks, and does not get the secret of the script's ``multiprocessing`` manager.
 NEED_THIS_HOST = {"environment", "manager_queue"}
 
