@@ -49,7 +49,7 @@ pub fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     remove_directory(parent, name)
 }
 
-/// Recursively empties the directory `tree_root`, keeping at most [`DEPTH_MAX`] descriptors open.
+/// Recursively empties the directory `tree_root`, keeping at most `DEPTH_MAX` descriptors open.
 ///
 /// Mounts are detached rather than emptied, because their contents are not part of the tree.
 ///
