@@ -9,6 +9,7 @@ from pathlib import Path
 
 import muster
 import pytest
+from conftest import until
 
 
 def test_cancelled_futures_reach_wait_and_as_completed():
@@ -31,13 +32,17 @@ def test_a_failed_initializer_breaks_the_executor(federation):
             executor.submit(abs, 1)
 
 
+def test_closing_the_queue_is_not_an_outage():
+    with muster.Queue() as queue:
+        future = queue.executor().submit(abs, 1)
+    assert isinstance(future.exception(120), muster.WorkerCrashed)
+
+
 def test_an_outage_is_not_a_crashed_worker():
     words = [os.environ["MUSTER_BIN"], "master", "--project=lab", "--listen=127.0.0.1:0", "--port-file=port"]
     with subprocess.Popen(words) as master:
         try:
-            while not Path("port").exists():
-                assert master.poll() is None
-                time.sleep(0.01)
+            until("the master listens", lambda: Path("port").exists() and Path("port").read_text().strip())
             queue = muster.connect(f"127.0.0.1:{Path('port').read_text().strip()}", patience=3)
             future = queue.executor().submit(abs, 1)
             queue.flush()

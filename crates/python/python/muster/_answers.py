@@ -37,7 +37,7 @@ def answer(
     :raises BaseException: any exception that the function raised.
     """
     if isinstance(outcome, MusterError):
-        raise WorkerCrashed(str(outcome)) if "the queue is closed" in str(outcome) else QueueFailed(str(outcome))
+        raise QueueFailed(str(outcome))
     _, data = parts or split(outcome)
     if data:
         kind, value, executable, versions = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)

@@ -31,6 +31,7 @@ from ._references import (
 )
 from ._runner import shape_of
 from ._sentinels import names_of_sentinel
+from ._snapshot import cell_contents
 
 #: Code with one of these names may reach a function that it does not name.
 _DYNAMIC_NAMES = frozenset(("getattr", "globals", "vars", "eval", "exec", "import_module", "__import__", "__subclasses__", "modules"))
@@ -145,16 +146,9 @@ class Digest:
         if hasattr(value, "registry") and hasattr(value, "dispatch"):
             return list(value.registry.items())
         code, module = value.__code__, module_of_globals(value.__globals__)
-        cells = [_contents(cell) for name, cell in zip(code.co_freevars, value.__closure__ or ()) if name != CLASS_NAMESPACE]
+        cells = [cell_contents(cell) for name, cell in zip(code.co_freevars, value.__closure__ or ()) if name != CLASS_NAMESPACE]
         # The globals of the script's modules have their own digests.
         names = [] if module is not None else [name for name in globals_used_by(code) if name in value.__globals__]
         annotations = None if ARE_DEFERRED else value.__annotations__
         used = {name: value.__globals__[name] for name in names}
         return (*name, module, code, cells, used, value.__defaults__, value.__kwdefaults__, vars(value), annotations)
-
-
-def _contents(cell: Any) -> tuple[Any, ...]:
-    try:
-        return (cell.cell_contents,)
-    except ValueError:
-        return ()

@@ -332,6 +332,9 @@ class QueueCalls:
         end: Callable[[Any], None] = call.future._succeed
         parts, is_earlier = None, False
         try:
+            if isinstance(what, MusterError) and not self._queue._end.alive:
+                # The script has closed the queue, so this is no outage.
+                raise WorkerCrashed(str(what))
             if not isinstance(what, MusterError):
                 if what.kind != "cancelled":
                     self._answered, self._probe = self._answered + 1, None

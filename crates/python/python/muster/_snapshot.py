@@ -200,7 +200,7 @@ class _Scanner(pickle.Pickler):
             return (list(value.registry.items()),)
         cells = zip(value.__code__.co_freevars, value.__closure__ or ())
         self.held.append(value.__code__)
-        contents = [_contents(cell) for name, cell in cells if name != CLASS_NAMESPACE]
+        contents = [cell_contents(cell) for name, cell in cells if name != CLASS_NAMESPACE]
         return id(value.__code__), contents, value.__defaults__, value.__kwdefaults__, vars(value)
 
 
@@ -219,7 +219,8 @@ def _has_identity(kind: type) -> bool:
     return kind.__hash__ in (None, object.__hash__) or kind.__module__.startswith("torch")
 
 
-def _contents(cell: Any) -> Any:
+def cell_contents(cell: Any) -> Any:
+    """Returns the value of a closure's variable, or ``None`` if it is unset."""
     try:
         return cell.cell_contents
     except ValueError:
