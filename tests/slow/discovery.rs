@@ -7,7 +7,7 @@ use muster_transport::clock::Clock;
 use serde_json::Value;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, run_to_end};
+use crate::fixture::{Fixture, run_to_end, sh};
 use crate::wait::{LONG, SOON, sleep_for, until_true};
 
 fn master<'a>(fixture: &'a Fixture, project: &str, catalog: &str) -> Daemon<'a> {
@@ -285,7 +285,8 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
 }
 
 /// A worker that has fallen back to one master comes back to its restarted foreman, although that
-/// master still has waiting tasks. Otherwise the site's other project would starve.
+/// master still has waiting tasks and cannot accept the result that the worker holds for the other
+/// project. Otherwise that project would starve.
 #[test]
 fn a_busy_worker_returns_to_its_restarted_foreman() {
     let fixture = Fixture::new();
@@ -302,14 +303,23 @@ fn a_busy_worker_returns_to_its_restarted_foreman() {
         projects.into_iter().all(has_slot)
     };
     until_true("both projects have the site", SOON, through_site);
-    for project in projects {
-        let options = format!("--project {project} --catalog {address}");
-        fixture
-            .run(format!("submit {options} --array 1-9000 -- sleep 0.3 0.0{{}}"), SOON)
-            .ended_with(0);
-    }
+    let submit = |project: &str, tasks: &str| {
+        let line = format!("submit --project {project} --catalog {address} {tasks}");
+        fixture.run(line, SOON).ended_with(0);
+    };
+    let (started, gate) = (fixture.path("started"), fixture.path("gate"));
+    let script = format!(
+        "touch {}; until test -e {}; do sleep 0.1; done",
+        started.display(),
+        gate.display()
+    );
+    submit("p1", &sh(&script));
+    until_true("the task of p1 runs", SOON, || started.exists());
 
     site.kill();
+    std::fs::write(gate, "").expect("the file is written");
+    // The long queue makes the worker choose `p2`.
+    submit("p2", "--array 1-9000 -- sleep 0.3 0.0{}");
     until_true("the worker connects to a master", LONG, || {
         let peers = projects.map(|project| slots_by_peer(&fixture, project, &address));
         peers.concat().contains(&("w".to_owned(), 1))

@@ -219,6 +219,17 @@ impl Worker {
             && self.cache.pinned_count() == 0
     }
 
+    /// Returns whether the worker has finished the work of the master that is its parent.
+    ///
+    /// Results of other projects do not count. That master never acknowledges them, so they need
+    /// another parent.
+    pub fn is_done_with_master(&self) -> bool {
+        let master = self.direct_masters.last_id();
+        self.attempts.is_empty()
+            && self.slots.is_empty()
+            && self.results.keys().all(|attempt| Some(attempt.key.master) != master)
+    }
+
     /// Returns whether the worker holds results that its parent has not acknowledged.
     pub fn has_results(&self) -> bool {
         !self.results.is_empty()

@@ -18,6 +18,13 @@ pub(crate) struct DirectMasters {
     replaced: Vec<MasterId>,
 }
 
+impl DirectMasters {
+    /// Returns the master that last assigned tasks.
+    pub(crate) fn last_id(&self) -> Option<MasterId> {
+        self.last.as_ref().map(|(_, master)| *master)
+    }
+}
+
 impl Worker {
     /// Drops attempts of replaced masters until the tasks that `master` has just assigned fit.
     pub(crate) fn drop_replaced_attempts(&mut self, master: MasterId, out: &mut Vec<Effect>) {

@@ -162,7 +162,7 @@ impl ParentSource {
                 let site = credentials.peer().site.clone();
                 let (sender, idle) = watch::channel(true);
                 let observer =
-                    Observer::publishing(REGISTRATION_UPDATE_INTERVAL, sender, Worker::is_idle);
+                    Observer::publishing(REGISTRATION_UPDATE_INTERVAL, sender, Worker::is_done_with_master);
                 let parents = session.find_parent(&client, projects, site, idle, worker_inputs);
                 (parents, Some(observer))
             }
