@@ -65,6 +65,7 @@ pub use in_submit::{TaskDigests, is_session_variable};
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use map_spec::{MapSpec, MapTask};
+pub use passed_files::{ExpectedOutput, MapPredecessors};
 pub use planned_files::{EnsembleTask, PlannedInput};
 pub use row_requests::{RowOption, RowRequest};
 pub use spec::{ArgumentOptions, EnsembleSpec};
@@ -364,7 +365,16 @@ impl Ensemble {
     /// Returns an error that names the first conflicting output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         self.check_destinations()?;
-        if self.task_count() <= 1 || self.map.is_some() || self.settings.in_place.is_some() {
+        // A map may overwrite its own results, and warns when it does.
+        if self.map.is_some() { Ok(()) } else { self.check_distinct_outputs(output_dir) }
+    }
+
+    /// Fails if two tasks declare an output file with the same path.
+    pub fn check_distinct_outputs(
+        &self,
+        output_dir: &PlaceholderText,
+    ) -> Result<(), EnsembleError> {
+        if self.task_count() <= 1 || self.settings.in_place.is_some() {
             return Ok(());
         }
         let downloaded_outputs = self.outputs.iter();

@@ -20,7 +20,6 @@ mod spilled_streams;
 mod streams;
 mod tally;
 mod terminal_reporter;
-mod unmatched_patterns;
 mod unoptimised;
 
 pub use catalog_item::item_json;

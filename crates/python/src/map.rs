@@ -4,13 +4,16 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::ensemble::{Ensemble, EnsembleError, EnsembleSpec, EnsembleTask, MapSpec};
+use muster_describe::ensemble::{
+    Ensemble, EnsembleError, EnsembleSpec, EnsembleTask, ExpectedOutput, MapPredecessors, MapSpec,
+};
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_describe::syntax::Syntax;
 use muster_describe::task_options::TaskHosts;
 use muster_frontend::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
-use muster_frontend::receive::notes::RunNotes;
+use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns};
 use muster_history::paths::{local_path, text_of};
+use muster_proto::TaskId;
 use muster_proto::earlier_work::Resumed;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -30,6 +33,7 @@ pub struct PlannedMap {
     /// Set while the tasks are being submitted.
     begun: Option<BegunRun>,
     notes: RunNotes,
+    patterns: UnmatchedPatterns,
 }
 
 /// The fields of [`MapSpec`], as Python passes them. Strings that need not be valid UTF-8 are
@@ -46,7 +50,14 @@ struct Description<'py> {
     has_generated_dir: bool,
     renamed_outputs: Vec<(PathBuf, PathBuf)>,
     other_inputs: String,
+    /// The fields of [`MapPredecessors`].
+    after: Vec<Expected>,
+    after_each: Vec<(u64, Vec<Expected>)>,
+    ancestors: Vec<Expected>,
 }
+
+/// The fields of an [`ExpectedOutput`].
+type Expected = (u64, PathBuf, Option<PathBuf>);
 
 /// The fields of [`RunRequest`] that depend on the queue and its other tasks.
 #[derive(FromPyObject)]
@@ -58,8 +69,9 @@ struct Submission {
     earlier_commands: Vec<u64>,
 }
 
-/// A task's command, and the local path and the name of each file that it names.
-type PlannedTask = (Vec<OsString>, Vec<(OsString, String)>);
+/// A task's command, the local path and the name of each file that it names, and the predecessor,
+/// the output and the name of each passed file.
+type PlannedTask = (Vec<OsString>, Vec<(OsString, String)>, Vec<(u64, String, String)>);
 
 /// A reused task's row, run number and output directory, and its outcome if it was kept.
 type ReusedRow = (u64, u64, PathBuf, Option<Outcome>);
@@ -92,9 +104,16 @@ impl PlannedMap {
         let marker = spec.options.in_place.then(|| DirectoryMarker::create(MarkerLifetime::Queue));
         let in_place = marker.transpose()?.map(|(_, settings)| settings);
         let spec = Arc::new(spec).to_ensemble(TaskHosts::Others, in_place);
-        let ensemble = py.detach(|| Ensemble::new(&spec)).map_err(to_error)?;
+        let mut ensemble = py.detach(|| Ensemble::new(&spec)).map_err(to_error)?;
+        let each = map.after_each.into_iter();
+        ensemble.expect_outputs(&MapPredecessors {
+            common: to_outputs(map.after),
+            each: each.map(|(task, outputs)| (TaskId(task), to_outputs(outputs))).collect(),
+            ancestors: to_outputs(map.ancestors),
+        });
         let notes = RunNotes::new(Syntax::Python, ensemble.related_files());
-        Ok(PlannedMap { spec, ensemble: Some(Arc::new(ensemble)), begun: None, notes })
+        let patterns = UnmatchedPatterns::new(&spec.output_patterns());
+        Ok(PlannedMap { spec, ensemble: Some(Arc::new(ensemble)), begun: None, notes, patterns })
     }
 
     fn task(&self, row: u64) -> PyResult<PlannedTask> {
@@ -102,7 +121,10 @@ impl PlannedMap {
         let decode = |text: &String| local_path(text).into_os_string();
         let files =
             task.named_files.iter().map(|file| (decode(&file.path), file.name.as_str().to_owned()));
-        Ok((task.command.iter().map(decode).collect(), files.collect()))
+        let passed = task.passed_files.iter().filter_map(|file| {
+            Some((file.last.0, file.output()?.to_string(), file.input_name()?.to_string()))
+        });
+        Ok((task.command.iter().map(decode).collect(), files.collect(), passed.collect()))
     }
 
     /// Expands the placeholders in the text of an option.
@@ -196,12 +218,14 @@ impl PlannedMap {
             && let Some(position) = ensemble.position_of(row)
         {
             self.notes.add(ran, &ended.downloaded.stderr, &EnsembleTask { ensemble, position });
+            let fill = |name: &str| ensemble.fill_output(name, position);
+            self.patterns.add_filled(ran, &ended.downloaded.packed_entries, fill);
         }
     }
 
     /// Returns the notes about the results.
     fn notes(&self) -> Vec<String> {
-        [self.notes.warnings(), self.notes.summary()].concat()
+        [self.notes.warnings(), self.notes.summary(), self.patterns.warnings()].concat()
     }
 }
 
@@ -209,6 +233,15 @@ impl PlannedMap {
     fn ensemble(&self) -> PyResult<&Ensemble> {
         self.ensemble.as_deref().ok_or_else(submitted)
     }
+}
+
+fn to_outputs(outputs: Vec<Expected>) -> Vec<ExpectedOutput> {
+    let to_output = |(task, name, destination): Expected| ExpectedOutput {
+        task: TaskId(task),
+        name: text_of(name),
+        destination,
+    };
+    outputs.into_iter().map(to_output).collect()
 }
 
 fn submitted() -> PyErr {

@@ -175,12 +175,6 @@ impl Outcome {
         self.0.ran.as_ref().is_some_and(|ran| ran.ran_in_bash)
     }
 
-    /// Patterns of outputs that match nothing that was returned.
-    #[getter]
-    fn unmatched(&self) -> Vec<String> {
-        self.0.downloaded.unmatched.clone()
-    }
-
     /// The task's note, if an earlier process submitted the task.
     #[getter]
     fn note(&self) -> Option<&str> {

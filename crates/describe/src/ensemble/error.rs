@@ -79,7 +79,7 @@ pub enum EnsembleError {
     /// A predecessor's output has not been downloaded yet, and cannot be passed directly to an
     /// `--in-place` task.
     #[error(
-        "{name} is an output of {task} that is not here yet, and --in-place copies no files: wait for that task first, or let both steps run in place"
+        "{name} is an output of {task} that is not here yet, and an in-place task gets no copies: wait for that task first, or let both steps run in place"
     )]
     PassedInPlace {
         /// The predecessor.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use muster_history::records::run_record::StoredMap;
 use muster_history::sent_files::SentFiles;
-use muster_proto::task::InPlace;
+use muster_proto::task::{Dependency, InPlace};
 use serde::{Deserialize, Serialize};
 
 use super::{Ensemble, EnsembleError, EnsembleSpec, RowOption, name_arguments};
@@ -52,6 +52,8 @@ pub struct MapTask {
     pub command: Vec<String>,
     /// The files that the command or its values name, and that no input option provides.
     pub named_files: Vec<NamedFile>,
+    /// The predecessors' outputs that the command or its values name.
+    pub passed_files: Vec<Dependency>,
 }
 
 impl MapSpec {
@@ -146,7 +148,11 @@ impl Ensemble {
         let detected =
             self.command_files.iter().cloned().chain(self.find_row_files(&row, &sandbox_row));
         named_files.extend(detected.filter(|file| !explicit.covers(file.name.as_str())));
-        Ok(MapTask { command: self.command_pattern.fill(&sandbox_row), named_files })
+        let passed_files = self.row_passed_files(&row, &sandbox_row)?;
+        let passed = passed_files.iter().filter_map(Dependency::input_name);
+        let passed = SentFiles::from_iter(passed.map(ToString::to_string));
+        named_files.retain(|file| !passed.covers(file.name.as_str()));
+        Ok(MapTask { command: self.command_pattern.fill(&sandbox_row), named_files, passed_files })
     }
 
     /// Returns the name and destination path of each renamed output of the task at `position`.

@@ -5,8 +5,8 @@
 //! local `a.bam` is still missing or stale, so step 2 must get the file directly from step 1.
 //!
 //! Such a file is called *passed*. The command or `--input` must name the file, and a direct or
-//! indirect predecessor must declare it as an output. The declared outputs come from this
-//! computer's records of earlier steps.
+//! indirect predecessor must declare it as an output. A command reads the declared outputs from
+//! this computer's records of earlier steps, and a map gets them from its script.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -20,7 +20,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task::{Dependency, DependencyKind};
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_store::glob::{PathPattern, is_pattern};
 
@@ -28,7 +28,7 @@ use super::step_overlays::StepGraph;
 use super::{Ensemble, EnsembleError};
 use crate::arguments::{CommandWord, Row};
 use crate::command_files::parts_of;
-use crate::syntax::printable;
+use crate::syntax::{Syntax, printable};
 
 /// The predecessors' outputs that have not been downloaded to the current directory yet.
 #[derive(Debug, Default)]
@@ -38,6 +38,8 @@ pub(super) struct PassedFiles {
     /// The outputs of each `--after-each` predecessor. With that option, the nth new task depends
     /// only on the nth predecessor.
     per_task: BTreeMap<TaskId, OutputIndex>,
+    /// The dependencies that assign the tasks in `per_task` to the new tasks.
+    assignments: Vec<TaskDependency>,
     /// The task in `per_task` that writes each path; `None` if several tasks do.
     writers: HashMap<String, Option<TaskId>>,
     /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
@@ -67,7 +69,58 @@ struct Output {
     name: String,
 }
 
+/// The outputs of the tasks that a map waits for. The tasks have the numbers of their queue.
+#[derive(Debug, Default)]
+pub struct MapPredecessors {
+    /// The outputs of the predecessors that all tasks share.
+    pub common: Vec<ExpectedOutput>,
+    /// For each task, its own predecessor with that predecessor's outputs.
+    pub each: Vec<(TaskId, Vec<ExpectedOutput>)>,
+    /// The outputs of indirect predecessors, earlier steps first.
+    pub ancestors: Vec<ExpectedOutput>,
+}
+
+/// An output of a map's predecessor.
+#[derive(Debug)]
+pub struct ExpectedOutput {
+    pub task: TaskId,
+    /// The name or pattern in the sandbox.
+    pub name: String,
+    /// The absolute path to which the output has yet to be downloaded, if any.
+    pub destination: Option<PathBuf>,
+}
+
 impl Ensemble {
+    /// Sets the outputs that can be passed to the tasks of a map.
+    pub fn expect_outputs(&mut self, predecessors: &MapPredecessors) {
+        let current_dir = env::current_dir().unwrap_or_default();
+        let index_of = |outputs: &[ExpectedOutput]| {
+            let mut index = OutputIndex::default();
+            outputs.iter().for_each(|output| index.add_expected(output, &current_dir));
+            if self.in_place().is_some() {
+                index.by_name.clear();
+            }
+            index
+        };
+        let each = predecessors.each.iter();
+        let mut passed = PassedFiles {
+            common: index_of(&predecessors.common),
+            per_task: each.clone().map(|(task, outputs)| (*task, index_of(outputs))).collect(),
+            ..PassedFiles::default()
+        };
+        let mut ranges: Vec<TaskRange> = Vec::new();
+        for (task, _) in each {
+            match ranges.last_mut() {
+                Some((_, last)) if last.0 + 1 == task.0 => *last = *task,
+                Some(_) | None => ranges.push((*task, *task)),
+            }
+        }
+        passed.assignments.push(TaskDependency::Each(ranges));
+        passed.ancestors.by_destination = index_of(&predecessors.ancestors).by_destination;
+        passed.index_writers();
+        self.passed_files = passed;
+    }
+
     /// Reads the predecessors' declared outputs from this computer's records.
     /// `supports_overlays` says whether the master can merge their outputs into input directories.
     ///
@@ -81,6 +134,7 @@ impl Ensemble {
     ) -> Result<(), CommandError> {
         let mut passed = PassedFiles {
             current_dir: env::current_dir().unwrap_or_default(),
+            assignments: self.dependencies.clone(),
             ..PassedFiles::default()
         };
         let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
@@ -222,7 +276,8 @@ impl Ensemble {
         sandbox_row: &Row,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
-        let own_predecessor_indexes = self.dependencies_of(sandbox_row.number);
+        let own_predecessor_indexes =
+            passed.assignments.iter().filter_map(|each| each.of_task(sandbox_row.number));
         let own_predecessor_indexes = own_predecessor_indexes.filter_map(|dependency| {
             passed.per_task.get(&dependency.last).filter(|_| dependency.first == dependency.last)
         });
@@ -252,7 +307,10 @@ impl Ensemble {
                 .chain([&passed.ancestors]),
         );
         self.match_words(&indexes, || {
-            self.warn_of_stale_inputs(&indexes, row);
+            // A library replaces a renamed input by the predecessor's output itself.
+            if self.map.is_none() {
+                self.warn_of_stale_inputs(&indexes, row);
+            }
             collect_words()
         })
     }
@@ -350,9 +408,13 @@ impl Ensemble {
         if !has_single_writer || is_pattern(path) || self.declared_outputs().covers(path) {
             self.file_finder.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
-                 that task's --output, or use --input-from",
+                 that task's {}",
                 printable(path),
-                tasks[0]
+                tasks[0],
+                match self.syntax {
+                    Syntax::CommandLine => "--output, or use --input-from",
+                    Syntax::Python => "output=, or use input_from=",
+                }
             ));
             return None;
         }
@@ -398,6 +460,22 @@ impl OutputIndex {
         }
     }
 
+    fn add_expected(&mut self, output: &ExpectedOutput, current_dir: &Path) {
+        let ExpectedOutput { task, name, destination } = output;
+        let path = destination.as_ref().and_then(|path| relative_prefix(path, current_dir));
+        let path = path.as_deref().map(|path| path.trim_end_matches('/'));
+        let name = normalize(name);
+        if is_pattern(&name) {
+            return self.add_name(*task, &name, path.and_then(|path| path.strip_suffix(&name)));
+        }
+        // A map has always uploaded a local file that no predecessor replaces.
+        if !local_path(&name).exists() {
+            self.add_name(*task, &name, None);
+        }
+        self.by_destination
+            .extend(path.map(|path| (path.to_owned(), Output { task: *task, name })));
+    }
+
     /// Indexes one declared output name or pattern. `dir` is the prefix of its destination, or
     /// `None` if it is not downloaded below the current directory.
     fn add_name(&mut self, task: TaskId, name: &str, dir: Option<&str>) {
@@ -405,7 +483,8 @@ impl OutputIndex {
             // Ignore catch-all patterns, which would match every word of the command.
             let dirs = BTreeSet::from_iter(dir.into_iter().chain([""]));
             for dir in dirs.into_iter().filter(|_| !name.trim_matches(['*', '/']).is_empty()) {
-                self.patterns.entry((dir.to_owned(), name.to_owned())).or_default().push(task);
+                let tasks = self.patterns.entry((dir.to_owned(), name.to_owned())).or_default();
+                tasks.extend((tasks.last() != Some(&task)).then_some(task));
             }
             return;
         }
@@ -414,7 +493,7 @@ impl OutputIndex {
             self.by_destination.insert(format!("{dir}{}", output.name), output.clone());
         }
         let entry = self.by_name.entry(output.name.clone());
-        entry.and_modify(|existing| *existing = None).or_insert(Some(output));
+        entry.or_insert(Some(output)).take_if(|existing| existing.task != task);
     }
 
     /// Returns the outputs whose paths start with `text`. Destination paths come last, so that they

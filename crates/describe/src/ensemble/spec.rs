@@ -1,7 +1,9 @@
 //! The description of an ensemble, the set of tasks that one command expands to. It comes from
 //! command-line options or from a library client.
 
+use muster_history::records::submitted_tasks::OutputPatterns;
 use muster_proto::task::Template;
+use muster_store::glob::is_pattern;
 
 use super::RowOption;
 use crate::arguments::TableOptions;
@@ -55,6 +57,23 @@ pub struct EnsembleSpec {
 }
 
 impl EnsembleSpec {
+    /// Returns the outputs that are patterns.
+    pub fn output_patterns(&self) -> OutputPatterns {
+        let patterns = |lists: &[&Vec<String>]| {
+            let names = lists.iter().copied().flatten();
+            names.filter(|name| is_pattern(name)).cloned().collect()
+        };
+        OutputPatterns {
+            on_success: patterns(&[
+                &self.options.output,
+                &self.options.output_on_success,
+                &self.options.output_at_site,
+            ]),
+            on_failure: patterns(&[&self.options.output_on_failure]),
+            in_place: self.settings.in_place.as_ref().map(|settings| settings.directory.clone()),
+        }
+    }
+
     /// Iterates over the files from which arguments are read.
     pub fn argument_files(&self) -> impl Iterator<Item = &String> {
         // `:::` is followed by literal arguments, and `::::` by files that list arguments.

@@ -9,8 +9,7 @@ use muster_history::dirs;
 use muster_history::paths::text_of;
 use muster_history::records::run_record::{PlannedTask, RunStart, TaskEntry};
 use muster_proto::outcome::{DropReason, Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
-use muster_proto::{AttemptNo, Span};
-use muster_store::glob::{PathPattern, is_pattern};
+use muster_proto::{AttemptNo, RelPath, Span};
 
 use super::TaskError;
 use crate::StreamContents;
@@ -71,8 +70,8 @@ pub struct DownloadedFiles {
     /// Outputs that were skipped because they are sockets, pipes, devices or links that point
     /// outside the task's directory.
     pub left_out: Vec<String>,
-    /// Output patterns that matched no returned file.
-    pub unmatched: Vec<String>,
+    /// The names of all entries that came packed in an archive.
+    pub packed_entries: Vec<RelPath>,
     pub stdout: StreamContents,
     pub stderr: StreamContents,
     /// Whether `[stdout, stderr]` are truncated, which can happen if they were restored from a run
@@ -232,13 +231,9 @@ pub(super) fn list_files(
     declared_outputs: &[OutputDestination],
     streams: TaskStreams,
 ) -> DownloadedFiles {
-    let names = declared_outputs.iter().map(|destination| &destination.name);
     let special_files = run_result.dropped_names(DropReason::Special);
     let mut files = DownloadedFiles {
-        unmatched: names
-            .filter(|name| is_pattern(name) && *name != muster_proto::task::WHOLE_DIRECTORY)
-            .cloned()
-            .collect(),
+        packed_entries: streams.packed_entries,
         left_out: special_files.map(ToString::to_string).collect(),
         stdout: streams.stdout,
         stderr: streams.stderr,
@@ -247,14 +242,9 @@ pub(super) fn list_files(
     if declared_outputs.iter().any(|destination| destination.path.is_none()) {
         files.site_layout = site_layout(run_result);
     }
-    // Removes the output patterns that match a returned file.
-    let note_returned = |files: &mut DownloadedFiles, name: &str| {
-        files.unmatched.retain(|pattern| !PathPattern::new(pattern).covers(name));
-    };
     let mut is_returned = vec![false; declared_outputs.len()];
     for output in single_files(run_result) {
         let name = output.name.as_str().to_owned();
-        note_returned(&mut files, &name);
         let index = find_declared(declared_outputs, &name, output.location)
             .inspect(|index| is_returned[*index] = true);
         let path = index.and_then(|index| declared_outputs[index].path_of(&name));
@@ -268,15 +258,12 @@ pub(super) fn list_files(
         files.outputs.push(ReturnedOutput { name, path, bytes });
     }
     // Add the outputs that came packed in an archive.
-    for name in &streams.packed_entries {
-        note_returned(&mut files, name.as_str());
-    }
     files.outputs.extend(streams.packed.into_iter().map(|file| ReturnedOutput {
         name: file.name.as_str().to_owned(),
         path: Some(file.path),
         bytes: file.bytes,
     }));
-    if streams.packed_entries.is_empty() {
+    if files.packed_entries.is_empty() {
         let missing = declared_outputs.iter().zip(is_returned);
         let missing =
             missing.filter(|(destination, is_returned)| destination.required && !is_returned);

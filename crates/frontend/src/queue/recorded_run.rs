@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_describe::ensemble::{Ensemble, EnsembleSpec};
+use muster_describe::ensemble::{Ensemble, EnsembleError, EnsembleSpec};
 use muster_describe::failed_outputs::warn_of_failed_outputs;
 use muster_history::dirs;
 use muster_history::records::run_record::RunStart;
@@ -92,8 +92,11 @@ impl RunRequest {
             let has_predecessors = plan.predecessor_runs.iter().any(|run| *run > 0);
             let warning =
                 (!has_predecessors).then(|| warn_of_failed_outputs(&plan.start, &plan.ensemble));
+            let mut warnings = Vec::from_iter(warning.flatten());
             let resume = (resumed != Resumed::Nothing).then(|| Resume::read(&mut plan, resumed));
-            Ok::<_, CommandError>((resume.transpose()?, plan, Vec::from_iter(warning.flatten())))
+            // Kept tasks overwrite nothing, so their delivery does not warn.
+            warnings.extend(resume.as_ref().and_then(|_| warn_of_shared_output(&plan)));
+            Ok::<_, CommandError>((resume.transpose()?, plan, warnings))
         };
         let (resume, mut plan, mut warnings) = join_blocking(spawn_blocking(prepare)).await?;
         let mut resume_notes = ResumeNotes::default();
@@ -134,6 +137,17 @@ impl RunRequest {
         let mut plan = RunPlan::of_ensemble(&self.spec, self.ensemble, start)?;
         plan.predecessor_runs = self.predecessor_runs;
         Ok(plan)
+    }
+}
+
+fn warn_of_shared_output(plan: &RunPlan) -> Option<String> {
+    let has_renamed = plan.ensemble.map_spec().is_some_and(|map| !map.renamed_outputs.is_empty());
+    match plan.ensemble.check_distinct_outputs(&plan.output_dir) {
+        Err(EnsembleError::SharedOutput { name, .. }) if !has_renamed => Some(format!(
+            "several tasks have the output {name}, which holds the result of only one of them; \
+             give each task its own output directory (output_dir)"
+        )),
+        Ok(()) | Err(_) => None,
     }
 }
 

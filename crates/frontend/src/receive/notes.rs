@@ -8,6 +8,7 @@
 
 mod dropped_files;
 mod missing_program;
+mod unmatched_patterns;
 mod unsent_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use crate::StreamContents;
 use dropped_files::DiscardedFiles;
 pub use dropped_files::warn_of_discarded;
 pub use missing_program::MissingProgram;
+pub use unmatched_patterns::UnmatchedPatterns;
 use unsent_files::{UnsentFiles, missing_file_lines};
 
 /// The notes about the tasks of one command.

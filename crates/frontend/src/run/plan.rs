@@ -13,10 +13,9 @@ use muster_history::expected_environment::ExpectedEnvironment;
 use muster_history::records::last_submit::LastSubmit;
 use muster_history::records::run_index::RunIndex;
 use muster_history::records::run_record::RunStart;
-use muster_history::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
+use muster_history::records::submitted_tasks::{RunPart, SubmitDescription};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_store::glob::is_pattern;
 
 use super::OnDoneTask;
 use super::adoption::Adoption;
@@ -96,7 +95,7 @@ impl RunPlan {
         let files = (!start.master.is_empty()).then(|| ensemble.declared_files(RECORDED_FILES_MAX));
         start.description = Some(SubmitDescription {
             category: ensemble.category().to_owned(),
-            patterns: output_patterns(spec),
+            patterns: spec.output_patterns(),
             prefers_bash: ensemble.prefers_bash(),
             files: Some(start.directory.clone()).zip(files.flatten()),
             is_foreign_retry: false,
@@ -207,23 +206,6 @@ impl RunPlan {
     /// Returns the number of planned tasks that no master has yet.
     pub fn new_task_count(&self) -> u64 {
         self.ensemble.task_count() - self.adoption.to_adopt.len() as u64
-    }
-}
-
-/// Returns the output patterns of an ensemble.
-fn output_patterns(spec: &EnsembleSpec) -> OutputPatterns {
-    let patterns = |lists: &[&Vec<String>]| {
-        let names = lists.iter().copied().flatten();
-        names.filter(|name| is_pattern(name)).cloned().collect()
-    };
-    OutputPatterns {
-        on_success: patterns(&[
-            &spec.options.output,
-            &spec.options.output_on_success,
-            &spec.options.output_at_site,
-        ]),
-        on_failure: patterns(&[&spec.options.output_on_failure]),
-        in_place: spec.settings.in_place.as_ref().map(|settings| settings.directory.clone()),
     }
 }
 

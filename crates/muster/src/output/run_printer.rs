@@ -11,7 +11,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
 use muster_describe::syntax::Syntax;
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::{RunNotes, warn_of_discarded, warn_of_environment};
+use muster_frontend::receive::notes::{
+    RunNotes, UnmatchedPatterns, warn_of_discarded, warn_of_environment,
+};
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_frontend::{StreamContents, to_ranges};
 use muster_history::records::submitted_tasks::SubmitDescription;
@@ -31,7 +33,6 @@ use super::result_notes::{
     describe_name_clashes, describe_notes, describe_renamed_results, describe_unsaved,
 };
 use super::streams::TaggedStreams;
-use super::unmatched_patterns::UnmatchedPatterns;
 use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
 
 /// Selects which command's output conventions to follow.
@@ -158,7 +159,7 @@ impl RunPrinter {
             let tasks = self.uncounted.describe();
             eprintln!(" {tasks}: unsuccessful, but repeated or replaced since, so not counted");
         }
-        self.unmatched_patterns.values().for_each(UnmatchedPatterns::warn);
+        print_warnings(self.unmatched_patterns.values().flat_map(UnmatchedPatterns::warnings));
         print_warnings(self.notes.warnings());
         print_warnings(describe_name_clashes(&report.notes));
         eprint!("{}", describe_renamed_results(&report.notes));
@@ -267,24 +268,27 @@ impl RunPrinter {
     /// because its program is missing.
     fn add_notes(&mut self, task: &DeliveredTask<'_>, output: &TaskStreams) -> bool {
         let outcome = task.outcome;
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            return false;
+        };
         if let Some(EnsembleTask { ensemble, position: row }) =
             task.row.as_ref().filter(|_| !task.was_printed)
         {
-            self.unmatched_patterns
-                .entry(None)
-                .or_default()
-                .add_filled(outcome, output, |name| ensemble.fill_output(name, *row));
+            self.unmatched_patterns.entry(None).or_default().add_filled(
+                ran,
+                &output.packed_entries,
+                |name| ensemble.fill_output(name, *row),
+            );
         } else if let Some((first_task, submit)) = task.submit {
             self.unmatched_patterns
                 .entry(Some(first_task))
                 .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
-                .add(outcome, output);
+                .add(ran, &output.packed_entries);
         }
         // `exec` collects no notes if the task ran with `--in-place` or its files are unknown.
-        let is_silent = self.style == PrintStyle::Exec && task.facts().directory().is_none();
-        let (OutcomeKind::Ran { ran, .. }, false) = (&outcome.kind, is_silent) else {
+        if self.style == PrintStyle::Exec && task.facts().directory().is_none() {
             return false;
-        };
+        }
         self.warn_at_once(task, ran);
         self.notes.add_logs(ran, || task.output_dir.to_owned(), task.facts());
         let missing = self.notes.add(ran, &output.stderr, task.facts());

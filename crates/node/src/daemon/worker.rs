@@ -161,8 +161,11 @@ impl ParentSource {
                 let (client, _) = discovery::open(&discovery, credentials, None).await;
                 let site = credentials.peer().site.clone();
                 let (sender, idle) = watch::channel(true);
-                let observer =
-                    Observer::publishing(REGISTRATION_UPDATE_INTERVAL, sender, Worker::is_done_with_master);
+                let observer = Observer::publishing(
+                    REGISTRATION_UPDATE_INTERVAL,
+                    sender,
+                    Worker::is_done_with_master,
+                );
                 let parents = session.find_parent(&client, projects, site, idle, worker_inputs);
                 (parents, Some(observer))
             }

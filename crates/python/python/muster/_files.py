@@ -147,17 +147,25 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
     return files
 
 
+def expected_outputs(task: Task) -> list[tuple[str, str | None]]:
+    """Returns the outputs that a successor can get, each with the paths to which it has yet to be downloaded."""
+    if task.in_place:
+        return []
+    if task.result is not None and task.result.ok:
+        return [(name, None) for name in (*task.result.outputs, *task.result.staying) if name not in task.result._replaced]
+    declared = {**outputs(task.output_on_success), **dict.fromkeys(outputs(task.output_at_site), AT_SITE), **task.outputs}
+    return [
+        (name, None if path == AT_SITE else os.path.abspath(os.path.join(directory, path or name)))
+        for directory in (task.output_dir or "", *([task._newest_dir.path] if task._newest_dir else []))
+        for name, path in declared.items()
+        if name != "."
+    ]
+
+
 def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) -> list[tuple[Source, str]]:
     """Replaces each input that a predecessor has yet to produce with a reference to that output."""
     paths = {source: os.path.abspath(source) for source, _ in pairs if isinstance(source, str)}
-    coming = {
-        os.path.abspath(os.path.join(directory, name if path is None else path)): TaskOutput(task, name)
-        for task in (after if paths else ())
-        if task.result is None and not task.in_place
-        for directory in (task.output_dir or "", *([task._newest_dir.path] if task._newest_dir else []))
-        for name, path in task.outputs.items()
-        if not is_pattern(name) and name != "."
-    }
+    coming = {path: TaskOutput(task, name) for task in (after if paths else ()) for name, path in expected_outputs(task) if not is_pattern(name)}
     return [(coming.get(paths[source], source) if isinstance(source, str) else source, name) for source, name in pairs]
 
 

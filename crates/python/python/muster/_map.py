@@ -9,7 +9,6 @@ import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, NoReturn
 
 from . import _files
-from ._core import find_matches
 from ._map_keywords import check_positional, project_keywords, warn
 from ._map_run import MapCall
 from ._progress import track
@@ -46,11 +45,12 @@ class Ensemble:
     does not use, for example ``run=[1, 2, 3]``. With ``link=True``, the values are paired as by
     ``zip`` instead. You can also pass ``cases``, a list of mappings or a data frame with one row
     per task. If a value is the path of a file, the file is uploaded. With ``after_each``, each task
-    waits for the task at the same position in another ensemble or list.
+    waits for the task at the same position in another ensemble or list. If the command names an output
+    of a task in ``after`` or ``after_each``, the file comes from that task.
 
     Outputs are downloaded to ``output_dir``. Without that option, outputs that contain a
-    placeholder or are ``"."`` are downloaded under their own names. Otherwise, each ``map`` call
-    gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
+    placeholder or are ``"."``, and those of a single task, are downloaded under their own names. Otherwise, each
+    ``map`` call gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
     holds hard links to the newest files.
 
     With ``max_fails=3`` or ``max_fails="5%"``, the remaining tasks are cancelled when more tasks than that have failed.
@@ -82,9 +82,6 @@ class Ensemble:
         #: The tasks, in the order of the parameters.
         self.tasks: list[Task] = call.tasks
         self._planned = call.planned
-        self._directory = os.getcwd()
-        #: The patterns of outputs that are not checked yet, each with its filled text for every task.
-        self._patterns = call.patterns
         call.submit(queue)
         notice = call.notice
         if (
@@ -145,21 +142,6 @@ class Ensemble:
                 if task.result is not None:
                     planned.add_result(row, task.result._outcome)
             warn(planned.notes())
-        self._warn_of_unmatched()
-
-    def _warn_of_unmatched(self) -> None:
-        """Warns once of each pattern that has matched nothing, unless all tasks have failed."""
-        patterns, self._patterns = self._patterns, {}
-        for pattern, names in patterns.items():
-            ran = [(task.result, os.path.normpath(name)) for task, name in zip(self.tasks, names) if task.result and task.result.worker]
-            if not any(result.ok for result, _ in ran):
-                continue
-            if self.tasks[0].in_place:
-                has_matched = any(_may_match(name, self._directory) for name in {name for _, name in ran})
-            else:
-                has_matched = any(name not in result._outcome.unmatched for result, name in ran)
-            if not has_matched:
-                warnings.warn(f"the output pattern {pattern!r} matched nothing in any task", stacklevel=4)
 
     def __repr__(self) -> str:
         ended = sum(task.result is not None for task in self.tasks)
@@ -225,13 +207,6 @@ def to_pandas(results: Iterable[Result]) -> Any:
 
 def _free_name(name: str, taken: set[str]) -> str:
     return _free_name(f"muster_{name}", taken) if name in taken else name
-
-
-def _may_match(pattern: str, directory: str) -> bool:
-    try:
-        return bool(find_matches(pattern, directory, "."))
-    except OSError:
-        return True
 
 
 def _known(task: Task) -> Result:

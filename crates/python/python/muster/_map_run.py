@@ -8,7 +8,8 @@ import hashlib
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Any, Mapping, Sequence
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, Sequence
 
 from . import _files, _options
 from ._core import FailureLimit, MusterError, Pattern, PlannedMap
@@ -32,6 +33,10 @@ class MapCall:
         output_dir = common.pop("output_dir", None)
         output_dir = None if output_dir is None else os.fspath(output_dir)
         after_each, resume = common.pop("after_each", None), common.pop("resume", None)
+        own_predecessors = [] if after_each is None else task_list(after_each)
+        if after_each is not None and len(own_predecessors) != len(rows):
+            raise ValueError(f"after_each has {len(own_predecessors)} tasks, and this ensemble has {len(rows)}")
+        self._after = task_list(common.pop("after", ()))
         self._max_fails = common.pop("max_fails", None)
         if self._max_fails is not None:
             # Check the value before anything is started.
@@ -48,8 +53,6 @@ class MapCall:
         self.tasks: list[Task] = []
         #: The notice about the files that are not sent.
         self.notice: str | None = None
-        #: The patterns among the outputs, each with its filled text for every task.
-        self.patterns: dict[str, list[str]] = {}
         if rows:
             call = {
                 "command": [command] if isinstance(command, str) else command_text(command),
@@ -58,10 +61,10 @@ class MapCall:
                 "formats": formats,
                 "rows": [[_as_text(row.get(name, "")) for name in names] + format_values(formats, row) for row in rows],
             }
-            self.planned = PlannedMap({**call, **self._describe_options(pattern)})
+            self.planned = PlannedMap({**call, **self._describe_options(pattern), **self._describe_predecessors(own_predecessors)})
             self._read_plan(self.planned, rows)
-        if after_each is not None:
-            _wait_for_each(self.tasks, task_list(after_each))
+        for task, awaited in zip(self.tasks, own_predecessors):
+            task.after.append(awaited)
         _check_shared_limits(self.tasks)
         self._resume = _parse_resume(resume, self.tasks)
 
@@ -107,6 +110,28 @@ class MapCall:
             "other_inputs": repr(others) if others else "",
         }
 
+    def _describe_predecessors(self, own_predecessors: list[Task]) -> dict[str, Any]:
+        """Lists the outputs that the planner can pass to the tasks."""
+        direct = [*self._after, *own_predecessors]
+        self._producers = {task.id or 0: task for task in direct}
+        pending = [task for task in direct if task.result is None]
+        ancestors = []
+        while pending:
+            for task in _predecessors(pending.pop()):
+                if task.result is None and task.id not in self._producers:
+                    self._producers[task.id or 0] = task
+                    pending.append(task)
+                    ancestors.append(task)
+
+        def outputs(tasks: Iterable[Task]) -> list[tuple[int, str, str | None]]:
+            return [(task.id or 0, *output) for task in tasks for output in _files.expected_outputs(task)]
+
+        return {
+            "after": outputs(self._after),
+            "after_each": [(task.id or 0, outputs([task])) for task in own_predecessors],
+            "ancestors": outputs(sorted(ancestors, key=lambda task: task.id or 0)),
+        }
+
     def _read_plan(self, planned: PlannedMap, rows: Sequence[Mapping[str, Any]]) -> None:
         # A map without parameters has one planned task, however many cases it has.
         self.tasks = [self._task(planned, number if rows[0] else 1, values) for number, values in enumerate(rows, 1)]
@@ -114,11 +139,9 @@ class MapCall:
         program = getattr(sys.modules.get("__main__"), "__file__", None)
         made = {name for task in self.tasks for source, name in task.inputs if not isinstance(source, str)}
         self.notice = planned.sandbox_notice([*made, CALLS_DIR, NEWEST_DIR, *([os.path.relpath(program)] if program else [])])
-        for name in filter(_files.is_pattern, self._common["outputs"]):
-            self.patterns[name] = [_fill(planned, row, name) for row in range(1, len(rows) + 1)]
 
     def _task(self, planned: PlannedMap, row: int, values: Mapping[str, Any]) -> Task:
-        words, named_files = planned.task(row)
+        words, named_files, passed_files = planned.task(row)
         fields = {"tag": values, **{name: _fill(planned, row, value) for name, value in self._common.items()}}
         # An explicit output path is relative to the working directory, not to output_dir.
         for name, path in fields["outputs"].items():
@@ -126,9 +149,13 @@ class MapCall:
         directory = _fill(planned, row, self._output_dir or ".").replace("{#}", str(row))
         # For some shells, the values are passed as variables through `env`, which needs all words.
         command = words[-1] if self._is_line and words[0] != "env" else words
-        task = Task(command, output_dir=directory if self._has_outputs else None, **fields)
+        task = Task(command, output_dir=directory if self._has_outputs else None, after=self._after, **fields)
         explicit = {name for _, name in task.inputs}
         task.inputs += [(_files.NamedPath(path), name) for path, name in dict.fromkeys(named_files) if name not in explicit]
+        given = {name for source, name in task.inputs if isinstance(source, _files.TaskOutput)}
+        for producer, output, name in passed_files:
+            if name not in explicit and not any(str(parent) in given for parent in PurePath(name).parents):
+                task.inputs.append((self._producers[producer].output(output), name))
         if self._has_own_dirs:
             task._newest_dir = NewestDir(os.path.abspath(directory), os.path.abspath(f"{NEWEST_DIR}/{row}"), time.monotonic_ns())
         return task
@@ -205,13 +232,6 @@ def _parse_resume(value: object, tasks: Sequence[Task]) -> str | None:
     if any(task.output_at_site or task.output_to or _files.AT_SITE in task.outputs.values() for task in tasks):
         raise ValueError("resume cannot return the results of outputs that stay at a site: use key= instead")
     return "failed" if value == "failed" else "changed"
-
-
-def _wait_for_each(tasks: list[Task], earlier: list[Task]) -> None:
-    if len(earlier) != len(tasks):
-        raise ValueError(f"after_each has {len(earlier)} tasks, and this ensemble has {len(tasks)}")
-    for task, awaited in zip(tasks, earlier):
-        task.after.append(awaited)
 
 
 def _check_shared_limits(tasks: list[Task]) -> None:

@@ -121,3 +121,40 @@ def test_a_table_keeps_the_columns_of_the_user(federation):
     pytest.importorskip("pandas")
     table = federation.map("echo {id} {status}", id=["S1"], status=["case"]).to_pandas()
     assert table[["id", "status", "muster_status", "ok"]].to_numpy().tolist() == [["S1", "case", "done", True]]
+
+
+@pytest.mark.parametrize("directory", [".", "out"])
+def test_a_later_step_gets_the_outputs_that_its_command_names(federation, tmp_path, directory):
+    def steps(samples):
+        gate = tmp_path / "gate"
+        gate.unlink(missing_ok=True)
+        wait = f"until [ -e {gate} ]; do sleep 0.02; done"
+        options = {"resume": True, "output_dir": directory}
+        first = federation.map(f"{wait}; cat {{s}}.in > {{s}}.mid", s=samples, output="{s}.mid", **options)
+        second = federation.map(f"rev {directory}/{{s}}.mid > {{s}}.end", s=samples, output="{s}.end", after_each=first, **options)
+        merge = federation.map(f"cat {directory}/*.mid {directory}/*.end", after=second, resume=True)
+        gate.touch()
+        return merge.check()[0].stdout.split(), have_run(second.check())
+
+    shell("echo a1 > a.in; echo b1 > b.in; echo c1 > c.in")
+    assert steps(["a", "b"]) == (["a1", "b1", "1a", "1b"], [True, True])
+    assert steps(["a", "b"]) == (["a1", "b1", "1a", "1b"], [False, False])
+    Path("a.in").write_text("a2\n")
+    assert steps(["a", "b", "c"]) == (["a2", "b1", "c1", "2a", "1b", "1c"], [True, False, True])
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_an_output_in_a_generated_directory_is_passed_under_its_name(federation, has_ended):
+    Path("mine").write_text("mine\n")
+    first = federation.map("echo {n} | tee mine > out", n=[1, 2], outputs=["out", "mine"])
+    if has_ended:
+        first.check()
+    second = federation.map("cat out mine", n=[1, 2], after_each=first)
+    assert [result.stdout for result in second.check()] == ["1\nmine\n", "2\nmine\n"]
+
+
+def test_a_resume_warns_if_kept_tasks_share_an_output(federation):
+    for _ in range(2):
+        with pytest.warns(UserWarning) as warned:
+            federation.map("echo {n} > {name}", n=[1, 2], name="same", output="{name}", resume=True).check()
+        assert any("several tasks have the output same" in str(warning.message) for warning in warned)

@@ -5,18 +5,14 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_frontend::receive::download::TaskStreams;
+use muster_describe::syntax::printable;
 use muster_history::paths::local_path;
 use muster_history::records::submitted_tasks::OutputPatterns;
-use muster_proto::os_text;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_report::escape::escape_control;
+use muster_proto::RelPath;
+use muster_proto::outcome::{Failure, RunResult};
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
 
 /// The output patterns of tasks that were submitted together, as long as no file has matched them.
-///
-/// Create it with [`UnmatchedPatterns::new`], [`add`](UnmatchedPatterns::add) each downloaded
-/// outcome, and call [`warn`](UnmatchedPatterns::warn) at the end.
 #[derive(Debug, Default)]
 pub struct UnmatchedPatterns {
     patterns: Vec<PendingPattern>,
@@ -55,22 +51,19 @@ impl UnmatchedPatterns {
         }
     }
 
-    /// Removes the patterns that a task's outputs match. The task's arguments are unknown, so
-    /// placeholders match any text.
-    pub fn add(&mut self, outcome: &Outcome, streams: &TaskStreams) {
-        self.add_filled(outcome, streams, widen_placeholders);
+    /// Removes the patterns that a task's outputs match. `packed_entries` are the names in its
+    /// archives. The task's arguments are unknown, so placeholders match any text.
+    pub fn add(&mut self, ran: &RunResult, packed_entries: &[RelPath]) {
+        self.add_filled(ran, packed_entries, widen_placeholders);
     }
 
     /// Like `add`, for a task with known arguments. `fill` expands a pattern's placeholders.
     pub fn add_filled(
         &mut self,
-        outcome: &Outcome,
-        streams: &TaskStreams,
+        ran: &RunResult,
+        packed_entries: &[RelPath],
         fill: impl Fn(&str) -> String,
     ) {
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-            return;
-        };
         if let Err(Failure::OutputMissing(name)) = &ran.result
             && has_wildcard_directory(name.as_str())
         {
@@ -81,12 +74,11 @@ impl UnmatchedPatterns {
             .iter()
             .filter(|output| output.is_written_file())
             .map(|output| &output.name)
-            .chain(&streams.packed_entries);
+            .chain(packed_entries);
         self.patterns.retain_mut(|pattern| {
             let expanded = fill(&pattern.text);
             let parsed = PathPattern::new(&expanded);
-            // Check that the pattern applies to this outcome. Only a successful task is "done".
-            if pattern.is_for_failures != outcome.is_done() {
+            if pattern.is_for_failures == ran.result.is_err() {
                 let is_below_limit = pattern.expansions.len() < EXPANSIONS_MAX;
                 pattern.expansions.insert(if is_below_limit {
                     expanded
@@ -98,18 +90,19 @@ impl UnmatchedPatterns {
         });
     }
 
-    /// Prints a warning for each pattern without a match to standard error.
-    pub fn warn(&self) {
-        for pattern in self.patterns.iter().filter(|pattern| self.is_unmatched(pattern)) {
-            let text = escape_control(&os_text::display(&pattern.text));
-            eprintln!(" warning: the output pattern '{text}' matched nothing in any task");
-        }
-        if let Some(worker) = &self.outdated_worker {
-            let worker = escape_control(worker);
-            eprintln!(
-                " warning: worker {worker} cannot match wildcards in directories; upgrade it, or name the whole directory with --output"
-            );
-        }
+    /// Returns a warning for each pattern without a match.
+    pub fn warnings(&self) -> Vec<String> {
+        let unmatched = self.patterns.iter().filter(|pattern| self.is_unmatched(pattern));
+        let unmatched = unmatched.map(|pattern| {
+            format!("the output pattern '{}' matched nothing in any task", printable(&pattern.text))
+        });
+        let outdated = self.outdated_worker.iter().map(|worker| {
+            format!(
+                "worker {} cannot match wildcards in directories; upgrade it, or name the whole directory as an output",
+                printable(worker)
+            )
+        });
+        unmatched.chain(outdated).collect()
     }
 
     /// Whether a pattern that matched no returned file deserves a warning. It must have applied to
