@@ -1,14 +1,4 @@
 //! An ensemble: the tasks that one `muster run` or `muster submit` command line expands to.
-//!
-//! For example, `gzip {} ::: a b c` has three *rows* of arguments, and each row becomes a task.
-//! Rows have fixed *numbers*, counted from 1. A task's *position* is its current index: if only `c`
-//! is selected, its task has number 3 and position 0.
-//!
-//! The *template* holds what all tasks share. The rest is built in batches, to bound memory use.
-//!
-//! A task runs in a *sandbox*, a fresh directory with copies of its inputs, or else *in place*, in
-//! the user's own directory. An argument that names an existing file makes that file an input;
-//! `command_files` and `sandbox_name` have the rules.
 
 mod argument_names;
 mod argument_sources;

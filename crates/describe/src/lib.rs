@@ -5,6 +5,12 @@
 //! [`ensemble`] builds both, and [`library`] does the same for single tasks of library clients.
 //! Both may read the history of earlier runs, and neither talks to a master.
 //!
+//! `gzip {} ::: a b c` has three *rows* of arguments, and each row becomes a task. A task's *number*
+//! counts from 1 and never changes. Its *position* counts from 0: if only `c` is selected, its task
+//! has number 3 and position 0. A task runs in a *sandbox*, a fresh directory with copies of its
+//! inputs, or else *in place*, in the user's own directory. Its *predecessors* are the tasks that it
+//! depends on, and its *successors* depend on it.
+//!
 //! # Where to change what
 //!
 //! - Placeholders, tables and `:::`: `arguments.rs` lists the steps.

@@ -8,6 +8,9 @@
 //! `muster-history`. [`queue`] performs them in the background for library clients. `muster-local`
 //! starts the masters that a command or a queue owns.
 //!
+//! Unless it says otherwise, a function that takes a [`Client`] fails if the master cannot be reached
+//! or refuses the request, and a function that uses records fails if they cannot be read or written.
+//!
 //! # Where to change what
 //!
 //! - Sending tasks and files: `submit/submit_ensemble.rs`, `connect/client/submits.rs`,

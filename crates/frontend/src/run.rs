@@ -279,9 +279,6 @@ impl<'a> Run<'a> {
     }
 
     /// Adds tasks of earlier commands to those that the run waits for.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         self.watch.add(tasks.ranges());
         self.delivery.register_origins(tasks).await
@@ -408,9 +405,6 @@ impl<'a> Run<'a> {
     }
 
     /// Ends the run. If `exit` is given, also writes it as the final entry of the run's record.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be written.
     pub async fn finish(self, exit: Option<ExitCode>) -> Result<(), CommandError> {
         self.delivery.finish().await;
         self.submitter.zip(exit).map_or(Ok(()), |(mut submitter, exit)| submitter.end(exit))

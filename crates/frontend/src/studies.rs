@@ -98,9 +98,6 @@ pub async fn await_records(
 }
 
 /// Completes the task list of an interrupted submit by asking the master.
-///
-/// # Errors
-/// Fails if the master cannot be reached.
 pub async fn complete_last_submit(
     client: &Client,
     last: &mut LastSubmit,
@@ -115,9 +112,6 @@ pub async fn complete_last_submit(
 
 /// Fetches the submits of `tasks` from the master, keeping only those whose notes this computer
 /// signed.
-///
-/// # Errors
-/// Fails if the master cannot be reached.
 pub async fn fetch_submits(
     client: &Client,
     tasks: &TaskSet,

@@ -12,9 +12,6 @@ pub use muster_store::create_private;
 
 /// Returns the key directory: the selected site's, or else `MUSTER_KEYS`, or else
 /// `$XDG_CONFIG_HOME/muster`.
-///
-/// # Errors
-/// Fails if there is no home directory.
 pub fn keys() -> Result<PathBuf, NoHome> {
     match SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS")) {
         Some(keys) => Ok(keys),
@@ -30,17 +27,11 @@ pub fn select_keys(dir: PathBuf) {
 static SELECTED_KEYS: OnceLock<PathBuf> = OnceLock::new();
 
 /// Returns the default key directory, ignoring `MUSTER_KEYS`.
-///
-/// # Errors
-/// Fails if there is no home directory.
 pub fn default_keys() -> Result<PathBuf, NoHome> {
     Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
 }
 
 /// Returns the directory for persistent state: `MUSTER_STATE`, or else `$XDG_STATE_HOME/muster`.
-///
-/// # Errors
-/// Fails if there is no home directory.
 pub fn state() -> Result<PathBuf, NoHome> {
     match path_from_env("MUSTER_STATE") {
         Some(state) => Ok(state),
@@ -49,9 +40,6 @@ pub fn state() -> Result<PathBuf, NoHome> {
 }
 
 /// Returns the default state directory, ignoring `MUSTER_STATE`.
-///
-/// # Errors
-/// Fails if there is no home directory.
 pub fn default_state() -> Result<PathBuf, NoHome> {
     Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster"))
 }

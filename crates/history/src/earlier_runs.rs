@@ -83,9 +83,6 @@ enum WriteLine<'a> {
 
 impl EarlierRuns {
     /// Reads the entries of a study, which must have been read with its files. Takes its runs.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn load(study: &mut Study) -> Result<EarlierRuns, FileError> {
         let mut earlier = EarlierRuns { runs: std::mem::take(&mut study.runs), ..Self::default() };
         let (mut reader, mut lines) = (EntryReader::default(), Vec::new());

@@ -3,9 +3,12 @@
 //!
 //! A *run* is one `muster run`, `muster submit` or `muster.map`. Its *record* lists its tasks, the
 //! fingerprints of their files, and their outcomes. A task has a *number* in its run, counted from
-//! 1, and an *id* at its master. A *study* is all work of one directory, and consists of *rows*.
+//! 1, and an *id* at its master. A retry keeps the number, and gets a new id. A *study* is all work of
+//! one directory, and consists of *rows*.
 //!
 //! Nothing here talks to a master. Callers pass a master's numbering and task states as data.
+//! Unless it says otherwise, a function fails only if the state directory cannot be found, read or
+//! written.
 //!
 //! - [`records`] has the files, and [`dirs`] their places.
 //! - [`study`] joins the records with a master's states, and gives the rows.

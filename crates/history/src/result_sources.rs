@@ -41,9 +41,6 @@ impl ResultSources {
     }
 
     /// Records the current fingerprints.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn save(&self) -> Result<(), CommandError> {
         let changed =
             self.current.iter().filter(|(name, current)| self.recorded.get(*name) != Some(current));

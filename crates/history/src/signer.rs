@@ -25,9 +25,6 @@ pub struct Signer([u8; blake3::KEY_LEN]);
 
 impl Signer {
     /// Reads the signing key, or creates it.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn open() -> Result<Signer, CommandError> {
         if let Some(signer) = Signer::read() {
             return Ok(signer);

@@ -101,25 +101,16 @@ pub struct RowStates {
 
 impl Study {
     /// Returns the rows as far as the records show them, without looking for replaced rows.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn from_records(directory: &str, detail: Detail) -> Result<Study, CommandError> {
         Ok(Study::new(read_runs(directory, 0, detail)?, &MasterTasks::default()))
     }
 
     /// Reads the runs from `first_run` on. The study has no rows until [`Study::join`].
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn since(directory: &str, first_run: u64) -> Result<Study, CommandError> {
         Ok(Study { runs: read_runs(directory, first_run, Detail::States)?, ..Study::default() })
     }
 
     /// Returns the directories of `runs`, each with the first run that matters to them.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn first_runs(
         numbering: &Numbering,
         runs: &BTreeSet<u64>,
@@ -143,17 +134,11 @@ impl Study {
     }
 
     /// Finds the rows that later rows have replaced. Until then, no row counts as replaced.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn find_replaced(&mut self) -> Result<(), CommandError> {
         replaced::find(self)
     }
 
     /// Adds the tasks and the states that a master knows.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn join(&mut self, master: &MasterTasks) -> Result<(), CommandError> {
         // Another command may have recorded a result that the master now reports as delivered.
         self.runs.iter_mut().try_for_each(RecordedRun::read_new_entries)?;
@@ -330,9 +315,6 @@ impl Study {
     }
 
     /// Returns the outputs of successful rows that no longer exist.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn find_deleted_outputs(&self) -> Result<Vec<String>, FileError> {
         let (mut reader, mut deleted) = (EntryReader::default(), Vec::new());
         for one in self.wanted_rows().map(Row::current) {
@@ -351,9 +333,6 @@ impl Study {
 
     /// Dismisses the rows whose last try `is_selected`, unless it is unfinished or a delivered
     /// success.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be written.
     pub fn dismiss(&self, is_selected: impl Fn(&Row) -> bool) -> Result<(), CommandError> {
         let mut settlements = Settlements::default();
         for row in self.rows.iter().filter(|row| is_selected(row) && !row.is_dismissed()) {
@@ -366,9 +345,6 @@ impl Study {
     }
 
     /// Dismisses the tasks that interrupted runs have not listed.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be written.
     pub fn dismiss_unlisted(&self) -> Result<(), CommandError> {
         for (run, _) in self.runs_with_unlisted().filter(|(run, _)| !run.is_running) {
             RecordWriter::reopen(&dirs::state()?, run.number)?
@@ -485,9 +461,6 @@ impl Settlements {
     }
 
     /// Appends the settlements to their records.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be written.
     pub fn write(&self) -> Result<(), CommandError> {
         for ((run, settlement), tasks) in &self.0 {
             let entry = RunEntry::Settled(*settlement, tasks.clone());

@@ -3,9 +3,6 @@
 //! A `Column` is one list, such as the values after `:::`. A `Group`, also called a *source*, zips
 //! columns together. `ArgumentSources` is the Cartesian product of the groups, and yields one `Row`
 //! per task. For example, `::: a b ::: 1 2` yields `a 1`, `a 2`, `b 1` and `b 2`.
-//!
-//! A task's *number* counts from 1 and never changes. Its *position* counts from 0 and changes when
-//! tasks are selected or shuffled.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;

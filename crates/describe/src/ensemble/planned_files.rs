@@ -1,8 +1,5 @@
 //! Lists the files that tasks would upload, without hashing them. Previews, warnings and change
 //! detection use this *plan*.
-//!
-//! An *ensemble* is the set of tasks that one command expands to, and a *row* is the arguments of
-//! one task.
 
 use std::cell::OnceCell;
 use std::sync::PoisonError;

@@ -4,9 +4,6 @@
 //! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
 //! used in place if its path is absolute, or if the task runs in the user's directory.
 //!
-//! An `Ensemble` describes a run: one command, and a *row* of arguments for each task. A task's
-//! *position* is the index of its row, counted from 0.
-//!
 //! Throughout this file, a `position` or `row` of `None` selects the files that all tasks share.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

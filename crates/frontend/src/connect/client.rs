@@ -279,9 +279,6 @@ impl Client {
     ///
     /// A range that ends at `u64::MAX` covers only this user's tasks. Callers that collect results
     /// should use an [`OutcomeWatch`] instead.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
         self.check_allowed(FrameKind::Watch)?;
         self.identity.record_used_tasks(&ranges);
@@ -290,9 +287,6 @@ impl Client {
 
     /// Subscribes to the outcome of any user's task, leaving the outcome for its owner to collect.
     /// A master with wire version 8 sends only outcomes that this user may collect.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
         // `stores_submits` serves as a version check. An older master treats this request as a
         // `Watch`, which not every role may send.
@@ -311,9 +305,6 @@ impl Client {
 
     /// Tells the master that the user has the outcomes of `tasks` and their files, so that the
     /// master may remove them.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn mark_delivered(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
         for batch in tasks.chunks(BATCH_MAX) {
             let tasks = batch.to_vec();
@@ -323,9 +314,6 @@ impl Client {
     }
 
     /// Cancels the tasks of `ranges` that have no outcome; returns their number.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
         self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled).await
@@ -333,9 +321,6 @@ impl Client {
 
     /// Cancels tasks, waits until they have stopped, and returns their number. Running tasks are
     /// asked to exit, and the files that they save arrive with their outcomes.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
         self.request(StopTasks { ranges }.into(), ReplySender::Cancelled).await
@@ -343,18 +328,12 @@ impl Client {
 
     /// Cancels the tasks that are not leased to a worker or foreman, and returns how many. An older
     /// master cancels the leased tasks too.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
         self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled).await
     }
 
     /// Like [`Client::stop`], but does not wait for the tasks to stop.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached.
     pub async fn begin_stop(&self, ranges: Vec<TaskRange>) -> Result<(), ClientError> {
         let (sender, _) = oneshot::channel();
         let frame = StopTasks { ranges }.into();
@@ -367,9 +346,6 @@ impl Client {
     /// Each entry of `tasks` is a failed task and, if the user has already resubmitted that task,
     /// its new number. Returns the retried tasks with their new numbers, or `None` if the master's
     /// release does not support retries.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn retry_changed(
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
@@ -404,9 +380,6 @@ impl Client {
     ///
     /// Returns all drain windows, or `None` if the master's release does not support drains. Pass
     /// no windows to query them without changing anything.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn drain(
         &self,
         change: DrainChange,
@@ -421,17 +394,11 @@ impl Client {
     /// Returns the waiting tasks for which the caller may start workers, and the drained hosts.
     /// `workers` is how many more workers the caller can start. Returns `None` if the master's
     /// release does not report demand.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
         self.request(PoolCapacity { workers }.into(), ReplySender::Demand).await
     }
 
     /// Makes the master forget a lost site. The next status shows the result.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn forget_site(&self, site: String) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::ForgetSite)?;
         let frame = muster_proto::wire::ForgetSite { site };
@@ -440,9 +407,6 @@ impl Client {
 
     /// Makes the master withdraw every site's reserve, the tasks that a site may start while the
     /// master is unreachable. Called before stopping the master.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn withdraw_reserves(&self) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::WithdrawReserves)?;
         self.send_request(SessionRequest::WithdrawReserves).await
@@ -450,35 +414,23 @@ impl Client {
 
     /// Reports the time usage of the caller's worker pools, for display in the status of the master
     /// or foreman.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn report_pools(&self, pools: Pools) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::Pools)?;
         self.send_request(SessionRequest::Pools(pools)).await
     }
 
     /// Returns the master's status.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn status(&self) -> Result<StatusReply, ClientError> {
         self.request(Status {}.into(), ReplySender::Status).await
     }
 
     /// Returns the history of a task or of a file, oldest event first.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn explain(&self, subject: ExplainSubject) -> Result<Vec<String>, ClientError> {
         let lines = self.explanation(subject).await?;
         Ok(lines.iter().map(ToString::to_string).collect())
     }
 
     /// Returns the lines of [`Client::explain`] with their types, for machine-readable output.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn explanation(
         &self,
         subject: ExplainSubject,
@@ -489,9 +441,6 @@ impl Client {
 
     /// Returns one page of the task records from `first` to `last`, in order, or `None` if the
     /// master is too old to list tasks.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_tasks(
         &self,
         first: TaskId,
@@ -503,9 +452,6 @@ impl Client {
     }
 
     /// Reads a part of what a running task has written to `source`, from byte `from` on.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn read_output(
         &self,
         task: TaskId,
@@ -540,9 +486,6 @@ impl Client {
 
     /// Sends the master the source URLs of large files, so that sites can download them directly.
     /// Small files are skipped.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn put_source_urls(
         &self,
         sources: &[(FileRef, SourceUrl)],
@@ -650,9 +593,6 @@ impl OutcomeStream {
     /// Waits for more outcomes; `None` after another watch has replaced this one. Cancel safe.
     ///
     /// Each outcome is returned once, even if the master repeats it.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn next(&mut self) -> Result<Option<Outcomes>, ClientError> {
         match self.receiver.recv().await {
             Some(outcomes) => Ok(Some(outcomes)),

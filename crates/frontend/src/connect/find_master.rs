@@ -507,9 +507,6 @@ fn describe_project(name: &str) -> String {
 }
 
 /// Returns the addresses at which other hosts can reach this host's masters.
-///
-/// # Errors
-/// Fails if there is no home directory.
 pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
     let mut advertised = Vec::new();
     for project in projects_here()? {

@@ -38,9 +38,6 @@ pub struct SiteDescription {
 
 impl SiteKeys {
     /// Returns the directory of a site, which may not exist yet.
-    ///
-    /// # Errors
-    /// Fails if there is no home directory.
     pub fn named(name: &str) -> Result<SiteKeys, dirs::NoHome> {
         let root = dirs::state()?.join("sites").join(name);
         Ok(SiteKeys { name: name.to_owned(), root: std::path::absolute(&root).unwrap_or(root) })

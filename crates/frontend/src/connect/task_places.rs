@@ -28,9 +28,6 @@ struct TaskPlace {
 
 impl TaskPlaces {
     /// Queries the sites through the master. The result is empty for older masters.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn query(client: &Client) -> Result<TaskPlaces, ClientError> {
         Ok(TaskPlaces::of(client.workers().await?.unwrap_or_default()))
     }

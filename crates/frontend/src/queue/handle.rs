@@ -1,7 +1,4 @@
 //! An application's handle to a queue: its connection and its inputs.
-//!
-//! The application refers to a task by its *number* in this queue, which may differ from the id
-//! that the master assigns.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -2,10 +2,6 @@
 //! tasks, another receives their outcomes, and a third acknowledges each outcome to the master once
 //! the application has accepted it.
 //!
-//! The application refers to a task by its *number* in the queue, and the master by its *id*. A
-//! task may have a *key*, by which a restarted application gets an earlier task's result instead of
-//! running it again.
-//!
 //! If the master's disk cannot hold all inputs, tasks wait in `UnsentTasks`. They are then
 //! submitted in *groups*, each after the previous group has finished.
 

@@ -1,7 +1,5 @@
 //! Lets a resumed run *adopt* the unfinished work of earlier commands instead of running it again:
 //! tasks that are still at a master, and undelivered results on this host.
-//!
-//! A task has a *number* (`u64`) within its run, and an id (`TaskId`) at its master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -98,9 +96,6 @@ impl Adopted {
 
 impl RunPlan {
     /// Counts the adopted tasks that have already failed. This command's `--max-fails` ignores them.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached.
     pub async fn count_earlier_failures(&self, client: &Client) -> Result<u64, CommandError> {
         if self.adoption.to_adopt.is_empty() {
             return Ok(0);

@@ -1,8 +1,4 @@
 //! The tasks that a command plans to submit.
-//!
-//! Each `muster run` or `muster submit` is a *run*, whose tasks and outcomes are saved in a record
-//! on this computer. A later command can use that record to retry the failed tasks, or to resume
-//! the run and skip the finished tasks.
 
 use std::sync::Arc;
 

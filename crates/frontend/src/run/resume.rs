@@ -218,9 +218,6 @@ impl Resume {
 
     /// Retries failed writes to site storage, by submitting a new task for each. Call this before
     /// [`Resume::query_master`], which then finds the new tasks.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached.
     pub async fn store_kept_outputs(&mut self, client: &Client) -> Result<(), CommandError> {
         join_master(client, &mut self.study).await?;
         let tasks = TaskSet::of(self.planned_rows().filter_map(Row::task_to_retry));

@@ -6,8 +6,6 @@
 //!   corrections take effect.
 //! - If the master cannot repeat the task, for example because it no longer has it, this host
 //!   *resubmits* the task, using the arguments of the original submit.
-//!
-//! A task's *predecessors* are the tasks that it depends on, and its *successors* depend on it.
 
 mod predecessors;
 mod read_again;

@@ -54,9 +54,6 @@ pub(super) struct RestOfRun {
 impl UnfinishedRun {
     /// Selects the rows of the run `number` that have not succeeded and satisfy `is_wanted`.
     /// `start` is the first line of the run's record.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn of(
         study: &Study,
         number: u64,
@@ -143,9 +140,6 @@ impl UnfinishedRun {
 
 /// Counts the tasks that still have a result from an older run, because `run` was interrupted
 /// before it could repeat them. A resume would keep those older results.
-///
-/// # Errors
-/// Fails if a record cannot be read.
 pub fn count_older_results(run: u64, directory: &str) -> Result<usize, CommandError> {
     let study = Study::from_records(directory, Detail::States)?;
     let unrepeated = study.rows.iter().filter(|row| {

@@ -75,9 +75,6 @@ impl UnnamedChanges {
     }
 
     /// Records that the files from [`UnnamedChanges::during_run`] have been reported.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn mark_reported(&self) -> Result<(), CommandError> {
         for (part, paths) in &self.during_runs {
             snapshots::mark_reported(&dirs::state()?, *part, paths.clone())?;

@@ -43,9 +43,6 @@ impl Window {
 
     /// Shrinks the window until the master has capacity for it. `total` is the number of tasks to
     /// submit.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached.
     pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
         while self.backlog > 1 {
             // Allow for twice the window, because tasks are submitted in batches, and the last

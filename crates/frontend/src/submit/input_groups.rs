@@ -45,9 +45,6 @@ pub(crate) enum GroupUpload {
 impl InputGroups {
     /// Uploads the inputs of as many leading tasks as possible while leaving space for their
     /// results.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or denies the request.
     pub async fn send_next(
         &mut self,
         client: &Client,

@@ -3,9 +3,6 @@
 //!
 //! A fingerprint is taken before its file is uploaded. If the file changes in between, the next
 //! resume repeats the task, which is unnecessary but safe.
-//!
-//! A task's *position* is its index in the command's list of tasks (the `Ensemble`). Its *number*
-//! is its original row number, which stays the same if rows are selected or shuffled.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

@@ -3,8 +3,6 @@
 //! Each task comes from one *row* of arguments. A task's *position* is its index among the tasks to
 //! submit. For example, if a resumed command skips rows 0 to 4, then row 5 is at position 0.
 //!
-//! Consecutive rows with equal resources and time limits share a *template*, their common settings.
-//!
 //! There are two forms of `Submit` frame. A frame with one template lists its rows. A frame with
 //! several templates does not, so the master counts on from the last submitted row: after row 9,
 //! such a frame must carry rows 10, 11 and so on.

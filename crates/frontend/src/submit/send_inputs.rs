@@ -12,9 +12,6 @@ use crate::{Client, ClientError};
 
 /// Uploads the files that the master lacks, with their source URLs if any. Returns an error for
 /// each file that has changed since it was read or does not fit on the master's disk.
-///
-/// # Errors
-/// Fails if the master cannot be reached or denies the request.
 pub(crate) async fn send_inputs(
     client: &Client,
     files: &[(Digest, PathBuf)],

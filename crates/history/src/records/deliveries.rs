@@ -108,9 +108,6 @@ impl DeliveryFinder {
 
 impl Deliveries {
     /// Reads the deliveries of the runs that were started in `directory`.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn of_directory(state_dir: &Path, directory: &Path) -> Result<Deliveries, FileError> {
         let mut deliveries = Deliveries::default();
         for record in RunIndex::open(state_dir).records_in(&crate::paths::text_of(directory)) {

@@ -90,9 +90,6 @@ impl LastSubmit {
 
     /// Appends this entry to the local index of the tasks submitted to this master. There is one
     /// index per master, whatever name was used to address it.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn write(&mut self, numbering: &Numbering) -> Result<(), CommandError> {
         self.newest = self
             .ranges
@@ -104,9 +101,6 @@ impl LastSubmit {
     }
 
     /// Returns the commands that have submitted to the master `name`, the newest first.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn all(name: &str) -> Result<Vec<LastSubmit>, CommandError> {
         let mut commands = Vec::new();
         for index in SubmittedTasks::of_name(name)? {

@@ -105,18 +105,12 @@ pub struct TaskLine {
 
 impl RecordedRun {
     /// Reads the record of a run with its files, if there is one below `state`.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn read(state: &Path, number: u64) -> Result<Option<RecordedRun>, FileError> {
         let record = RunRecord::open(state, number)?;
         record.map(|record| RecordedRun::replay(record, Detail::Files)).transpose()
     }
 
     /// Reads the entries of an open record.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn replay(record: RunRecord, detail: Detail) -> Result<RecordedRun, FileError> {
         let mut run = RecordedRun {
             number: record.number,

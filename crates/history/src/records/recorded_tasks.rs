@@ -1,7 +1,4 @@
 //! Looks up a master's tasks in this computer's run records.
-//!
-//! A *run* is one `muster run` or `muster submit`. A task has an *id* at the master and a *number*
-//! within its run. A retry keeps the number but gets a new id.
 
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,9 +86,6 @@ impl RecordedTasks {
     }
 
     /// Returns the local directories from which `tasks` were submitted.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn origins(
         &mut self,
         numbering: &Numbering,
@@ -105,9 +99,6 @@ impl RecordedTasks {
     }
 
     /// Returns the first line of a run's record, without reading the rest.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn start_of(&mut self, run: u64) -> Result<Option<&RunStart>, FileError> {
         let start = match self.starts.entry(run) {
             MapEntry::Occupied(entry) => entry.into_mut(),
@@ -122,9 +113,6 @@ impl RecordedTasks {
     ///
     /// The ancestors are all tasks on which the runs of `tasks` depend, directly or indirectly. If
     /// an ancestor was retried, its latest retry is returned instead.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn with_ancestors(
         &mut self,
         numbering: &Numbering,
@@ -157,9 +145,6 @@ impl RecordedTasks {
     }
 
     /// Finds a task, if this computer has submitted it.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn find(
         &mut self,
         numbering: &Numbering,
@@ -170,9 +155,6 @@ impl RecordedTasks {
     }
 
     /// Finds a task by its run and its number in that run.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn find_at(
         &mut self,
         (RunPart { run, read_at }, number): RunPlace,
@@ -216,9 +198,6 @@ impl RecordedTasks {
     }
 
     /// Returns the run number and recorded outcome of one task, without caching the run.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn find_end(
         &self,
         numbering: &Numbering,

@@ -102,9 +102,6 @@ impl RememberedSubmit {
 
     /// Reads the submits of `tasks` from the local run records, for commands that stored no note at
     /// the master.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn of_runs(
         numbering: &Numbering,
         records: &mut RecordedTasks,

@@ -433,9 +433,6 @@ pub struct RunRecord {
 
 impl RecordWriter {
     /// Creates a record in the directory `state_dir`, and deletes expired records.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be written.
     pub fn create(state_dir: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
         let dir = state_dir.join(RECORDS_DIR);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
@@ -461,9 +458,6 @@ impl RecordWriter {
 
     /// Opens an existing record for appending. This is safe even if another command has it open,
     /// because each write appends whole lines.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be written.
     pub fn reopen(state_dir: &Path, number: u64) -> Result<RecordWriter, FileError> {
         let path = record_path(state_dir, number);
         let file = lines::open_for_append(&path)?;
@@ -489,9 +483,6 @@ impl RecordWriter {
     }
 
     /// Appends entries.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
         if !self.is_indexed_as_outside && entries.iter().any(run_index::reaches_outside) {
             run_index::add(&self.state_dir, run_index::OUTSIDE_KEY, self.number)?;
@@ -504,9 +495,6 @@ impl RecordWriter {
 impl RunRecord {
     /// Opens the record of a run. Returns `None` if it does not exist or its first line is
     /// incomplete.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn open(state_dir: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
         let path = record_path(state_dir, number);
         let to_error = |source| FileError::new(&path, source);
@@ -542,9 +530,6 @@ impl RunRecord {
     }
 
     /// Returns the finished tasks that satisfy `matches`, in recorded order.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn read_ended_tasks(
         &mut self,
         matches: &dyn Fn(&TaskEntry) -> bool,
@@ -561,9 +546,6 @@ impl RunRecord {
     }
 
     /// Visits the entries that were added since the last call, each with its offset in the file.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be read.
     pub fn read_entries(&mut self, visit: &mut dyn FnMut(u64, RunEntry)) -> Result<(), FileError> {
         if self.start.version > RECORD_VERSION {
             let reason = format!(

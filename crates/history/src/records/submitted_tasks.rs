@@ -144,9 +144,6 @@ pub struct SubmitRecorder {
 
 impl SubmitRecorder {
     /// Begins a submit to the master at `address`, which was reached by `name`.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn begin(
         master: MasterId,
         name: &str,
@@ -186,9 +183,6 @@ impl SubmitRecorder {
 
     /// Records tasks that the master has accepted. `output_dir` must return a directory either for
     /// every task or for none.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn add(
         &mut self,
         numbering: &Numbering,
@@ -303,9 +297,6 @@ impl SubmittedTasks {
     }
 
     /// Records retried tasks, for a master that does not remember retries itself.
-    ///
-    /// # Errors
-    /// Fails if the state directory cannot be written.
     pub fn note_retried(
         &self,
         numbering: &Numbering,
@@ -512,9 +503,6 @@ impl SubmitRange {
 }
 
 /// Records that tasks, given as pairs of id and number, belong to a run.
-///
-/// # Errors
-/// Fails if the state directory cannot be written.
 pub fn add_to_run(
     numbering: &Numbering,
     run: RunPart,

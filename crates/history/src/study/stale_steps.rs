@@ -53,9 +53,6 @@ impl Study {
     }
 
     /// Returns the successful steps that started before a later try of a predecessor had succeeded.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn find_outdated_steps(&self) -> Result<TaskSet, FileError> {
         // For each task that no longer counts: its run, and the successful try that counts instead.
         let mut repeated = BTreeMap::new();
@@ -93,9 +90,6 @@ impl Study {
     }
 
     /// Returns the successful tasks that started while a task that they replace still ran in place.
-    ///
-    /// # Errors
-    /// Fails if a record cannot be read.
     pub fn find_overlapped_corrections(&self) -> Result<TaskSet, FileError> {
         let (mut reader, mut overlapped) = (EntryReader::default(), TaskSet::default());
         for row in self.rows.iter().filter(|row| matches!(row.replacement, Replacement::By(_))) {

@@ -20,9 +20,6 @@ use super::{Client, ClientError, TaskRange};
 impl Client {
     /// Returns an overview that the master can give without asking its sites. The query is cheap
     /// for a project of any size.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn overview(&self) -> Result<Option<Overview>, ClientError> {
         let Answer::Overview(overview) = self.inspect(Question::Overview).await? else {
             return Ok(None);
@@ -32,9 +29,6 @@ impl Client {
 
     /// Returns all workers, including those behind foremen, with the tasks of this project that
     /// they run. Merges the master's pages into one.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn workers(&self) -> Result<Option<WorkerPage>, ClientError> {
         let mut merged_page = WorkerPage::default();
         loop {
@@ -62,9 +56,6 @@ impl Client {
     /// Returns the first page of the tasks in a range that may be in `phase`, in order. Some may
     /// turn out to be in another phase. Use
     /// [`TaskPlaces`](crate::connect::task_places::TaskPlaces) to filter those out.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_phase(
         &self,
         (first, last): TaskRange,
@@ -80,9 +71,6 @@ impl Client {
     }
 
     /// Returns the first page of the tasks in `range` that wait in the same queue as task `other`.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_queue(
         &self,
         range: TaskRange,
@@ -92,9 +80,6 @@ impl Client {
     }
 
     /// Returns the most common failures, each as a task count and the first affected task.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn failures(&self) -> Result<Option<Vec<(u64, TaskRecord)>>, ClientError> {
         let Answer::Failures(groups) = self.inspect(Question::Failures).await? else {
             return Ok(None);
@@ -105,9 +90,6 @@ impl Client {
     }
 
     /// Returns the load of the project over time, downsampled, the oldest sample first.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn load_history(&self) -> Result<Option<Vec<LoadSample>>, ClientError> {
         let mut history: Vec<LoadSample> = Vec::new();
         loop {
@@ -123,9 +105,6 @@ impl Client {
     }
 
     /// Returns one page of event log lines after a position.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn events(&self, after: LogPosition) -> Result<Option<EventLines>, ClientError> {
         let Answer::Events(lines) = self.inspect(Question::Events(after)).await? else {
             return Ok(None);
@@ -135,9 +114,6 @@ impl Client {
 
     /// Returns the total resource usage of this project and of its sites' batch jobs since
     /// `since_ms` (Unix time in milliseconds).
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn usage(
         &self,
         since_ms: u64,

@@ -130,9 +130,6 @@ impl Client {
 
     /// Changes, holds or releases unfinished tasks. Returns `None` if the master is too old to
     /// support updates.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn update(&self, mut request: UpdateTasks) -> Result<Option<Updated>, ClientError> {
         if !self.supports_updates() {
             return Ok(None);
@@ -176,18 +173,12 @@ impl Client {
     }
 
     /// Returns the user's submit with this key, including all of its tasks that the master knows.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn submit_by_key(&self, key: SubmitKey) -> Result<Option<SubmitRecord>, ClientError> {
         self.read_submit(Some(key), (TaskId(1), TaskId(u64::MAX))).await
     }
 
     /// Returns the user's first submit that has tasks in `range`. The record lists only the tasks
     /// in `range`.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn submit_in(&self, range: TaskRange) -> Result<Option<SubmitRecord>, ClientError> {
         self.read_submit(None, range).await
     }

@@ -23,9 +23,6 @@ use super::{Client, ClientError, TaskRange};
 
 impl Client {
     /// Returns the task numbers that the master has issued.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn numbering(&self) -> Result<Numbering, ClientError> {
         Ok(self.queue_info().await?.numbering)
     }
@@ -66,9 +63,6 @@ impl Client {
 
     /// Returns the states of issued `tasks` as recorded in the master's journal, in order. Returns
     /// `None` if the master's release does not report them.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn durable_states(
         &self,
         tasks: &TaskSet,
@@ -95,9 +89,6 @@ impl Client {
     /// Returns the states of `tasks`, in order. For wire version 8 or earlier, the states come from
     /// the master's event log, and every task is reported as delivered and as belonging to this
     /// user.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn task_states(&self, tasks: &TaskSet) -> Result<Vec<StateRange>, ClientError> {
         if let Some(states) = self.durable_states(tasks).await? {
             return Ok(states);
@@ -139,9 +130,6 @@ impl Client {
 
     /// Returns the `tasks` that are unfinished or have undelivered outcomes, or `None` if the
     /// master's release does not report this.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn pending(&self, tasks: &TaskSet) -> Result<Option<TaskSet>, ClientError> {
         let is_pending =
             |entry: &StateRange| entry.is_undelivered || entry.state == KnownState::Open;
@@ -151,9 +139,6 @@ impl Client {
     }
 
     /// Visits the master's records of `tasks`, in order. A master of wire version 1 has none.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn visit_tasks(
         &self,
         tasks: &TaskSet,
@@ -169,9 +154,6 @@ impl Client {
     }
 
     /// Returns the latest retry of each of `tasks` that has been retried, from any computer.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn find_retries(
         &self,
         tasks: &TaskSet,
@@ -195,9 +177,6 @@ impl Client {
     }
 
     /// Cancels superseded tasks, waits until they have stopped, and discards their results.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn discard(&self, tasks: &TaskSet) -> Result<(), ClientError> {
         for ranges in Vec::from_iter(tasks.ranges()).chunks(RANGES_MAX) {
             // Wait for the exit, because a task that runs in the user's directory could still
@@ -214,9 +193,6 @@ impl Client {
     ///
     /// A master of wire version 8 or earlier sends the outcomes of all users to the project's
     /// owner. Later masters filter the outcomes, so the result is empty for them.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached or refuses the request.
     pub async fn find_unfiltered_tasks_of_others(
         &self,
         tasks: &[TaskId],

@@ -50,9 +50,6 @@ impl ResumeFile {
 
     /// Finds the tasks of `ensemble` that the master still has. Returns each task's id and its
     /// position in the ensemble.
-    ///
-    /// # Errors
-    /// Fails if the master cannot be reached.
     pub async fn find(
         &self,
         client: &Client,

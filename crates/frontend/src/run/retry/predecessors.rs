@@ -86,9 +86,6 @@ async fn find_unsuccessful(client: &Client, tasks: &TaskSet) -> Result<TaskSet, 
 
 /// Replaces each task in `dependencies` with its latest retry. `retries` holds retries that the
 /// master does not know about yet. Tasks in `skipped` are not replaced.
-///
-/// # Errors
-/// Fails if the master cannot be reached.
 pub async fn redirect(
     client: &Client,
     dependencies: Vec<TaskDependency>,
