@@ -301,9 +301,13 @@ impl ParentSearch {
         let Some(avoided) = self.avoided.as_ref().filter(|avoided| avoided.peer == *peer) else {
             return false;
         };
-        // A parent that had died registers again when it is back.
-        let has_returned = avoided.was_linked
-            && self.find_entry(peer).map(|item| item.changed) != avoided.revision;
+        // A parent that had died registers again when it is back. That may leave its entry
+        // unchanged, but only a live parent's entry outlasts its lease.
+        let is_alive = |item: Item| {
+            Some(item.changed) != avoided.revision
+                || item.lease.is_some_and(|lease| self.clock.now().since(avoided.since) > lease)
+        };
+        let has_returned = avoided.was_linked && self.find_entry(peer).is_some_and(is_alive);
         // Compare the addresses too, because a standby that takes over has the same identity and
         // should not be avoided.
         !has_returned && avoided.addresses == self.addresses_of(peer)
