@@ -33,6 +33,7 @@ mod like_parallel;
 #[path = "../../crates/sim/src/catalog/linear.rs"]
 mod linear;
 mod logs;
+mod lost_files;
 mod made_inputs;
 mod manual;
 mod many_files;

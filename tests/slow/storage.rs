@@ -157,7 +157,7 @@ fn the_temporary_directory_of_a_task_outlasts_a_logout() {
     run_to_end(command, SOON).ended_with(0);
 }
 
-fn await_outcomes(fixture: &Fixture, count: u64) {
+pub fn await_outcomes(fixture: &Fixture, count: u64) {
     until_true("the tasks have ended", SOON, || {
         fixture.status("--project p")["tasks"]["accounted"] == count
     });
@@ -170,7 +170,7 @@ fn test_data_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Lists regular files and their sizes recursively, without following symbolic links.
-fn files_below(dir: &Path) -> Vec<(PathBuf, u64)> {
+pub fn files_below(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.metadata() {

@@ -224,6 +224,10 @@ impl<'a> Daemon<'a> {
         kill_process(Pid::from_child(child), signal).expect("the daemon can be signalled");
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the daemon was started").id()
+    }
+
     pub fn state_dir(&self) -> PathBuf {
         self.fixture.path(&self.name)
     }

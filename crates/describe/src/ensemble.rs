@@ -47,8 +47,8 @@ use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
 use crate::sandbox_name::{outside_relative_name, parse_name};
 use crate::syntax::Syntax;
+use crate::task_options::check_names;
 use crate::task_options::default_category;
-use crate::task_options::host_list::check_excluded;
 
 pub use error::EnsembleError;
 pub use in_submit::{TaskDigests, is_session_variable};
@@ -163,7 +163,7 @@ impl Ensemble {
     /// # Errors
     /// Fails if `spec` is invalid, or an argument file cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
-        check_excluded(&spec.settings.excluded)?;
+        check_names(&spec.settings)?;
         let argument_sources::ParsedArguments { words, sources, mut warnings } =
             parse_arguments(spec)?;
         let entries = match spec.settings.in_place {

@@ -1,8 +1,8 @@
 //! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
 //!
 //! A worker on another host may see a different directory under the same path. To detect this, the
-//! submitting command creates a *marker*: a private directory outside the user's directory, but on
-//! the same file system. A worker checks that it can see the marker before it runs a task. Workers
+//! submitting command creates a *marker*: a private directory on the same file system, outside the
+//! user's directory if possible. A worker checks that it can see the marker before it runs a task. Workers
 //! also record their running tasks in the marker.
 
 use std::fs::{self, DirBuilder};
@@ -59,9 +59,10 @@ impl DirectoryMarker {
         };
         let state_base = dirs::state().ok().map(|state| state.join("in-place"));
         // If the state directory is on another disk, use a hidden directory in an ancestor of the
-        // user's directory.
-        let ancestors = directory.ancestors().skip(1);
-        let fallback_bases = ancestors.map(|ancestor| ancestor.join(".muster-in-place"));
+        // user's directory, or else in that directory itself. Each user has their own.
+        let base_name = format!("{BASE_PREFIX}-{}", rustix::process::geteuid().as_raw());
+        let parents = directory.ancestors().skip(1).chain([directory.as_path()]);
+        let fallback_bases = parents.map(|parent| parent.join(&base_name));
         let mut last_error = io::Error::from(io::ErrorKind::NotFound);
         for base in state_base.into_iter().chain(fallback_bases) {
             match create_private(&base, &name, metadata.dev()) {
@@ -122,6 +123,9 @@ pub fn umask() -> u16 {
     mask.unwrap_or(0o022)
 }
 
+/// The start of the name of a directory that holds markers, outside the state directory.
+pub(crate) const BASE_PREFIX: &str = ".muster-in-place";
+
 /// The resource limits that tasks inherit, with their Linux `RLIMIT_*` numbers.
 const INHERITED_LIMITS: [(Resource, u8); 9] = [
     (Resource::Cpu, 0),
@@ -134,3 +138,18 @@ const INHERITED_LIMITS: [(Resource, u8); 9] = [
     (Resource::Memlock, 8),
     (Resource::As, 9),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `/dev/shm` is the root of a volume that everybody can write to.
+    #[test]
+    fn the_root_of_a_volume_holds_a_marker_with_the_users_number() {
+        let (marker, _) =
+            DirectoryMarker::create_for(Path::new("/dev/shm"), MarkerLifetime::Command).unwrap();
+
+        let base = format!("/dev/shm/.muster-in-place-{}", rustix::process::geteuid().as_raw());
+        assert_eq!(marker.path.parent(), Some(Path::new(&base)));
+    }
+}

@@ -10,6 +10,7 @@ mod destinations;
 mod environment;
 pub mod failure_limit;
 pub mod host_list;
+mod names;
 mod update;
 pub mod values;
 
@@ -29,6 +30,7 @@ pub use by_name::OptionValue;
 pub use destinations::parse_destinations;
 pub use destinations::split_output_to;
 pub use environment::{InheritedVariables, select_variables};
+pub use names::check_names;
 pub use update::parse_update;
 
 /// Task options, named as in `muster submit`. Strings are encoded as described in [`os_text`].

@@ -62,7 +62,12 @@ impl Foreman {
             Input::Store(StoreEvent::Stalls(stalls)) => self.offers.set_stalled(stalls.holds_work),
             Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
             Input::Store(
-                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
+                StoreEvent::SenderGone { .. }
+                | StoreEvent::Saved(_)
+                | StoreEvent::Loaded(..)
+                | StoreEvent::Lost(_)
+                | StoreEvent::Unreadable(_)
+                | StoreEvent::Listed,
             )
             | Input::Announced { .. }
             | Input::Tick => {}

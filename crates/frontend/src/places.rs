@@ -193,8 +193,18 @@ pub struct UnplacedResult {
     pub file: ResultFile,
     /// The error message.
     pub error: String,
-    /// Whether the master has lost the file, so that no later command can download it either.
-    pub is_lost: bool,
+    pub cause: UnplacedCause,
+}
+
+/// The reason why a result was not written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnplacedCause {
+    /// The file could not be transferred, or written on this host.
+    NotWritten,
+    /// The master cannot read the file for now.
+    Unreadable,
+    /// The master has lost the file, so the task counts as failed.
+    Lost,
 }
 
 impl ResultPlaces {

@@ -23,6 +23,7 @@ pub(crate) mod identity;
 pub(crate) mod key_table;
 pub(crate) mod legacy;
 pub(crate) mod lineage;
+pub(crate) mod needed_files;
 pub(crate) mod open_destinations;
 pub(crate) mod predecessor_runs;
 pub(crate) mod progress;

@@ -25,9 +25,11 @@ pub(crate) mod output_cache;
 pub(crate) mod site_data;
 pub(crate) mod site_outputs;
 
+use std::collections::BTreeSet;
+
+use muster_proto::Digest;
 use muster_proto::Time;
 use muster_proto::machine::Deadline;
-use muster_proto::task::FileRef;
 use muster_sched::{ChildRegistry, Outbox, Scheduler};
 
 use crate::attempts::arrivals::Arrivals;
@@ -68,11 +70,11 @@ pub(crate) struct Sites<'a> {
 
 impl Files {
     /// Creates the initial state for a store that contains the files `stored`.
-    pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Files {
+    pub fn new(now: Time, state: &DurableState, stored: &BTreeSet<Digest>) -> Files {
         Files {
-            collector: FileCollector::new(stored.iter().map(|file| file.digest).collect()),
+            collector: FileCollector::new(stored.iter().copied().collect()),
             disk: OwnDisk::default(),
-            eviction: CacheEviction::of(now, state, stored),
+            eviction: CacheEviction::of(now, state, |digest| stored.contains(&digest)),
             intermediate_outputs: IntermediateOutputs::default(),
             full_sites: FullSites::default(),
             unrecorded: UnrecordedOutputs::default(),

@@ -50,6 +50,7 @@
 //! - Waiting tasks that a site may start without the master: `attempts/reserves.rs`.
 //! - Outputs in a site's storage: `attempts/data_writes.rs`.
 //! - Deleting files: `files/deletion.rs`, `files/file_collector.rs` and `files/full_disk.rs`.
+//! - Lost and unreadable files: `router/lost_files.rs` and `durable/needed_files.rs`.
 //! - Task states for `wait` and `explain`: `views/task_states.rs` and `views/explain.rs`.
 //!   `router/questions.rs` routes queries and relays live output.
 //! - Recovery after a restart: `attempts/recovery.rs`.
@@ -88,6 +89,7 @@ pub use durable::failed_tasks::FailedTasks;
 pub use durable::identity::{NewIncarnation, StartHistory};
 pub use durable::key_table::KeyEntry;
 pub use durable::lineage::{Lineage, MadeOutputs, Maker};
+pub use durable::needed_files::NeededFile;
 pub use durable::predecessor_runs::LeasedAhead;
 pub use durable::recomputed::Recomputed;
 pub use durable::snapshot::{Counters, StatePart};

@@ -14,12 +14,14 @@
 //! | `outcomes` | notifying the components that a task has ended |
 //! | `overlaps` | attempts that ran in the user's directory at the same time |
 //! | `site_files` | files that are kept at sites, and the tasks that wait for them |
+//! | `lost_files` | files of the master's store that are lost or unreadable |
 //! | `sleep` | extending the timeouts of sites after this process was suspended |
 //! | `usage` | accounting for core time |
 //! | `questions` | read-only queries |
 
 mod inputs;
 mod links;
+mod lost_files;
 mod outcomes;
 mod overlaps;
 mod questions;
@@ -30,6 +32,11 @@ mod submits;
 mod turn;
 mod usage;
 
+use std::collections::BTreeSet;
+
+use crate::files::output_cache::CacheEviction;
+use crate::users::retry::FailedTaskTimers;
+use muster_proto::Digest;
 use muster_proto::counted::Counted;
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::task::FileRef;
@@ -93,7 +100,7 @@ impl Master {
         let journal = MasterJournal::replay(&config, replay);
         let state = journal.state();
         let start = Start::new(now, &config, state);
-        let stored: Vec<FileRef> = files.into_iter().collect();
+        let stored: BTreeSet<Digest> = files.into_iter().map(|file| file.digest).collect();
         let mut sched = Scheduler::new(config.seed);
         sched.set_drains(start.opened.master, &state.drains, config.wall);
         let leases = Leases::new(sched, Reserves::of(now, state));
@@ -118,6 +125,15 @@ impl Master {
             next_heartbeat: None,
             needs_tick: true,
         }
+    }
+
+    /// Keeps the failed tasks and cached outputs whose files were not passed to [`Master::new`],
+    /// because a part of the store could not be listed. `now` is the master's start time.
+    #[must_use]
+    pub fn with_unlisted_files(mut self, now: Time) -> Self {
+        self.users.failed_timers = FailedTaskTimers::of(now, self.journal.state(), |_| true);
+        self.files.eviction = CacheEviction::of(now, self.journal.state(), |_| true);
+        self
     }
 
     /// Sets how long a disconnected site keeps its tasks. `now` is the master's start time.

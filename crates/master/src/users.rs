@@ -26,9 +26,10 @@ mod spared_tasks;
 pub(crate) mod submit_table;
 pub(crate) mod update;
 
-use muster_proto::Time;
+use std::collections::BTreeSet;
+
 use muster_proto::machine::Deadline;
-use muster_proto::task::FileRef;
+use muster_proto::{Digest, Time};
 
 use crate::DurableState;
 use crate::users::cancellation::Cancellations;
@@ -51,12 +52,12 @@ pub(crate) struct Users {
 
 impl Users {
     /// Creates the initial state for a store that contains the files `stored`.
-    pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Users {
+    pub fn new(now: Time, state: &DurableState, stored: &BTreeSet<Digest>) -> Users {
         Users {
             watchers: Watchers::default(),
             streams: UnsentStreams::of(state),
             cancellations: Cancellations::default(),
-            failed_timers: FailedTaskTimers::of(now, state, stored),
+            failed_timers: FailedTaskTimers::of(now, state, |digest| stored.contains(&digest)),
             keys: LiveKeys::of(now, state),
             updates: update::Updates::default(),
             failure_limits: failure_limits::FailureLimits::default(),

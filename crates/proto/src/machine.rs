@@ -130,15 +130,23 @@ pub enum StoreEvent {
     Saved(Option<FileRef>),
     /// The answer to [`StoreRequest::Load`]; none if the file is missing or damaged.
     Loaded(Digest, Option<Vec<u8>>),
+    /// The answer to [`StoreRequest::FindLost`]: the files that are certainly lost.
+    Lost(Vec<Digest>),
+    /// The complete list of the files that were requested, but cannot be read for now.
+    Unreadable(Vec<Digest>),
+    /// The store can read all its parts again, so it can tell which files are lost.
+    Listed,
 }
 
-/// Moves a part of a state machine's own state between memory and the store.
+/// A state machine's request to its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreRequest {
     /// Store these bytes as a file.
     Save(Vec<u8>),
     /// Read a file that `Save` has stored.
     Load(Digest),
+    /// Find out which of these files are lost. The answer comes before any other input.
+    FindLost(Vec<Digest>),
 }
 
 /// The relation of a peer to this process.
@@ -164,6 +172,9 @@ pub enum FetchResult {
     /// The local disk is full or failing. The fetch can be retried. A driver reports this at most
     /// once a second.
     DiskFull,
+    /// The peer cannot read the file for now. The fetch can be retried without limit. A driver
+    /// reports this at most once a second for a file.
+    Unreadable,
 }
 
 /// The priority of a file transfer relative to other transfers on the same link.

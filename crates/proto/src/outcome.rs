@@ -2,6 +2,7 @@
 //! is lost. A task has exactly one final outcome.
 
 mod files;
+mod lost_files;
 mod lower_limit;
 
 use std::collections::BTreeMap;
@@ -314,6 +315,10 @@ pub struct CapturedStream {
     pub file: Option<Digest>,
 }
 
+/// Stands for the failed task itself in [`Failure::OutputGone`]. No task has this number, and every
+/// release can decode it, unlike a new kind of failure.
+pub const OWN_OUTPUT: TaskId = TaskId(0);
+
 /// The reason why an attempt that ran did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Failure {
@@ -353,7 +358,8 @@ pub enum Failure {
     /// The task repeatedly asked to be continued without changing the checkpoint files that match
     /// this pattern.
     NoCheckpoint(RelPath),
-    /// The master does not have the required output of this predecessor.
+    /// The master does not have the required output of this predecessor. With [`OWN_OUTPUT`] in
+    /// place of a predecessor, the task succeeded, but its output was lost before the delivery.
     OutputGone(TaskId, RelPath),
     /// The task's files did not fit on any worker or site that it tried. The value is a lower bound
     /// on their size in bytes.

@@ -171,6 +171,7 @@ impl History {
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
             | Event::AttemptsOverlapped { .. }
+            | Event::OutputLost { .. }
             | Event::Other => {}
         }
     }

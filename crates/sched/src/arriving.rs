@@ -118,7 +118,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
     }
 
     /// Handles the end of a fetch. A failed fetch is retried a few times, and a fetch that found
-    /// the disk full is retried without limit.
+    /// the disk full or the file unreadable is retried without limit.
     pub fn finish<E, C>(
         &mut self,
         link: LinkId,
@@ -136,7 +136,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 return ResultFetchEnd::Stored(FileRef { digest, bytes }, fetch.waiting);
             }
             FetchResult::Failed if fetch.failures + 1 < FETCH_ATTEMPTS_MAX => fetch.failures += 1,
-            FetchResult::DiskFull
+            FetchResult::DiskFull | FetchResult::Unreadable
                 if fetch.waiting.is_empty() && !fetch.is_wanted_without_result =>
             {
                 return ResultFetchEnd::Ignored;
@@ -144,6 +144,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
             FetchResult::DiskFull => {
                 fetch.disk_full_count = fetch.disk_full_count.saturating_add(1)
             }
+            FetchResult::Unreadable => {}
             FetchResult::Failed | FetchResult::Absent => {
                 return ResultFetchEnd::Failed(fetch.waiting);
             }

@@ -367,12 +367,15 @@ impl Cache {
                 self.counts.fetches += 1;
                 FetchCompletion::Retry(fetch.stop_streaming())
             }
-            FetchResult::DiskFull if entry.pins > 0 => {
+            FetchResult::DiskFull | FetchResult::Unreadable if entry.pins > 0 => {
                 entry.fetches += 1;
                 self.counts.fetches += 1;
                 FetchCompletion::Retry(fetch.stop_streaming())
             }
-            FetchResult::Failed | FetchResult::DiskFull | FetchResult::Absent => {
+            FetchResult::Failed
+            | FetchResult::DiskFull
+            | FetchResult::Unreadable
+            | FetchResult::Absent => {
                 fetch.stop_streaming();
                 let tasks = std::mem::take(fetch).waiting.into_iter().collect();
                 if entry.pins == 0 {

@@ -202,6 +202,8 @@ pub enum Observation<'a> {
     DiskStalled { actor: ActorId },
     /// A host lost its disk while its process was down.
     DiskLost { actor: ActorId },
+    /// The only copies of files were deleted from a master's store, or damaged.
+    FilesDestroyed { actor: ActorId, digests: &'a [Digest] },
     /// A link is established, as seen from one end.
     LinkUp {
         /// The end that observes the change.

@@ -356,6 +356,11 @@ impl Checkers {
         self.rules.record(actor, &event);
         let facts = Facts { actors: &self.actors, book: &self.book, runs: &self.runs };
         self.features.record(facts, master, &event);
+        if let MasterEvent::Delivered(tasks) = &event {
+            for &task in tasks {
+                self.outcomes.check_delivered(facts.book, TaskKey { master, task }, findings);
+            }
+        }
         let MasterEvent::Accounted(outcomes) = &event else {
             return;
         };

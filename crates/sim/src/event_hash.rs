@@ -156,6 +156,9 @@ impl Observer for EventHash {
             }
             Observation::Operated { actor, .. } => self.add_event(15, *actor, 0),
             Observation::DiskStalled { actor } => self.add_event(16, *actor, 0),
+            Observation::FilesDestroyed { actor, digests } => {
+                self.add_event(13, *actor, digests.len() as u64)
+            }
             Observation::DiskLost { actor } => self.add_event(13, *actor, 0),
             Observation::InvariantBroken { checker, description } => {
                 self.add_bytes(checker.as_bytes());

@@ -160,9 +160,6 @@ pub struct User {
     delivered: TaskSet,
     /// The outputs that are still being downloaded for each task, with their sizes.
     pending_downloads: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
-    /// Outputs being fetched from a site. These may legitimately be absent, because a site can lose
-    /// them.
-    site_outputs: BTreeSet<Digest>,
     /// The number of requests for live output sent so far.
     output_requests_sent: u64,
     /// The task of each unanswered request for live output, by request ID.
@@ -203,7 +200,6 @@ impl User {
             expected_ranges: Vec::new(),
             delivered: TaskSet::default(),
             pending_downloads: BTreeMap::new(),
-            site_outputs: BTreeSet::new(),
             output_requests_sent: 0,
             output_requests: BTreeMap::new(),
         }
@@ -322,8 +318,6 @@ impl User {
             self.track_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
-                    let at_sites = ran.outputs.iter().filter(|output| output.location.is_at_site());
-                    self.site_outputs.extend(at_sites.map(|output| output.file.digest));
                     let files = if self.fetches_site_outputs {
                         Vec::from_iter(ran.files())
                     } else {
@@ -369,14 +363,11 @@ impl User {
             return;
         };
         match result {
-            FetchResult::Failed | FetchResult::DiskFull => {
+            FetchResult::Failed | FetchResult::DiskFull | FetchResult::Unreadable => {
                 out.push(Output::Fetch { link, digest, bytes, urgency: Urgency::default() })
             }
-            // Only outputs at a site may be absent. Leave the task undelivered, so that the
-            // simulation's invariant checkers report the missing file and the missing outcome.
-            FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
+            // Like a real client, acknowledge an outcome even if its files are lost.
             FetchResult::Stored | FetchResult::Absent => {
-                self.site_outputs.remove(&digest);
                 self.pending_downloads.values_mut().for_each(|files| {
                     files.remove(&digest);
                 });

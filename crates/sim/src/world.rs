@@ -558,6 +558,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.perform(actor, &mut out);
         // Put the buffer back for reuse. This discards any buffer left by a nested call.
         self.output_buffer = out;
+        for answer in std::mem::take(&mut self.actors[actor.0].details.store.immediate_answers) {
+            self.handle_input(actor, Input::Store(answer));
+        }
         self.schedule_wake(actor);
     }
 

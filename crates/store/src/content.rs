@@ -20,7 +20,7 @@
 //!
 //! A file that also exists elsewhere is not synced, so a power cut may truncate it.
 //! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced
-//! before a journal refers to it; see `durable`.
+//! before a journal refers to it; see `durable`. `availability` decides whether an object is lost.
 //!
 //! Other crates decide which files to keep, track their use, and transfer them.
 
@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,7 +37,9 @@ use std::time::Duration;
 use muster_proto::Digest;
 use rustix::fs::OFlags;
 
+mod availability;
 mod checkout;
+mod directory;
 mod durable;
 mod error;
 mod full_disk;
@@ -62,6 +64,7 @@ mod user_attributes;
 mod verified_write;
 mod writer;
 
+pub use availability::{Availability, ReadFault};
 pub use checkout::{COPIED_BYTES_MAX, CheckoutMode, ExclusiveLink, FileUse, cannot_link};
 pub use error::ContentError;
 pub use seal::seal;
@@ -83,6 +86,7 @@ pub use writer::Writer;
 
 use crate::dirfd::{DirFd, Removed};
 use crate::{Durability, FileSystem};
+use directory::{IfAbsent, StoreDirectory, create_private};
 use full_disk::FullDiskTime;
 use tree_hasher::{TreeHash, TreeHasher};
 use user_attributes::{AttributeSeal, attribute_seal};
@@ -92,6 +96,8 @@ use writer::{TempFile, random_path, split_path, try_lock};
 #[derive(Debug)]
 pub struct ContentStore {
     root: PathBuf,
+    directory: Arc<StoreDirectory>,
+    unreadable: Mutex<availability::UnreadableObjects>,
     file_system: FileSystem,
     durability: Durability,
     sync_state: Mutex<durable::SyncState>,
@@ -125,11 +131,34 @@ impl ContentStore {
     /// # Errors
     /// Fails if the directories cannot be created, or are symbolic links.
     pub fn open(dir: &Path) -> Result<Self, ContentError> {
-        let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(dir)?;
-        let store = Self {
+        create_private(dir)?;
+        let store = Self::new(dir, dir, IfAbsent::Create)?;
+        store.create_subdirectories()?;
+        Ok(store)
+    }
+
+    /// Opens a store that holds the only copies of files. If `dir` is absent or unreadable, the
+    /// store reads and writes nothing until [`retry_unreadable`](Self::retry_unreadable) succeeds.
+    /// It then measures the disk of the directory `stand_in` instead of its own.
+    ///
+    /// # Errors
+    /// Fails if `stand_in` cannot be used either.
+    pub fn open_existing(dir: &Path, stand_in: &Path) -> Result<Self, ContentError> {
+        let opened = Self::new(dir, dir, IfAbsent::Wait)
+            .and_then(|store| store.create_subdirectories().map(|()| store));
+        opened.or_else(|error| {
+            let store = Self::new(dir, stand_in, IfAbsent::Wait)?;
+            store.directory.note_error(&error);
+            Ok(store)
+        })
+    }
+
+    fn new(dir: &Path, measured_dir: &Path, if_absent: IfAbsent) -> io::Result<Self> {
+        Ok(Self {
             root: dir.into(),
-            file_system: FileSystem::of(File::open(dir)?)?,
+            directory: Arc::new(StoreDirectory::new(dir, if_absent)),
+            unreadable: Mutex::default(),
+            file_system: FileSystem::of(File::open(measured_dir)?)?,
             durability: Durability::Unsynced,
             sync_state: Mutex::default(),
             segments: None,
@@ -138,25 +167,24 @@ impl ContentStore {
             slot_files: Mutex::default(),
             uploads: Mutex::default(),
             has_journal_reserve: Mutex::new(false),
-            full_disk: FullDiskTime::open(dir)?,
+            full_disk: FullDiskTime::open(measured_dir)?,
             corrupt_found: AtomicU64::new(0),
             reserved_bytes: Arc::default(),
             proof_lock: Mutex::new(()),
             can_seal: AtomicBool::new(true),
             verified: Mutex::default(),
-        };
-        for dir in [
-            store.objects(FileUse::Data),
-            store.objects(FileUse::Program),
-            store.proof_dir(),
-            store.temp_dir(),
-            store.partial_dir(),
-        ] {
-            builder.create(&dir)?;
+        })
+    }
+
+    fn create_subdirectories(&self) -> io::Result<()> {
+        let objects = [FileUse::Data, FileUse::Program].map(|usage| self.objects(usage));
+        let others = [self.proof_dir(), self.temp_dir(), self.partial_dir()];
+        for dir in objects.into_iter().chain(others) {
+            create_private(&dir)?;
             // Reject a symbolic link, which would let the store modify files elsewhere.
             DirFd::open(&dir)?;
         }
-        Ok(store)
+        Ok(())
     }
 
     /// Sets whether files are synced, which is necessary if the store holds their only copies.

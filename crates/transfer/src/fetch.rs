@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, PUSHED};
-use muster_proto::{Digest, Peer};
+use muster_proto::{Digest, Peer, Role};
 use muster_store::content::HashTree;
 use muster_transport::endpoint::{Link, RateLimiter};
 use muster_transport::tasks::BoxFuture;
@@ -110,6 +110,12 @@ async fn fetch_all(
     results
 }
 
+/// Returns the result for a file that `peer` cannot read. Nobody waits for a worker's disk, because
+/// another worker can repeat the task.
+pub(super) fn unreadable_at(peer: &Peer) -> FetchResult {
+    if peer.role == Role::Worker { FetchResult::Failed } else { FetchResult::Unreadable }
+}
+
 /// Opens a stream with `request`, and sends nothing else on it.
 pub async fn send_request(
     link: &Link,
@@ -171,13 +177,15 @@ struct Pack {
 
 impl SmallFileFetch<'_> {
     /// Fetches and stores files within the memory budget, and retries as long as the peer is busy.
+    /// If the peer cannot read a file, finds it by halving the request, and fetches the others.
     async fn run_with_retries(
         &mut self,
         link: &Link,
-        mut missing: Vec<usize>,
+        missing: Vec<usize>,
         pushes: Option<Arc<Pushes>>,
     ) -> Result<(), ReceiveError> {
-        loop {
+        let mut requests = vec![missing];
+        while let Some(mut missing) = requests.pop() {
             // A distant (high-latency) link needs no memory reservation, because its packs are
             // small and its flow-control window already limits memory use.
             let bytes =
@@ -189,12 +197,23 @@ impl SmallFileFetch<'_> {
             };
             self.store_pack().await;
             drop(permit);
-            if result != Err(TransferError::BUSY.into()) {
-                return result;
-            }
             missing.retain(|index| self.results[*index] == Some(FetchResult::Failed));
-            sleep(BUSY_PAUSE).await;
+            match (result, &missing[..]) {
+                (Err(ReceiveError::Stream(TransferError::BUSY)), _) => {
+                    sleep(BUSY_PAUSE).await;
+                    requests.push(missing);
+                }
+                (Err(ReceiveError::Stream(TransferError::DISK)), &[index]) => {
+                    self.set_result(index, unreadable_at(link.peer()));
+                }
+                (Err(ReceiveError::Stream(TransferError::DISK)), [_, _, ..]) => {
+                    requests.push(missing.split_off(missing.len() / 2));
+                    requests.push(missing);
+                }
+                (result, _) => result?,
+            }
         }
+        Ok(())
     }
 
     fn total_bytes(&self, indices: &[usize]) -> u64 {

@@ -169,10 +169,9 @@ impl FetchQueue {
         results
     }
 
-    /// Completes the fetches of files that were stored ahead of the rest of their batch. Returns
-    /// the files to report to the state machine: all of `digests`, or nothing if the link has
-    /// closed.
-    pub fn finish_early(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
+    /// Completes the fetches of files that were taken out of their batch. Returns the files to
+    /// report to the state machine: all of `digests`, or nothing if the link has closed.
+    pub fn finish_apart(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
         digests.iter().for_each(|digest| self.end_fetch(*digest));
         let Some(queue) = self.queues.get_mut(&link) else {
             return Vec::new();
@@ -220,6 +219,17 @@ impl FetchQueue {
             }
             self.in_progress.remove(&digest);
         }
+    }
+}
+
+impl FetchBatch {
+    /// Takes the files that the peer could not read out of the batch and out of its `results`.
+    pub fn take_unreadable(&mut self, results: &mut Vec<FetchResult>) -> Vec<Digest> {
+        let mut is_unreadable = results.iter().map(|result| *result == FetchResult::Unreadable);
+        let files = self.wanted.extract_if(.., |_| is_unreadable.next() == Some(true));
+        let digests = files.map(|file| file.digest).collect();
+        results.retain(|result| *result != FetchResult::Unreadable);
+        digests
     }
 }
 
@@ -439,7 +449,7 @@ mod tests {
         let mut batch = batches(&mut queue).remove(0);
 
         batch.wanted.remove(0);
-        assert_eq!(queue.finish_early(LINK, vec![early.digest]), [early.digest]);
+        assert_eq!(queue.finish_apart(LINK, vec![early.digest]), [early.digest]);
 
         assert!(!queue.is_in_progress(early.digest, None));
         assert_eq!(queue.remove_link(LINK), [late.digest]);

@@ -36,6 +36,8 @@ pub struct DiskFailed;
 pub enum OutgoingFile {
     /// The store does not have the file.
     Absent(Digest),
+    /// The file cannot be read for now.
+    Unreadable,
     /// The whole file, in memory.
     Small(Vec<u8>),
     /// A file that is read in chunks.
@@ -46,6 +48,7 @@ pub enum OutgoingFile {
 #[derive(Debug)]
 pub struct FileReader {
     threads: Arc<StoreThreads>,
+    pub(crate) digest: Digest,
     file: Arc<DropOn<File>>,
     offset: u64,
     remaining: u64,
@@ -130,6 +133,7 @@ impl OutgoingFile {
         if remaining > SMALL_BYTES {
             return Ok(OutgoingFile::Large(FileReader {
                 threads: Arc::clone(threads),
+                digest,
                 file: Arc::new(threads.drop_on_pool(file)),
                 offset: 0,
                 remaining,
@@ -138,9 +142,7 @@ impl OutgoingFile {
         let mut contents = Vec::new();
         file.read_to_end(&mut contents)?;
         // On a mismatch, `verify` reads the file again and removes it if it is corrupt.
-        if *blake3::hash(&contents).as_bytes() != digest.0
-            && matches!(store.verify(digest), Ok(false))
-        {
+        if *blake3::hash(&contents).as_bytes() != digest.0 && !store.verify(digest)? {
             tracing::warn!(%digest, "removed a corrupt file from the content store");
             return Ok(OutgoingFile::Absent(digest));
         }
@@ -149,7 +151,7 @@ impl OutgoingFile {
 
     pub(crate) fn bytes(&self) -> u64 {
         match self {
-            OutgoingFile::Absent(_) => 0,
+            OutgoingFile::Absent(_) | OutgoingFile::Unreadable => 0,
             OutgoingFile::Small(contents) => contents.len() as u64,
             OutgoingFile::Large(file) => file.remaining,
         }

@@ -7,7 +7,6 @@
 
 mod segments;
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +30,7 @@ use super::serve::RequestError;
 use super::store_handle::{HostLookup, StoreHandle};
 use super::stream::{self, RefusalReason, TransferError, with_timeout};
 use super::{ConnectionPool, STALL_TIMEOUT, url_source};
-use crate::fetch::BUSY_PAUSE;
+use crate::fetch::{BUSY_PAUSE, unreadable_at};
 use crate::store_threads::BUSY_TIMEOUT;
 
 /// A file that is arriving, shared by the streams that receive it and the streams that serve it.
@@ -173,6 +172,7 @@ async fn fetch_from(
         match fetch_missing(&link, store, &incoming).await {
             Ok(result) => return Some(result),
             Err(ReceiveError::Stream(TransferError::BUSY)) => return None,
+            Err(ReceiveError::Stream(TransferError::DISK)) => return Some(unreadable_at(peer)),
             Err(error) => {
                 let received_bytes = *incoming.received.borrow() - before;
                 tracing::warn!(%peer, %digest, brought = received_bytes, why = %error, "a transfer was interrupted");
@@ -250,11 +250,11 @@ pub(super) async fn read_proof(
     store: &StoreHandle,
 ) -> Result<Vec<u8>, RequestError> {
     let open_result = store.open_parts(digest, vec![to_group_range(groups)]).await;
-    let Some(source) = open_result.map_err(|error| log_read_error(&error))? else {
+    let Some(source) = open_result.map_err(|error| store.refuse_unreadable(digest, &error))? else {
         return Ok(Vec::new());
     };
     let pairs = store.threads().run(move || source.reader.into_inner().pairs()).await;
-    Ok(pairs.map_err(|error| log_read_error(&error))?.unwrap_or_default())
+    Ok(pairs.map_err(|error| store.refuse_unreadable(digest, &error))?.unwrap_or_default())
 }
 
 /// Answers a request for parts of a file that is stored or still arriving.
@@ -270,7 +270,7 @@ pub(super) async fn send(
         let permit = timeout(BUSY_TIMEOUT, store.threads().uploads.acquire()).await;
         let permit = permit.map_err(|_| RequestError::Local(RefusalReason::Busy))?;
         let open_result = store.open_parts(digest, ranges.clone()).await;
-        match open_result.map_err(|error| log_read_error(&error))? {
+        match open_result.map_err(|error| store.refuse_unreadable(digest, &error))? {
             Some(PartsSource { reader, progress }) => {
                 // Upload permits limit the number of open files. Release the permit if the file is
                 // still arriving (`progress` is set), because the file is then open anyway, and
@@ -279,7 +279,7 @@ pub(super) async fn send(
                 break (reader, progress, permit);
             }
             // Wait and retry if this process is fetching the file from another peer.
-            None if store.is_being_fetched(digest, link.peer()).await => {
+            None if store.may_arrive(digest, link.peer()).await? => {
                 drop(permit);
                 sleep(POLL_INTERVAL).await;
             }
@@ -299,7 +299,7 @@ pub(super) async fn send(
                 Ok((reader, chunk))
             })
             .await
-            .map_err(|error| log_read_error(&error))?;
+            .map_err(|error| store.refuse_unreadable(digest, &error))?;
         if !chunk.is_empty() {
             stream::write_owned(sending, chunk, link.rate_limiter()).await?;
         } else if let Some(progress) = &mut progress {
@@ -310,11 +310,6 @@ pub(super) async fn send(
         }
     }
     Ok(())
-}
-
-fn log_read_error(error: &io::Error) -> RequestError {
-    tracing::warn!(why = %error, "cannot read a stored file");
-    RequestError::Local(RefusalReason::Disk)
 }
 
 /// A reader for the parts that are being served.

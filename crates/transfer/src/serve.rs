@@ -215,6 +215,10 @@ impl RequestHandler {
             BulkRequest::Resume(file) if role.may_submit() => {
                 self.resume_upload(file, sending).await
             }
+            BulkRequest::Verify(digest) if role.may_submit() => {
+                let is_intact = store.verify(digest, link.peer()).await?;
+                Ok(stream::write(sending, &[u8::from(is_intact)]).await?)
+            }
             BulkRequest::Have(digests) => self.answer_have(digests, sending).await,
             BulkRequest::SitePeers { digest, port } if role == Role::Worker => {
                 let encoded_peers = SitePeer::encode(&connections.site_peers(link, digest, port));
@@ -243,6 +247,7 @@ impl RequestHandler {
             | BulkRequest::Put(_)
             | BulkRequest::Offer(_)
             | BulkRequest::Resume(_)
+            | BulkRequest::Verify(_)
             | BulkRequest::SourceUrl(_)
             | BulkRequest::Proof { .. }
             | BulkRequest::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
@@ -270,7 +275,7 @@ impl RequestHandler {
         if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) =
             send_result
         {
-            self.store.verify(digest).await;
+            self.store.verify(digest, self.link.peer()).await?;
         }
         send_result
     }
@@ -283,14 +288,14 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         let credit = self.link.window().reserve_send(bytes);
-        let Some(OutgoingFile::Large(mut file)) =
-            open_pack(&self.store, vec![digest], self.link.peer()).await?.pop()
-        else {
-            return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
+        let mut file = match open_pack(&self.store, vec![digest], self.link.peer()).await?.pop() {
+            Some(OutgoingFile::Large(file)) => file,
+            Some(OutgoingFile::Unreadable) => return Err(RequestError::UNREADABLE),
+            Some(_) | None => return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?),
         };
         begin_range(&mut sending.quic, file.remaining(), offset).await?;
         file.limit_to(offset, bytes);
-        send_large(file, &self.link, sending).await?;
+        send_large(file, &self.store, &self.link, sending).await?;
         finish_answer(sending, Some(credit)).await;
         Ok(())
     }
@@ -393,6 +398,11 @@ pub(super) enum RequestError {
     Local(RefusalReason),
 }
 
+impl RequestError {
+    /// The requester finds out which file cannot be read by asking for fewer files.
+    pub const UNREADABLE: RequestError = RequestError::Local(RefusalReason::Disk);
+}
+
 impl From<TransferError> for RequestError {
     fn from(error: TransferError) -> RequestError {
         RequestError::Peer(error)
@@ -413,13 +423,14 @@ async fn send_files(
         for file in pack {
             match file {
                 OutgoingFile::Absent(_) => stream::write(sending, &ABSENT.to_le_bytes()).await?,
+                OutgoingFile::Unreadable => return Err(RequestError::UNREADABLE),
                 OutgoingFile::Small(contents) => {
                     stream::write(sending, &(contents.len() as u64).to_le_bytes()).await?;
                     stream::write_owned(sending, contents, link.rate_limiter()).await?;
                 }
                 OutgoingFile::Large(file) => {
                     stream::write(sending, &file.remaining().to_le_bytes()).await?;
-                    send_large(file, link, sending).await?;
+                    send_large(file, store, link, sending).await?;
                 }
             }
         }
@@ -429,12 +440,13 @@ async fn send_files(
 
 async fn send_large(
     mut file: FileReader,
+    store: &StoreHandle,
     link: &Link,
     sending: &mut Direction<SendStream>,
 ) -> Result<(), RequestError> {
     while file.remaining() > 0 {
         let chunk = file.read(CHUNK_BYTES).await;
-        let chunk = chunk.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        let chunk = chunk.map_err(|error| store.refuse_unreadable(file.digest, &error))?;
         stream::write_owned(sending, chunk, link.rate_limiter()).await?;
     }
     Ok(())
@@ -456,11 +468,11 @@ async fn open_pack(
     digests: Vec<Digest>,
     peer: &Peer,
 ) -> Result<Vec<OutgoingFile>, RequestError> {
-    let disk_error = |_| RequestError::Local(RefusalReason::Disk);
+    let disk_error = |_| RequestError::UNREADABLE;
     let mut pack = store.open_files(digests, PACK_BYTES).await.map_err(disk_error)?;
     for file in &mut pack {
         while let OutgoingFile::Absent(digest) = *file
-            && store.is_being_fetched(digest, peer).await
+            && store.may_arrive(digest, peer).await?
         {
             sleep(POLL_INTERVAL).await;
             let reopened = store.open_files(vec![digest], PACK_BYTES).await.map_err(disk_error)?;

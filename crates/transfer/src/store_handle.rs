@@ -19,10 +19,10 @@ use std::{io, thread};
 
 use muster_proto::machine::StoreEvent;
 use muster_proto::{Digest, Peer};
-use muster_store::content::{FileUse, HashTree};
+use muster_store::content::{Availability, FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
 use muster_transport::clock::wall_ms;
-use muster_transport::runtime::{DropOn, spawn_blocking};
+use muster_transport::runtime::{DropOn, limits, spawn_blocking};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::jobs::{Job, run_jobs};
@@ -32,6 +32,7 @@ use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
 use crate::host_share::entry_name;
 use crate::open_files::OutgoingFile;
+use crate::serve::RequestError;
 use crate::store_threads::StoreThreads;
 
 pub(crate) use jobs::store_result;
@@ -322,30 +323,59 @@ impl StoreHandle {
                 tracing::warn!(%digest, "removed a corrupt file from the content store");
                 Ok(None)
             }
-            Err(error) => Err(io::Error::other(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Verifies a file that a peer has reported as corrupt, and removes it if the peer is right.
-    pub(super) async fn verify(&self, digest: Digest) {
+    /// Returns whether the file is intact.
+    pub(super) async fn verify(&self, digest: Digest, peer: &Peer) -> Result<bool, RequestError> {
         let store = Arc::clone(&self.store);
-        let verified = self.threads.run_long(move || store.verify(digest)).await;
-        if let Ok(Ok(false)) = verified {
-            tracing::warn!(%digest, "removed a corrupt file from the content store");
-            self.report_missing(digest);
+        match self.threads.run_long(move || store.verify(digest)).await {
+            Ok(Ok(true)) => Ok(true),
+            Ok(Ok(false) | Err(ContentError::Absent { .. })) => {
+                tracing::warn!(%digest, "removed a corrupt file from the content store");
+                self.may_arrive(digest, peer).await
+            }
+            Ok(Err(error)) => Err(self.refuse_unreadable(digest, &error.into())),
+            Err(error) => Err(self.refuse_unreadable(digest, &error)),
         }
     }
 
-    /// Tells the state machine that a file is missing from the store.
-    pub(super) fn report_missing(&self, digest: Digest) {
-        lock(&self.events.missing).entry(digest).or_default();
-        self.events.changed.notify_one();
+    /// Records a read error, and returns the refusal that tells the peer to ask again later.
+    pub(super) fn refuse_unreadable(&self, digest: Digest, error: &io::Error) -> RequestError {
+        self.store.note_unreadable(digest, Some(error));
+        RequestError::UNREADABLE
+    }
+
+    /// Handles a request for a file that was not found. Returns whether to look for it again, or
+    /// else that it is lost. The state machine knows of a loss before this returns.
+    ///
+    /// # Errors
+    /// Fails if the file may be in a part of the store that cannot be read.
+    pub(super) async fn may_arrive(
+        &self,
+        digest: Digest,
+        peer: &Peer,
+    ) -> Result<bool, RequestError> {
+        let store = Arc::clone(&self.store);
+        match self.threads.run(move || Ok(store.availability(digest))).await {
+            Ok(Availability::Present) => Ok(true),
+            Ok(Availability::Lost) => Ok(self.is_being_fetched(digest, peer).await),
+            Ok(Availability::Unreadable) | Err(_) => {
+                if self.is_being_fetched(digest, peer).await {
+                    return Ok(true);
+                }
+                self.store.note_unreadable(digest, None);
+                Err(RequestError::UNREADABLE)
+            }
+        }
     }
 
     /// Reports that `peer` has requested a missing file. Returns whether the file is being fetched
     /// from a different peer. Fetches from `peer` are excluded, because two peers that wait for
     /// each other would deadlock.
-    pub(super) async fn is_being_fetched(&self, digest: Digest, peer: &Peer) -> bool {
+    async fn is_being_fetched(&self, digest: Digest, peer: &Peer) -> bool {
         let (answer, answer_receiver) = oneshot::channel();
         let peer = peer.clone();
         let register = || {
@@ -423,7 +453,7 @@ impl StoreHandle {
     /// Opens files from the start of `digests`: at least one file, and up to about `bytes` bytes.
     ///
     /// # Errors
-    /// Fails if a file cannot be opened or read.
+    /// Fails if the process has no file descriptor left.
     pub async fn open_files(
         &self,
         digests: Vec<Digest>,
@@ -434,7 +464,18 @@ impl StoreHandle {
             let mut pack = Vec::new();
             let mut total_bytes = 0;
             for digest in digests {
-                let file = threads.disk.watch(|| OutgoingFile::open(&store, &threads, digest))?;
+                let file = match threads.disk.watch(|| OutgoingFile::open(&store, &threads, digest))
+                {
+                    Ok(file) => file,
+                    // `open` waits for a free descriptor and tries again.
+                    Err(ContentError::Disk(error)) if limits::lacks_descriptors(&error) => {
+                        return Err(error.into());
+                    }
+                    Err(error) => {
+                        store.note_unreadable(digest, Some(&error.into()));
+                        OutgoingFile::Unreadable
+                    }
+                };
                 total_bytes += file.bytes();
                 pack.push(file);
                 if total_bytes >= bytes {

@@ -57,7 +57,7 @@ impl StoreThreads {
 
     /// Runs an operation that may legitimately take long, such as hashing or syncing a large file,
     /// without stall detection.
-    pub(crate) async fn run_long<T: Send + 'static>(
+    pub async fn run_long<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {

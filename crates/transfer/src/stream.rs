@@ -50,6 +50,10 @@ impl TransferError {
     /// The response of a peer that is alive but busy. The caller should retry instead of failing.
     pub const BUSY: TransferError = TransferError::Refused(RefusalReason::Busy);
 
+    /// The response of a peer whose disk fails. For a download, at least one of the requested files
+    /// cannot be read for now.
+    pub const DISK: TransferError = TransferError::Refused(RefusalReason::Disk);
+
     /// Converts the QUIC error code from a reset or stopped stream.
     pub(crate) fn from_code(code: VarInt) -> TransferError {
         let code = code.into_inner();

@@ -170,7 +170,13 @@ impl Worker {
                 self.report(id, AttemptEnd::TooLarge(bytes));
             }
             (FetchResult::DiskFull, _) => self.report(id, AttemptEnd::Lost(Loss::DiskFull)),
-            (FetchResult::Absent | FetchResult::Failed | FetchResult::Stored, _) => {
+            (
+                FetchResult::Absent
+                | FetchResult::Failed
+                | FetchResult::Unreadable
+                | FetchResult::Stored,
+                _,
+            ) => {
                 self.report(id, AttemptEnd::Lost(Loss::NotStaged));
             }
         }

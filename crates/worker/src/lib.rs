@@ -560,7 +560,12 @@ impl Machine for Worker {
                 self.delete_idle_files(out);
             }
             Input::Store(
-                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
+                StoreEvent::SenderGone { .. }
+                | StoreEvent::Saved(_)
+                | StoreEvent::Loaded(..)
+                | StoreEvent::Lost(_)
+                | StoreEvent::Unreadable(_)
+                | StoreEvent::Listed,
             ) => {}
             Input::Drain => self.drain(out),
             Input::Local(RunnerEvent::Ended { run, end, missing_inputs }) => {

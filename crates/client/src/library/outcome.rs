@@ -7,6 +7,7 @@ use std::{fmt, io};
 use muster_frontend::StreamContents;
 use muster_frontend::queue::{EndedTask, StoredOutput, TaskError};
 use muster_proto::outcome::Failure;
+use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::wire::JobEndCause;
 
 use super::{Error, TaskNumber};
@@ -176,6 +177,7 @@ impl TaskFailure {
                 | Failure::NoInterpreter(_)
                 | Failure::NotExecutable
                 | Failure::CannotStart(_) => FailureKind::CannotStart,
+                Failure::OutputGone(OWN_OUTPUT, _) => FailureKind::Other,
                 Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. } => {
                     FailureKind::Input
                 }

@@ -78,7 +78,7 @@ pub fn attributes_of(metadata: &Metadata) -> FileAttributes {
 }
 
 /// Lists the files and directories that the input `.` expands to. Skips `.muster-earlier`, where
-/// the Python library keeps earlier results.
+/// the Python library keeps earlier results, and the markers of in-place tasks.
 pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(".")? {
@@ -87,6 +87,7 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
         // Skip dangling links, as `list_directory` does.
         if !excluded.covers(&name)
             && name != ".muster-earlier"
+            && !name.starts_with(crate::in_place::BASE_PREFIX)
             && fs::metadata(&path).is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
         {
             names.push(name.into_owned());

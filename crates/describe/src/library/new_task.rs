@@ -16,7 +16,7 @@ use super::InvalidTask;
 use crate::destinations::OutputDestination;
 use crate::sandbox_path::parse_sandbox_path;
 use crate::task_limits::check_limits;
-use crate::task_options::host_list::check_excluded;
+use crate::task_options::check_names;
 use muster_proto::task::TaskBody;
 
 /// The per-task part of a submission. Shared settings are in a `Template`.
@@ -181,7 +181,7 @@ pub fn parse_command(arguments: &[String]) -> Result<Argv, InvalidTask> {
 /// # Errors
 /// Fails if the template exceeds a limit.
 pub fn check_template(template: &Template) -> Result<(), InvalidTask> {
-    check_excluded(&template.excluded)?;
+    check_names(template)?;
     let variables = template.environment.iter();
     let is_too_long = |text: &String| text.len() > TEXT_BYTES_MAX;
     check_limits(template, &TaskBody::default())

@@ -31,6 +31,7 @@ use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::outcome::Failure;
+use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::task::{
     Dependency, DependencyKind, InputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
@@ -479,6 +480,7 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
         );
         stderr.extend(warning.as_bytes());
     }
+    let has_lost_output = matches!(ended.failure(), Some(Failure::OutputGone(OWN_OUTPUT, _)));
     JobEnd {
         number: ended.record.number - 1,
         task: (ended.task > 0).then_some(TaskId(ended.task)),
@@ -491,14 +493,16 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
             _ => None,
         },
         has_too_much_output: ended.failure() == Some(&Failure::TooMuchOutput),
-        lacks_input: matches!(
-            ended.error,
-            Some(
-                TaskError::Failed(Failure::InputMissing(_) | Failure::OutputGone(..))
-                    | TaskError::InputUnreadable(_)
-            )
-        ),
-        lacks_output: matches!(ended.error, Some(TaskError::NotDownloaded { .. })),
+        lacks_input: !has_lost_output
+            && matches!(
+                ended.error,
+                Some(
+                    TaskError::Failed(Failure::InputMissing(_) | Failure::OutputGone(..))
+                        | TaskError::InputUnreadable(_)
+                )
+            ),
+        lacks_output: has_lost_output
+            || matches!(ended.error, Some(TaskError::NotDownloaded { .. })),
         site_checksum: site_checksum(&ended),
         is_cancelled: ended.failure() == Some(&Failure::Cancelled),
         stdout: read(&ended.downloaded.stdout),

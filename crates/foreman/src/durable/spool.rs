@@ -51,6 +51,14 @@ impl Spool {
         result_files.chain(self.retained.keys().map(|(_, digest)| *digest)).collect()
     }
 
+    /// Returns the inputs of the reserves, which cannot be fetched while their masters are away.
+    pub fn reserved_inputs(&self) -> impl Iterator<Item = Digest> {
+        let entries = self.reserves.by_master.values().flat_map(|reserve| reserve.entries.values());
+        let inputs =
+            entries.flat_map(|entry| entry.template.files().chain(entry.assigned.body.files()));
+        inputs.map(|input| input.file.digest)
+    }
+
     /// Returns the names of the projects that have results or files here. Leftovers of an old
     /// project do not count if its owner has since created a new project with the same name.
     pub fn projects_with_files(&self) -> BTreeSet<&str> {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::outcome::{ArchiveFault, Failure, Resource};
 use muster_proto::task::EXIT_CODE_RESTART;
 use muster_proto::text::failure_text::describe_cause;
@@ -42,6 +43,7 @@ impl TaskError {
                 Failure::NotFound | Failure::NoInterpreter(_) => "not_found",
                 Failure::NotExecutable => "not_executable",
                 Failure::CannotStart(_) => "cannot_start",
+                Failure::OutputGone(OWN_OUTPUT, _) => "not_brought",
                 Failure::InputMissing(_) | Failure::OutputGone(..) => "input_missing",
                 Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => "output_missing",
                 Failure::NotStored(..) => "not_brought",

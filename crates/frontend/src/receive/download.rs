@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::places::UnplacedCause;
 use muster_describe::destinations::Destinations;
 use muster_proto::outcome::{
     CapturedStream, DropReason, Outcome, OutcomeKind, ReturnedFile, RunResult,
@@ -67,7 +68,10 @@ pub async fn download(
             .await?;
     }
     let failures = temporary_places.take_unplaced();
-    if let Some(result) = failures.iter().find(|result| places.stops_at_errors && !result.is_lost) {
+    if let Some(result) = failures
+        .iter()
+        .find(|result| places.stops_at_errors && result.cause == UnplacedCause::NotWritten)
+    {
         return Err(ClientError::File {
             path: result.path.clone(),
             source: Arc::new(std::io::Error::other(result.error.clone())),
@@ -159,7 +163,7 @@ async fn unpack(
             task,
             path,
             file: archive_file,
-            is_lost: false,
+            cause: UnplacedCause::NotWritten,
             error: error.to_string(),
         };
         places.note(|notes| notes.unplaced.push(result));

@@ -7,6 +7,7 @@ use std::mem::{Discriminant, discriminant};
 use std::path::Path;
 
 use muster_proto::TaskId;
+use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource, RunResult};
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::error_excerpt::ErrorExcerpt;
@@ -48,6 +49,7 @@ struct FailureGroup {
 /// A failure without its per-task details, such as file names, predecessors and measurements.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
+    LostOutput,
     /// The task exceeded this limit of the batch job that ran its worker.
     Job(muster_proto::wire::JobEndCause),
     /// Exactly this failure, for example one particular exit code.
@@ -191,6 +193,7 @@ impl Cause {
                 let extension = Path::new(name.as_str()).extension().unwrap_or_default();
                 Cause::Output(extension.to_string_lossy().into_owned())
             }
+            Failure::OutputGone(OWN_OUTPUT, _) => Cause::LostOutput,
             Failure::InputMissing(_)
             | Failure::OutputUnchanged(_)
             | Failure::OutputGone(..)

@@ -5,10 +5,12 @@
 //! An output is *unplaced* if it could not be written to its local destination, and *unstored* if
 //! it could not be written to its destination in site storage.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::places::UnplacedCause;
 use muster_describe::ensemble::EnsembleTask;
 use muster_history::file_time::end_of_ms;
 use muster_history::records::recorded_tasks::RecordedTasks;
@@ -100,7 +102,8 @@ impl<'a> Delivery<'a> {
         let destinations = |task| routes[&task].destinations.clone();
         let streams =
             download(client, &self.streams_dir, &self.places, outcomes, destinations).await?;
-        let failures = self.places.take_unplaced();
+        let (outcomes, failures) = self.fail_lost(outcomes);
+        let outcomes = &outcomes[..];
         let mut copies_by_task = self.keep_unplaced(&failures, outcomes, routes, observer).await?;
         let first_failures =
             BTreeMap::from_iter(failures.iter().rev().map(|file| (file.task, file)));
@@ -157,6 +160,23 @@ impl<'a> Delivery<'a> {
             client.mark_delivered(&acknowledged).await?;
         }
         Ok(acknowledged.len())
+    }
+
+    /// Returns the outcomes without the files that turned out to be lost, as the master now records
+    /// them unless it is an older release, and the other files that were not written.
+    fn fail_lost<'o>(&self, outcomes: &'o [Outcome]) -> (Cow<'o, [Outcome]>, Vec<UnplacedResult>) {
+        let (mut outcomes, mut failures) = (Cow::Borrowed(outcomes), self.places.take_unplaced());
+        // Nobody can download an unreadable file later from a master that exits with this command.
+        let is_lost = |file: &mut UnplacedResult| match file.cause {
+            UnplacedCause::Lost => true,
+            UnplacedCause::Unreadable => self.policy.master_use == MasterUse::Exclusive,
+            UnplacedCause::NotWritten => false,
+        };
+        for lost in failures.extract_if(.., is_lost) {
+            let outcome = outcomes.to_mut().iter_mut().find(|outcome| outcome.task == lost.task);
+            outcome.into_iter().for_each(|outcome| outcome.lose_file(lost.file.target.file.digest));
+        }
+        (outcomes, failures)
     }
 
     /// Keeps the results that could not be written. See [`UnplacedResults::keep`].

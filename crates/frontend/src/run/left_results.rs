@@ -79,7 +79,7 @@ impl UndeliveredResults {
             self.results.extend(read_results(&process));
             let store = Some(process.join("files")).filter(|files| files.is_dir());
             self.stores.extend(store.and_then(|files| {
-                ContentStore::open(&files).ok()?.into_owned(SmallFiles::Separate).ok()
+                Some(ContentStore::open(&files).ok()?.into_owned(SmallFiles::Separate))
             }));
         }
     }

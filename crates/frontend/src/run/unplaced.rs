@@ -30,8 +30,6 @@ pub struct UnplacedResults {
     pub tasks: TaskSet,
     /// The directory that holds the results; `None` if they stay at the master.
     pub dir: Option<PathBuf>,
-    /// Results that the master has lost.
-    pub lost: Vec<UnplacedResult>,
 }
 
 impl UnplacedResults {
@@ -50,10 +48,6 @@ impl UnplacedResults {
         let mut kept_by_task = BTreeMap::<_, Option<KeptOutputs>>::new();
         for result in results {
             let kept = kept_by_task.entry(result.task).or_default();
-            if result.is_lost {
-                self.lost.push(result);
-                continue;
-            }
             if master_use == MasterUse::Exclusive {
                 let path = self.download_to_fallback_dir(client, &result).await?;
                 kept.get_or_insert_default()

@@ -7,6 +7,7 @@ use std::ffi::CStr;
 use std::io;
 
 use muster_frontend::queue::{CallError, EndedTask, TaskError};
+use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::wire::JobEndCause;
 
@@ -137,6 +138,7 @@ fn result_and_status(error: Option<&TaskError>, is_output_missing: bool) -> (i32
     }
     match error {
         Some(TaskError::Failed(Failure::Signal(signal))) => (SIGNAL, *signal),
+        Some(TaskError::Failed(Failure::OutputGone(OWN_OUTPUT, _))) => (OUTPUT_TRANSFER_ERROR, 0),
         Some(TaskError::Failed(
             Failure::OutputMissing(_) | Failure::OutputUnchanged(_) | Failure::NotStored(..),
         )) => (OUTPUT_MISSING, 0),

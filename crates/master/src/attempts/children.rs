@@ -129,7 +129,7 @@ impl Attempts {
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
-        self.queues.held_by_user.remove(key.task);
+        self.queues.withheld.remove(key.task);
         if reported.run_time > Span::ZERO {
             leases.sched.mark_started(now, key);
         }

@@ -50,6 +50,8 @@ pub(crate) struct Leases {
     /// The waiting tasks that each site may start while the master is unreachable.
     pub reserves: Reserves,
     pub history: TaskHistory,
+    /// The files that the master's store cannot read for now.
+    pub unreadable: std::collections::BTreeSet<muster_proto::Digest>,
     pub(super) tasks: LiveTasks,
     pub(super) counts: AttemptCounts,
     pub(super) refused: RefusedAttempts,
@@ -68,12 +70,21 @@ impl Leases {
             writes: DataWrites::default(),
             ahead: LeasesAhead::default(),
             history: TaskHistory::default(),
+            unreadable: Default::default(),
             tasks: LiveTasks::default(),
             counts: AttemptCounts::default(),
             refused: RefusedAttempts::default(),
             stopping: StoppingTasks::default(),
             recall_timer: RecallTimer::default(),
         }
+    }
+
+    /// Returns whether a task must start no attempt, because a user has put it on hold or one of
+    /// its inputs cannot be read.
+    pub fn is_withheld(&self, state: &DurableState, task: TaskId) -> bool {
+        state.held.contains(task)
+            || !self.unreadable.is_empty()
+                && state.inputs(task).any(|input| self.unreadable.contains(&input.file.digest))
     }
 
     pub fn tasks(&self) -> &LiveTasks {

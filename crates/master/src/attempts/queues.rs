@@ -35,8 +35,8 @@ pub(crate) struct Queues {
     pub classes: TemplateClasses,
     /// Tasks that were interrupted because their worker's batch job ended.
     pub job_ends: JobEndTracker,
-    /// Tasks that are ready to run but that a user has put on hold.
-    pub held_by_user: TaskSet,
+    /// Tasks that are ready to run but are withheld; see [`Leases::is_withheld`].
+    pub withheld: TaskSet,
     /// Tasks that are rerun with more of a resource that they exhausted.
     pub(super) second_tries: SecondTries,
     /// Set while a restarted master waits for its children (workers and foremen) to reconnect.
@@ -55,7 +55,7 @@ impl Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
             job_ends: JobEndTracker::default(),
-            held_by_user: TaskSet::default(),
+            withheld: TaskSet::default(),
             second_tries: SecondTries::default(),
             recovery: None,
             suspects: Suspects::default(),
@@ -144,8 +144,7 @@ impl Queues {
         }
     }
 
-    /// Queues an open task under the template of its next attempt, unless a user has put the task
-    /// on hold.
+    /// Queues an open task under the template of its next attempt, unless the task is withheld.
     pub fn enqueue(
         &mut self,
         state: &DurableState,
@@ -153,8 +152,8 @@ impl Queues {
         task: TaskId,
         avoid: Option<ChildId>,
     ) {
-        if state.held.contains(task) {
-            self.held_by_user.insert(task);
+        if leases.is_withheld(state, task) {
+            self.withheld.insert(task);
         } else if let Some(class) = self.class_for(state, leases, task) {
             leases.sched.enqueue(state.key(task), class, avoid);
         }

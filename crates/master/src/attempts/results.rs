@@ -417,7 +417,7 @@ impl Attempts {
             self.queues.suspects.note_success();
         }
         self.queues.job_ends.remove(outcome.task);
-        self.queues.held_by_user.remove(outcome.task);
+        self.queues.withheld.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
         self.leases.reserves.withdraw(state, outcome.task);

@@ -57,7 +57,7 @@ impl Attempts {
         // running it. The placement hint then makes the scheduler lease other tasks first.
         let disconnected_site = leases.reserves.absent_holder(state, task);
         leases.sched.set_reserve_hint(key, None);
-        if queues.held_by_user.remove(task) || leases.sched.is_queued(key) {
+        if queues.withheld.remove(task) || leases.sched.is_queued(key) {
             leases.sched.remove(key);
             queues.enqueue(state, leases, task, None);
         }
@@ -70,10 +70,10 @@ impl Attempts {
 }
 
 impl Leases {
-    /// Notifies the child if its attempt is outdated or its task is on hold.
+    /// Notifies the child if its attempt is outdated or its task is withheld.
     pub fn revise_if_outdated(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) {
         let task = attempt.key.task;
-        if (state.held.contains(task) || self.is_outdated(state, task, attempt.attempt_no))
+        if (self.is_withheld(state, task) || self.is_outdated(state, task, attempt.attempt_no))
             && let Some((template, _)) = state.task_with_template(task)
         {
             let children = [child].into_iter().chain(self.sched.speculative_child_of(attempt.key));

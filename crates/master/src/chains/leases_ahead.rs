@@ -66,7 +66,7 @@ pub(crate) fn lease_ahead(
         // Follow the chains breadth-first. A candidate that gets a lease is queued as a
         // predecessor. Its successors become candidates once no other candidates are left.
         if let Some(task) = leases.ahead.pop_candidate() {
-            if !state.held.contains(task)
+            if !leases.is_withheld(state, task)
                 && let Some(successor) = check_candidate(state, leases, queues, dependents, task)
                 && leases.ahead.check_lease_limits(
                     state,

@@ -110,6 +110,8 @@ pub enum MasterEvent {
     Unreserved(Vec<TaskId>),
     /// An earlier attempt kept running in the user's directory after this task had succeeded.
     Overlapped(TaskId),
+    /// These files of undelivered outcomes are lost. A task that had succeeded counts as failed.
+    OutputsLost(Vec<(TaskId, Digest)>),
     /// The options of unfinished tasks were changed.
     Updated(MovedTasks),
     /// The listed tasks are put on hold, and start no new attempt.
@@ -220,6 +222,7 @@ impl Record for MasterEvent {
             MasterEvent::LaterTasksUpdated(session, later) => {
                 write(buffer, 41, TAGGED, &(session, later));
             }
+            MasterEvent::OutputsLost(files) => write(buffer, 42, PLAIN, files),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -277,6 +280,7 @@ impl Record for MasterEvent {
             (41, TAGGED) => {
                 read(payload).map(|(session, later)| MasterEvent::LaterTasksUpdated(session, later))
             }
+            (42, 1) => read(payload).map(MasterEvent::OutputsLost),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -330,6 +334,7 @@ impl Record for MasterEvent {
             | MasterEvent::LaterTasksUpdated(..)
             | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
+            | MasterEvent::OutputsLost(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Drained(_) => Vec::new(),
         }

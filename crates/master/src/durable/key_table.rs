@@ -69,6 +69,11 @@ impl KeyTable {
         self.entries.get(&task)
     }
 
+    /// Makes a repeated submit run the task again, as after a failure.
+    pub fn forget_success(&mut self, task: TaskId) {
+        self.entries.entry(task).and_modify(|entry| entry.inputs = None);
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &KeyEntry)> {
         self.entries.iter().map(|(task, entry)| (*task, entry))
     }

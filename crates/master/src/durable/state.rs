@@ -219,6 +219,9 @@ impl DurableState {
             MasterEvent::Released(ranges) => self.release_holds(ranges),
             MasterEvent::Used(rows) => self.usage.apply(rows),
             MasterEvent::Overlapped(task) => self.add_overlapped(*task),
+            MasterEvent::OutputsLost(files) => {
+                files.iter().for_each(|(task, digest)| self.lose_output(*task, *digest));
+            }
             MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::submit::OutputDir;
 use muster_proto::wire::KnownState;
-use muster_proto::{TaskId, tagged};
+use muster_proto::{Digest, TaskId, tagged};
 use muster_sched::SeqMap;
 
 use crate::views::task_states::state_of;
@@ -33,6 +33,8 @@ pub(crate) struct EncodedOutcome {
     bytes: Box<[u8]>,
     state: KnownState,
     outputs: Box<[ReturnedFile]>,
+    /// The files of a long stdout or stderr.
+    stream_files: Box<[Digest]>,
     output_dir: Option<Arc<OutputDir>>,
 }
 
@@ -105,6 +107,7 @@ impl UndeliveredOutcome {
                 return UndeliveredOutcome::Decoded(outcome);
             }
         };
+        let stream_files = stream_files(&outcome).collect();
         let output_dir = outcome.output_dir.take();
         let mut bytes = Vec::new();
         tagged::append(&outcome, &mut bytes);
@@ -114,6 +117,7 @@ impl UndeliveredOutcome {
             bytes: bytes.as_slice().into(),
             state: state_of(&outcome),
             outputs: outputs.into(),
+            stream_files,
             output_dir,
         })
     }
@@ -130,6 +134,16 @@ impl UndeliveredOutcome {
             UndeliveredOutcome::Decoded(outcome) => state_of(outcome),
             UndeliveredOutcome::Encoded(encoded) => encoded.state,
         }
+    }
+
+    /// Returns the stored files that a user downloads.
+    pub fn files_for_user(&self) -> impl Iterator<Item = Digest> {
+        let streams = match self {
+            UndeliveredOutcome::Decoded(outcome) => Vec::from_iter(stream_files(outcome)),
+            UndeliveredOutcome::Encoded(encoded) => encoded.stream_files.to_vec(),
+        };
+        let outputs = self.outputs().into_iter().flatten();
+        outputs.filter_map(ReturnedFile::stored_for_user).chain(streams)
     }
 
     /// Returns the task's outputs, or `None` if it ended without an accepted run.
@@ -170,12 +184,20 @@ pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     }
 }
 
+fn stream_files(outcome: &Outcome) -> impl Iterator<Item = Digest> {
+    let files = match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } => [ran.stdout.file, ran.stderr.file],
+        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => [None; 2],
+    };
+    files.into_iter().flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use muster_proto::outcome::{DropReason, DroppedFile, Failure, Packing, RunResult};
     use muster_proto::submit::Signature;
     use muster_proto::task::{FileRef, OutputLocation};
-    use muster_proto::{AttemptNo, Digest, Epoch, RelPath};
+    use muster_proto::{AttemptNo, Epoch, RelPath};
 
     use super::*;
 

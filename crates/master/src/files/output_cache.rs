@@ -63,10 +63,13 @@ impl OutputCache {
 impl CacheEviction {
     /// Restarts the expiry timers at startup. Outputs that are missing from the store expire
     /// immediately; an older release without this cache may have deleted them.
-    pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> CacheEviction {
-        let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
+    pub fn of(
+        now: Time,
+        state: &DurableState,
+        is_stored: impl Fn(Digest) -> bool,
+    ) -> CacheEviction {
         let due = state.output_cache.iter().map(|(task, outputs)| {
-            let is_complete = stored_files(outputs).all(|file| stored.contains(&file.digest));
+            let is_complete = stored_files(outputs).all(|file| is_stored(file.digest));
             (if is_complete { now + OUTPUT_CACHE_AGE_MAX } else { Time(0) }, task)
         });
         let mut due: Vec<(Time, TaskId)> = due.collect();

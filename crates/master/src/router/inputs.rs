@@ -48,7 +48,7 @@ impl Machine for Master {
                 self.handle_frame(now, link, frame, out)
             }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
-            Input::Missed { digest } => self.fetch_from_site(now, digest, out),
+            Input::Missed { digest } => self.handle_missed(digest, out),
             // The master ignores partly downloaded files, because an outcome needs them stored
             // completely.
             Input::Arriving { .. } => {}
@@ -98,7 +98,7 @@ impl Machine for Master {
 
 impl Master {
     /// Finishes startup before the first input is handled: ends old sessions, completes the event
-    /// log, and evicts cached outputs.
+    /// log, evicts cached outputs, and looks for lost results.
     fn finish_start(&mut self, now: Time, out: &mut Vec<Effect>) {
         // No connection survives a restart, so all sessions have ended.
         let sessions = self.state().sessions.keys().copied().collect();
@@ -108,6 +108,7 @@ impl Master {
         // store.
         let arrivals = &self.attempts.leases.arrivals;
         self.files.evict_outputs(now, &mut self.journal, arrivals, out);
+        self.check_undelivered_files(out);
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
@@ -304,8 +305,12 @@ impl Master {
                 users.streams.record_pack(now, journal, pack, out);
             }
             StoreEvent::Loaded(digest, bytes) => {
-                users.streams.unpack(&mut users.watchers, digest, bytes.as_deref())
+                users.streams.unpack(&mut users.watchers, digest, bytes.as_deref());
+                self.handle_lost(now, Vec::from_iter(bytes.is_none().then_some(digest)), out);
             }
+            StoreEvent::Lost(digests) => self.handle_lost(now, digests, out),
+            StoreEvent::Unreadable(digests) => self.set_unreadable(digests),
+            StoreEvent::Listed => self.check_undelivered_files(out),
         }
     }
 }

@@ -10,9 +10,7 @@ use muster_sched::{ChildId, send_after};
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
 use crate::files::site_data::{FIRST_DATA_REQUEST, READ_AGAIN_AFTER, Requester, record_data_path};
-use crate::files::site_outputs::{
-    foreman_peer, is_in_master_store, is_site_disconnected, link_to_holder, outputs_at,
-};
+use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_holder, outputs_at};
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
@@ -63,25 +61,13 @@ impl Master {
     ) {
         self.chains.awaited_outputs.add(digest, task);
         // If the site is connected, the fetch shows whether it still has the file.
-        self.fetch_from_site(now, digest, out);
+        self.handle_missed(digest, out);
         let Master { chains, files, .. } = self;
         let (state, children) = (self.journal.state(), &self.attempts.leases.children);
         chains.awaited_outputs.await_site(now, state, children, digest);
         files.data_requests.read_elsewhere(state, children, digest, out);
         if !state.site_outputs.contains_key(&digest) {
             self.recompute(now, digest, out);
-        }
-    }
-
-    /// Fetches a requested file that is missing from the store, if a connected site keeps it.
-    pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
-        if is_in_master_store(state, digest) {
-            // The records say that the master's own store holds this output, not a site. It is
-            // missing from the store, so it is lost.
-            self.replace_lost_output(now, digest, out);
-        } else {
-            leases.sites().fetch_output(state, digest, out);
         }
     }
 
@@ -119,7 +105,7 @@ impl Master {
 
     /// Recomputes an output that no site has any more. If that is impossible, the waiting tasks are
     /// requeued anyway, and find their input missing when they run.
-    fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
+    pub(super) fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         // Start the recomputation first, because the `Freed` record makes the master forget which
         // task produced the file.
         let may_recover = self.recompute(now, digest, out);

@@ -153,7 +153,7 @@ pub(crate) fn accept_tasks(
     for task in (first.0..).take(count).map(TaskId) {
         let leases = &mut attempts.leases;
         leases.history.add(now, task, TaskEvent::Submitted);
-        if can_enqueue_directly && !state.held.contains(task) {
+        if can_enqueue_directly && !leases.is_withheld(state, task) {
             leases.sched.enqueue(state.key(task), class, None);
         } else {
             await_or_enqueue(state, attempts, dependents, task);

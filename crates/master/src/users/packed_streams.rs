@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use muster_proto::limits::{BATCH_MAX, UNSENT_STREAM_BYTES_MAX};
 use muster_proto::machine::{Output, StoreRequest};
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::record::{PLAIN, read, write};
 use muster_proto::task::FileRef;
-use muster_proto::{Digest, RelPath, Span, TaskId, Time};
+use muster_proto::{Digest, Span, TaskId, Time};
 
 use crate::journal::MasterJournal;
 use crate::users::delivery::Watchers;
@@ -131,26 +131,21 @@ impl UnsentStreams {
     }
 
     /// Restores the streams of the outcomes that wait for a pack. If the pack is lost (`bytes` is
-    /// `None`), successful outcomes are delivered as failures with `OutputGone`.
+    /// `None`), successful outcomes are delivered as failures.
     pub fn unpack(&mut self, watchers: &mut Watchers, digest: Digest, bytes: Option<&[u8]>) {
         self.loading.remove(&digest);
         let payload = bytes.and_then(|bytes| bytes.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
         let pack: Pack = payload.and_then(|payload| read(payload).ok()).unwrap_or_default();
         for (outcome, awaited_pack) in watchers.queued_mut() {
-            if awaited_pack.take_if(|awaited_pack| *awaited_pack == digest).is_some()
-                && let OutcomeKind::Ran { ran: run_result, .. } = &mut outcome.kind
-            {
-                let run_result = Arc::make_mut(run_result);
-                if let Some(tails) = pack.get(&outcome.task) {
+            if awaited_pack.take_if(|awaited_pack| *awaited_pack == digest).is_none() {
+                continue;
+            }
+            match (pack.get(&outcome.task), &mut outcome.kind) {
+                (Some(tails), OutcomeKind::Ran { ran: run_result, .. }) => {
+                    let run_result = Arc::make_mut(run_result);
                     [run_result.stdout.tail, run_result.stderr.tail] = tails.clone();
-                } else {
-                    (run_result.stdout, run_result.stderr) = Default::default();
-                    if let (Ok(()), Ok(name)) =
-                        (&run_result.result, RelPath::new("standard output"))
-                    {
-                        run_result.result = Err(Failure::OutputGone(outcome.task, name));
-                    }
                 }
+                _ => outcome.lose_streams(),
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use muster_proto::limits::{FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
 use muster_proto::machine::Deadline;
-use muster_proto::task::{Checkpoint, FileRef};
+use muster_proto::task::Checkpoint;
 use muster_proto::{Digest, Span, TaskId, Time};
 
 use crate::attempts::Attempts;
@@ -27,9 +27,12 @@ pub(crate) struct FailedTaskTimers {
 impl FailedTaskTimers {
     /// Restarts the timers at startup. A task whose inputs are missing is dropped immediately. This
     /// happens after an upgrade from a release that did not keep the inputs of failed tasks.
-    pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> FailedTaskTimers {
-        let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
-        let is_kept = |digest| stored.contains(&digest) || state.site_outputs.contains_key(&digest);
+    pub fn of(
+        now: Time,
+        state: &DurableState,
+        is_stored: impl Fn(Digest) -> bool,
+    ) -> FailedTaskTimers {
+        let is_kept = |digest| is_stored(digest) || state.site_outputs.contains_key(&digest);
         let mut timers = FailedTaskTimers::default();
         for (task, failed) in state.failed.iter() {
             let shared = state.templates.get(&failed.template);

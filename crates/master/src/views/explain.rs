@@ -178,6 +178,11 @@ impl Explainer<'_> {
         if self.state.held.contains(task) {
             return Some(WaitCause::Held);
         }
+        let is_unreadable =
+            |input: &&InputFile| self.leases.unreadable.contains(&input.file.digest);
+        if let Some(input) = self.state.inputs(task).find(is_unreadable) {
+            return Some(WaitCause::InputUnreadable { input: input.name.clone() });
+        }
         if let Some(InputFile { name, file, .. }) =
             self.awaited_outputs.awaited_input_of(self.state, task)
         {

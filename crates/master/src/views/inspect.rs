@@ -60,9 +60,9 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     held_queue(now, explainer).into_iter().chain(listed).take(QUEUES_MAX).collect()
 }
 
-/// Presents the tasks that are on hold as one queue.
+/// Presents the withheld tasks as one queue.
 fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
-    let held = &explainer.queues.held_by_user;
+    let held = &explainer.queues.withheld;
     Some(WaitingQueue {
         tasks: held.ranges().map(|(first, last)| last.0 - first.0 + 1).sum(),
         last: held.ranges().next_back()?.1,

@@ -91,6 +91,8 @@ pub enum LogEvent {
     Retried(Vec<(TaskId, TaskId)>),
     /// A successful task's files may be corrupt, because two attempts ran in its directory at once.
     Overlapped(TaskId),
+    /// Successful tasks count as failed, because these outputs were lost before their delivery.
+    OutputsLost(Vec<(TaskId, muster_proto::RelPath)>),
     /// A person's name and total core time, according to the master's usage accounting.
     CoreTimeUsed(String, muster_proto::Span),
     /// The capacity of a worker, or of a foreman's workers, has changed.
@@ -221,6 +223,7 @@ impl LogEntry {
                 LogEvent::Ended(tasks.collect())
             }
             MasterEvent::Overlapped(task) => LogEvent::Overlapped(*task),
+            MasterEvent::OutputsLost(files) => LogEvent::OutputsLost(state.failures_by_loss(files)),
             MasterEvent::Retried(tasks) => LogEvent::Retried(tasks.clone()),
             MasterEvent::Opened(_)
             | MasterEvent::NewIncarnation(_)

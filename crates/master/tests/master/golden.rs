@@ -112,7 +112,10 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::LaterTasksUpdated(..) => {
             Some(MasterEvent::Used(vec![muster_testkit::samples::usage_row()]))
         }
-        MasterEvent::Used(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::Used(_) => {
+            Some(MasterEvent::OutputsLost(vec![(TaskId(2), muster_proto::Digest([4; 32]))]))
+        }
+        MasterEvent::OutputsLost(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened { master: MASTER, epoch: Epoch(3) });
@@ -123,7 +126,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 
 /// The golden file names, in the order in which `samples` generates the records. For example,
 /// `20-received.9` is record kind 20, `Received`, in schema version 9.
-const NAMES: [&str; 63] = [
+const NAMES: [&str; 64] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -164,6 +167,7 @@ const NAMES: [&str; 63] = [
     "39-released.1",
     "41-later-tasks-updated.9",
     "40-used.1",
+    "42-outputs-lost.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",

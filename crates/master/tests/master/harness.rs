@@ -147,6 +147,8 @@ impl Harness {
                 }
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, .. } => self.deleted_files.push(digest),
+                // The harness has no store, so every file that the master asks about is intact.
+                Output::Store(muster_proto::machine::StoreRequest::FindLost(_)) => {}
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(request) => self.log_requests.push(request),

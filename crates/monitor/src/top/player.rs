@@ -103,6 +103,7 @@ impl Player {
                 | Event::TasksRetried { .. }
                 | Event::LoadSampled(_)
                 | Event::AttemptsOverlapped { .. }
+                | Event::OutputLost { .. }
                 | Event::CoreTimeUsed { .. }
                 | Event::Other => None,
             };

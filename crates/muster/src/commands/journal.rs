@@ -153,6 +153,7 @@ fn master_event_json(event: &master::MasterEvent) -> Result<Value, InvalidRecord
         }
         master::MasterEvent::Used(rows) => event_json("used", rows),
         master::MasterEvent::Overlapped(task) => event_json("overlapped", task),
+        master::MasterEvent::OutputsLost(files) => event_json("outputs_lost", files),
         master::MasterEvent::SiteForgotten(site) => event_json("site_forgotten", site),
         master::MasterEvent::Drained(windows) => event_json("drained", windows),
         master::MasterEvent::Ready(tasks) => event_json("ready", tasks),

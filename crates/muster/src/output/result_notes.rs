@@ -35,15 +35,6 @@ pub fn describe_unsaved(unsaved: &UnplacedResults, can_resume: bool) -> String {
             first.error
         );
     }
-    for lost in &unsaved.lost {
-        let _ = writeln!(
-            text,
-            " {} of {} is lost: {}; submit the task again",
-            display_path(&lost.path),
-            lost.task,
-            lost.error
-        );
-    }
     text
 }
 

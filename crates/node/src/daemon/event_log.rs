@@ -23,7 +23,7 @@ use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::logs::task_work::TaskWork;
 use muster_proto::wire::{PoolSize, PoolSummary};
-use muster_proto::{Lsn, TaskId};
+use muster_proto::{Lsn, RelPath, TaskId};
 use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
@@ -188,6 +188,13 @@ impl EventLog {
                     self.index.add_retried(&parsed.tasks, parsed.retried_ms);
                     self.summary.failures.add_retries(&parsed.tasks);
                 }
+                (OUTPUT_LOST, ..) => {
+                    if let Ok(Event::OutputLost { task, output, .. }) =
+                        serde_json::from_slice(&line)
+                    {
+                        self.note_lost_output(task, output);
+                    }
+                }
                 // The index does not need this event, which may come from a later release.
                 _ => {}
             }
@@ -255,6 +262,14 @@ impl EventLog {
             LogEvent::CoreTimeUsed(person, core_time) => {
                 Event::CoreTimeUsed { person: person.clone(), core_time: *core_time, at_ms: now_ms }
             }
+            LogEvent::OutputsLost(outputs) => {
+                for (task, output) in outputs.iter().cloned() {
+                    if self.note_lost_output(task, output.clone()) {
+                        self.append(lsn, &Event::OutputLost { task, output, at_ms: now_ms });
+                    }
+                }
+                return;
+            }
             &LogEvent::Overlapped(task) => Event::AttemptsOverlapped { task, at_ms: now_ms },
             LogEvent::Repeated { task, cause } => {
                 Event::AttemptRepeated { task: *task, cause: (*cause).to_owned(), at_ms: now_ms }
@@ -278,6 +293,15 @@ impl EventLog {
             let line = self.append_line(&Line { event, work, lsn });
             self.index.add_ended(ended.outcome.task, &line);
         }
+    }
+
+    /// Makes a successful task count as failed. Returns `false` if it already does.
+    fn note_lost_output(&mut self, task: TaskId, output: RelPath) -> bool {
+        let is_new = self.index.lost_outputs.insert(task, output).is_none();
+        if is_new && let Ok(records) = self.find(task, task) {
+            records.values().for_each(|record| self.summary.failures.add_ended(record));
+        }
+        is_new
     }
 
     /// Logs a load sample, restamped with the wall clock that the other lines use.
@@ -422,6 +446,7 @@ pub(super) const FILE_NAME: &str = "events.jsonl";
 const TASK_ENDED: &str = "task_ended";
 const TASKS_SUBMITTED: &str = "tasks_submitted";
 const TASKS_RETRIED: &str = "tasks_retried";
+const OUTPUT_LOST: &str = "output_lost";
 const POOL_CHANGED: &str = "pool_changed";
 const LOAD_SAMPLED: &str = "load_sampled";
 /// The size of the log beyond which its older half is dropped.

@@ -250,10 +250,18 @@ fn start_effects(
 fn open_store(
     options: &ForemanOptions,
     events: &[muster_foreman::SpoolEvent],
-) -> Result<(Arc<muster_store::ContentStore>, Vec<muster_proto::task::FileRef>), DaemonError> {
-    let (common, journaled_files) = (&options.common, store_dir::spooled_files(events));
+) -> Result<store_dir::ListedStore, DaemonError> {
+    let (common, spool) = (&options.common, store_dir::spool_of(events));
+    let journaled_files = spool.files();
     if let Some(scratch) = &common.scratch_dir {
-        store_dir::relocate_store(&common.state_dir, scratch, &journaled_files)?;
+        let needed = journaled_files.iter().copied().chain(spool.reserved_inputs()).collect();
+        match store_dir::relocate_store(&common.state_dir, scratch, &needed) {
+            // The next start tries again.
+            Err(error) if !needed.is_empty() => {
+                tracing::warn!(why = %error, "cannot move the store to {}", scratch.display());
+            }
+            result => result?,
+        }
     }
     let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     // Files that the journal does not refer to may not be intact, so have each verified once.

@@ -177,8 +177,11 @@ pub(super) async fn run_primary(
     let role = open_role(options, start, &recovered.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
-    let (store, files) =
-        super::store_dir::open_journaled_store(&common.state_dir, common.durability)?;
+    let (store, files) = super::store_dir::open_master_store(
+        &common.state_dir,
+        common.durability,
+        &recovered.events,
+    )?;
     let event_log = open_event_log(options)?;
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
     let address = acceptor.as_ref().map(|acceptor| acceptor.listener.local_address());
@@ -187,7 +190,10 @@ pub(super) async fn run_primary(
         master_config(options, start, catalog.as_ref(), clock, event_log.as_ref(), &recovered)
             .await?;
     let events = std::mem::take(&mut recovered.events);
-    let master = Master::new(clock.now(), config, files.iter().copied(), events);
+    let mut master = Master::new(clock.now(), config, files.iter().copied(), events);
+    if !store.is_fully_listed() {
+        master = master.with_unlisted_files(clock.now());
+    }
     // Stored files that the journal does not refer to are not assumed to be intact.
     let digests = files.into_iter().map(|file| file.digest);
     store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));

@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_foreman::{Spool, SpoolEvent};
+use muster_master::{DurableState, MasterEvent};
 use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::text::failure_text::binary_bytes;
@@ -32,41 +33,66 @@ pub const STORES_DIR: &str = "stores";
 /// disk`.
 pub const OWNER_LINK: &str = "state";
 
-/// Opens a daemon's content store and lists its files. Every file is marked as unverified
-/// (unsealed), so that its contents are checked again before use.
+/// An open store, and the files in it that could be listed.
+pub(super) type ListedStore = (Arc<ContentStore>, Vec<FileRef>);
+
+/// Opens a daemon's content store, and creates it if necessary.
 pub(super) fn open_store(
     dir: &Path,
     durability: Durability,
     small_files: SmallFiles,
-) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
-    finish_relocation(dir).map_err(ContentError::from)?;
-    // Resolve the link by hand, so that the store is recreated at its target if the scratch
-    // directory was purged.
-    let path = dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into()));
-    let store = ContentStore::open(&path)?.with_durability(durability);
-    store.remove_leftovers()?;
-    // The redo log restores small files that were written just before a crash. If replaying it
-    // fails, only warn, because a daemon must be able to start on a full disk. The next start tries
-    // again.
-    if let Err(error) = store.replay_redo_log() {
-        tracing::warn!(why = %error, "cannot restore the last small files from the store's redo log");
-    }
-    let store = store.into_owned(small_files).map_err(ContentError::from)?;
-    let mut files = Vec::new();
-    for stored in store.list() {
-        let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
-        let stored = stored.map_err(|source| DaemonError::State { path: path.clone(), source })?;
-        files.push(FileRef { digest: stored.digest, bytes: stored.size });
-    }
-    Ok((Arc::new(store), files))
+) -> Result<ListedStore, DaemonError> {
+    Ok(take_over(ContentStore::open(&store_path(dir)?)?.with_durability(durability), small_files))
 }
 
-/// Opens the store of a master or foreman, whose journal the caller has opened.
+/// Opens the store of a foreman or standby, whose journal the caller has opened.
 pub(super) fn open_journaled_store(
     dir: &Path,
     durability: Durability,
-) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
+) -> Result<ListedStore, DaemonError> {
     open_store(dir, durability, allow_segments(dir))
+}
+
+/// Opens the store of a master with the journal `events`. An absent store is not created while
+/// tasks or results need its files, because its disk may only be unmounted.
+pub(super) fn open_master_store(
+    dir: &Path,
+    durability: Durability,
+    events: &[MasterEvent],
+) -> Result<ListedStore, DaemonError> {
+    let path = store_path(dir)?;
+    if !path.exists() && DurableState::of(events).needed_files().next().is_none() {
+        ContentStore::open(&path)?;
+    }
+    let store = ContentStore::open_existing(&path, dir)?.with_durability(durability);
+    Ok(take_over(store, allow_segments(dir)))
+}
+
+/// Returns the directory of a store, even if the symbolic link to it is dangling.
+fn store_path(dir: &Path) -> Result<PathBuf, ContentError> {
+    finish_relocation(dir)?;
+    Ok(dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into())))
+}
+
+/// Makes this process the owner of a store, and lists the files that can be read. Every file is
+/// marked as unverified (unsealed), so that its contents are checked again before use.
+fn take_over(store: ContentStore, small_files: SmallFiles) -> ListedStore {
+    // The redo log restores small files that were written just before a crash. Errors are only
+    // logged, because a daemon must be able to start on a full or failing disk. The next start tries
+    // again.
+    if store.is_fully_listed()
+        && let Err(error) = store.remove_leftovers().and(store.replay_redo_log())
+    {
+        tracing::warn!(why = %error, "cannot tidy up the store after the last stop");
+    }
+    let (store, mut files) = (store.into_owned(small_files), Vec::new());
+    for stored in store.list() {
+        match stored.and_then(|stored| store.unseal(&stored).map(|()| stored)) {
+            Ok(stored) => files.push(FileRef { digest: stored.digest, bytes: stored.size }),
+            Err(error) => store.note_listing_error(&error),
+        }
+    }
+    (Arc::new(store), files)
 }
 
 /// Lets the store pack small files into large segment files. Older releases cannot read segments,
@@ -103,11 +129,14 @@ pub(super) fn relocate_store(
         symlink(std::path::absolute(dir)?, target.join(OWNER_LINK))?;
         if !needed.is_empty() {
             let (old, new) = (
-                ContentStore::open(&link)?.into_owned(SmallFiles::Separate)?,
+                ContentStore::open(&link)?.into_owned(SmallFiles::Separate),
                 ContentStore::open(&target)?
                     .with_durability(Durability::Synced)
-                    .into_owned(allow_segments(dir))?,
+                    .into_owned(allow_segments(dir)),
             );
+            if !old.is_fully_listed() {
+                return Err(io::Error::other("the old store cannot be read completely").into());
+            }
             old.replay_redo_log()?;
             for digest in needed.iter().filter(|digest| old.contains(**digest).is_some()) {
                 match old.read_small(*digest)? {
@@ -164,11 +193,11 @@ pub(super) fn warn_if_on_network_fs(store: &ContentStore, cache_bytes_max: Optio
     }
 }
 
-/// Returns the files that a foreman's journal refers to. The foreman may hold their only copy.
-pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
+/// Returns the state in a foreman's journal.
+pub(super) fn spool_of(events: &[SpoolEvent]) -> Spool {
     let mut spool = Spool::default();
     events.iter().for_each(|event| spool.apply(event));
-    spool.files()
+    spool
 }
 
 /// Deletes a stopped foreman's cache. Keeps pending results and the outputs that are stored at the
@@ -179,8 +208,10 @@ pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
 pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     // Keep the journal open, so that the directory stays locked.
     let opened = state::open_journal::<SpoolEvent>(dir)?;
-    let (needed, (store, files)) =
-        (spooled_files(&opened.events), open_store(dir, Durability::Synced, SmallFiles::Separate)?);
+    let (needed, (store, files)) = (
+        spool_of(&opened.events).files(),
+        open_store(dir, Durability::Synced, SmallFiles::Separate)?,
+    );
     for file in files.iter().filter(|file| !needed.contains(&file.digest)) {
         if !store.remove_small(file.digest) {
             store.remove(file.digest)?;

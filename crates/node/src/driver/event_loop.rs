@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
 use muster_proto::machine::{
-    FetchResult, Gate, Input, Machine, Output, Record, Relation, StoreEvent, Urgency,
+    FetchResult, Gate, Input, Machine, Output, Record, Relation, StoreEvent, StoreRequest, Urgency,
 };
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Frame};
@@ -386,9 +386,8 @@ where
                     feed.fence(SuccessorNotice::Foreman(foreman));
                 }
             }
-            LinkEvent::Stored { link, digests } => {
-                for digest in self.fetch_queue.finish_early(link, digests) {
-                    let end = FetchResult::Stored;
+            LinkEvent::FetchedApart { link, digests, result: end } => {
+                for digest in self.fetch_queue.finish_apart(link, digests) {
                     self.handle(Input::Fetched { link, digest, end });
                 }
             }
@@ -510,8 +509,15 @@ where
                 self.links.close_after_flush(link, code);
                 self.remove_link(link);
             }
-            Output::Store(request) => {
-                self.transfers.spawn("store", store_tasks::perform(self.store.clone(), request));
+            Output::Store(StoreRequest::Save(bytes)) => {
+                self.transfers.spawn("store", store_tasks::save(self.store.clone(), bytes));
+            }
+            Output::Store(StoreRequest::Load(digest)) => {
+                self.transfers.spawn("store", store_tasks::load(self.store.clone(), digest));
+            }
+            Output::Store(StoreRequest::FindLost(mut digests)) => {
+                digests.retain(|digest| self.store.contents().is_lost(*digest));
+                self.queued_inputs.push_back(Input::Store(StoreEvent::Lost(digests)));
             }
             Output::Local(effect) => self.effects.perform(effect),
         }
@@ -526,10 +532,11 @@ where
             return;
         }
         if let Some(reply) = status::status_reply_mut(&mut frame) {
-            // Put the disk space warning first, because a parent forwards only a site's first few
+            // Put the notes about the disk first, because a parent forwards only a site's first few
             // notes.
             let space = self.space_note.warning(self.clock.now(), self.store.contents());
-            reply.notes.splice(..0, space.map(Into::into));
+            let faults = store_tasks::fault_notes(self.store.contents());
+            reply.notes.splice(..0, faults.into_iter().chain(space).map(Into::into));
             let excluding_sites =
                 self.mirror_feed.as_ref().map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding_sites.unwrap_or_default());
@@ -706,10 +713,17 @@ where
         self.transfers.spawn("transfer", async move {
             sleep(pause).await;
             let link = batch.link;
-            let mut report = |digests| events.try_send(LinkEvent::Stored { link, digests }).is_ok();
-            let results = fetch(&connections, &store, &peer, &mut batch, &mut report).await;
-            // Ignore the error, which means that the event loop has stopped.
+            let apart = |digests, result| LinkEvent::FetchedApart { link, digests, result };
+            let mut report = |digests| events.try_send(apart(digests, FetchResult::Stored)).is_ok();
+            let mut results = fetch(&connections, &store, &peer, &mut batch, &mut report).await;
+            let unreadable = batch.take_unreadable(&mut results);
+            // Ignore errors, which mean that the event loop has stopped.
             events.send(LinkEvent::Fetched { batch, results }).await.ok();
+            if !unreadable.is_empty() {
+                // Pause, because the machine requests these files again at once.
+                sleep(UNREADABLE_PAUSE).await;
+                events.send(apart(unreadable, FetchResult::Unreadable)).await.ok();
+            }
         });
     }
 
@@ -739,3 +753,5 @@ const SLEEP_MAX: Duration = Duration::from_secs(3_600);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before the next transfer after the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
+/// The pause before a peer is asked again for a file that it could not read.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);

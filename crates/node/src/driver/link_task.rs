@@ -47,10 +47,11 @@ pub(super) enum LinkEvent {
     /// Split brain: a second master runs with a copy of this master's state. The peer is the
     /// foreman that reported it.
     OtherCopy(Peer),
-    /// Some files of an unfinished transfer are already stored.
-    Stored {
+    /// The fetches of some files have ended apart from the rest of their transfer.
+    FetchedApart {
         link: LinkId,
         digests: Vec<Digest>,
+        result: FetchResult,
     },
     /// A transfer has ended.
     Fetched {

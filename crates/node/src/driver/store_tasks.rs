@@ -1,4 +1,5 @@
-//! Background work on a daemon's file store: measuring disk space, and saving and loading files.
+//! Background work on a daemon's file store: measuring disk space, retrying what could not be read,
+//! and saving and loading files.
 //! The daemon's state machine does no I/O itself, and receives the results as [`StoreEvent`]s.
 
 use std::fs::{File, FileTimes};
@@ -6,16 +7,17 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use muster_proto::machine::{StoreEvent, StoreRequest};
-use muster_proto::reason::NoteKind;
+use muster_proto::machine::StoreEvent;
+use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, Span, Time};
-use muster_store::content::{CLEAN_REQUEST_FILE, CompactionNeed};
+use muster_store::content::{CLEAN_REQUEST_FILE, CompactionNeed, ReadFault};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{housekeeping, next_tick};
+use tokio::time::{Instant, sleep};
 
 /// The latest disk space measurement, kept for warnings in status replies.
 #[derive(Debug, Default)]
@@ -96,43 +98,101 @@ pub(super) async fn watch_space(store: StoreHandle) {
     housekeeping::repeat(disk, poll).await;
 }
 
-/// Saves or loads a file for the state machine.
-pub(super) async fn perform(store: StoreHandle, request: StoreRequest) {
-    let event = match request {
-        StoreRequest::Save(bytes) => {
-            let contents = Arc::clone(store.contents());
-            StoreEvent::Saved(store.threads().run(move || Ok(save(&contents, &bytes)?)).await.ok())
+/// Reads again whatever the store could not read, and reports each change.
+pub(super) async fn watch_read_faults(store: StoreHandle) {
+    let contents = store.contents();
+    let (mut faults, mut objects, mut was_listed) = (Vec::new(), Vec::new(), true);
+    loop {
+        let is_listed = contents.is_fully_listed();
+        if !std::mem::replace(&mut was_listed, is_listed) && is_listed {
+            store.report(StoreEvent::Listed);
         }
-        StoreRequest::Load(digest) => loop {
-            let contents = Arc::clone(store.contents());
-            match store.threads().run(move || load(&contents, digest)).await {
-                Ok(bytes) => break StoreEvent::Loaded(digest, bytes),
-                Err(error) => {
-                    tracing::warn!(%digest, why = %error, "a stored file cannot be read; trying again")
-                }
-            }
+        let previous = std::mem::replace(&mut objects, contents.unreadable_objects());
+        if previous != objects {
+            store.report(StoreEvent::Unreadable(objects.clone()));
+        }
+        let previous = std::mem::replace(&mut faults, contents.read_faults());
+        for fault in faults.iter().filter(|fault| previous.binary_search(fault).is_err()) {
+            tracing::warn!("{}", Sentence::from(note_of(fault, 0)).with_remedy());
+        }
+        if is_listed && objects.is_empty() {
             next_tick().await;
-        },
+            continue;
+        }
+        let (contents, started) = (Arc::clone(contents), Instant::now());
+        store.threads().run_long(move || contents.retry_unreadable()).await.ok();
+        if store.contents().read_faults() == faults {
+            // Spend at most a tenth of the time on a disk that keeps failing.
+            sleep(RETRY_PAUSE.max(started.elapsed() * 10)).await;
+        }
+    }
+}
+
+/// Returns notes about the parts of the store that cannot be read.
+pub(super) fn fault_notes(store: &ContentStore) -> Vec<NoteKind> {
+    let faults = store.read_faults();
+    let (listed, others) = faults.split_at(faults.len().min(FAULT_NOTES_MAX));
+    let others_of = |index| if index + 1 == listed.len() { others.len() as u64 } else { 0 };
+    listed.iter().enumerate().map(|(index, fault)| note_of(fault, others_of(index))).collect()
+}
+
+fn note_of(fault: &ReadFault, others: u64) -> NoteKind {
+    match fault {
+        ReadFault::AbsentDirectory(dir) => NoteKind::StoreAbsent { dir: dir.display().to_string() },
+        ReadFault::Unreadable { path, error } => {
+            let path = path.display().to_string();
+            NoteKind::StoreUnreadable { path, error: error.clone(), others }
+        }
+    }
+}
+
+/// Answers [`StoreRequest::Save`](muster_proto::machine::StoreRequest::Save).
+pub(super) async fn save(store: StoreHandle, bytes: Vec<u8>) {
+    let contents = Arc::clone(store.contents());
+    let write = move || {
+        let mut writer = contents.writer(bytes.len() as u64)?;
+        writer.write_all(&bytes)?;
+        let (digest, bytes) = writer.finish(None)?;
+        Ok(FileRef { digest, bytes })
     };
-    store.report(event);
+    store.report(StoreEvent::Saved(store.threads().run(write).await.ok()));
 }
 
-fn save(store: &ContentStore, contents: &[u8]) -> Result<FileRef, ContentError> {
-    let mut writer = store.writer(contents.len() as u64)?;
-    writer.write_all(contents)?;
-    let (digest, bytes) = writer.finish(None)?;
-    Ok(FileRef { digest, bytes })
+/// Answers [`StoreRequest::Load`](muster_proto::machine::StoreRequest::Load), once the file can be
+/// read or is lost.
+pub(super) async fn load(store: StoreHandle, digest: Digest) {
+    loop {
+        let contents = Arc::clone(store.contents());
+        match store.threads().run(move || read(&contents, digest)).await {
+            Ok(None) if !store.contents().is_lost(digest) => {
+                store.contents().note_unreadable(digest, None);
+            }
+            Ok(bytes) => return store.report(StoreEvent::Loaded(digest, bytes)),
+            Err(error) => store.contents().note_unreadable(digest, Some(&error)),
+        }
+        next_tick().await;
+    }
 }
 
-/// Reads a stored file. Returns `None` if it is missing or damaged.
-fn load(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
+/// Reads a stored file. Returns `None` if it is missing, or was damaged and has been removed.
+fn read(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
     let mut contents = Vec::new();
     match store.open_object(digest) {
-        Err(ContentError::Absent { .. }) => return Ok(None),
-        opened => opened?.read_to_end(&mut contents)?,
-    };
-    Ok((*blake3::hash(&contents).as_bytes() == digest.0).then_some(contents))
+        Err(ContentError::Absent { .. }) => drop(store.availability(digest)),
+        opened => {
+            opened?.read_to_end(&mut contents)?;
+            if *blake3::hash(&contents).as_bytes() == digest.0 {
+                return Ok(Some(contents));
+            }
+            store.verify(digest)?;
+        }
+    }
+    Ok(None)
 }
+
+/// The shortest time between two attempts to read what could not be read.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const FAULT_NOTES_MAX: usize = 5;
 
 /// Polling interval for a disk with less than [`AMPLE_BYTES`] of free space.
 const LOW_SPACE_INTERVAL: Span = Span::secs(1);

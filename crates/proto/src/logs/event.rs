@@ -70,6 +70,12 @@ pub enum Event {
         task: TaskId,
         at_ms: Option<u64>,
     },
+    /// A successful task counts as failed, because an output was lost before its delivery.
+    OutputLost {
+        task: TaskId,
+        output: crate::RelPath,
+        at_ms: Option<u64>,
+    },
     /// An event that only a later release knows.
     #[serde(other)]
     Other,
@@ -95,6 +101,7 @@ impl Event {
             | Event::TasksRetried { retried_ms: at_ms, .. }
             | Event::AttemptRepeated { at_ms, .. }
             | Event::AttemptsOverlapped { at_ms, .. }
+            | Event::OutputLost { at_ms, .. }
             | Event::CoreTimeUsed { at_ms, .. }
             | Event::TasksStarted { at_ms, .. }
             | Event::SlotsChanged { at_ms, .. }

@@ -34,6 +34,7 @@ impl FailureGroups {
         if record.state != TaskState::Failed {
             return;
         }
+        self.succeeded.remove(record.task);
         let pattern = record.failure_pattern();
         if self.groups.len() == GROUPS_MAX && !self.groups.contains_key(&pattern) {
             let smallest = self.groups.values().map(|group| (group.count, group.first.task)).min();

@@ -132,6 +132,10 @@ pub enum NoteKind {
     TooManyFailures { tolerated: u64, task: TaskId },
     /// The site's rules file has an error, so the foreman keeps its previous rules.
     RulesInvalid,
+    /// A file or directory of the store cannot be read, like `others` more that have no note.
+    StoreUnreadable { path: String, error: String, others: u64 },
+    /// The directory of the master's store does not exist.
+    StoreAbsent { dir: String },
 }
 
 /// The failures of one program at a host or site.
@@ -292,6 +296,8 @@ impl NoteKind {
                 | NoteKind::SubmitterExcluded { .. }
                 | NoteKind::ProjectHasTooFew { .. }
                 | NoteKind::MasterDiskFull
+                | NoteKind::StoreUnreadable { .. }
+                | NoteKind::StoreAbsent { .. }
                 | NoteKind::ExcludedBySites { has_other_sites: false, .. }
                 | NoteKind::OutlastsJob { .. }
         )
@@ -338,6 +344,10 @@ impl NoteKind {
                 NoteKind::DiskStalled { disk, .. },
                 NoteKind::DiskStalled { disk: other_disk, .. },
             ) => disk.dir == other_disk.dir && self.peer() == other.peer(),
+            (
+                NoteKind::StoreUnreadable { path, .. },
+                NoteKind::StoreUnreadable { path: other, .. },
+            ) => path == other,
             (NoteKind::JobsPending(this), NoteKind::JobsPending(other)) => this.pool == other.pool,
             (
                 NoteKind::BudgetLow { budget, .. },

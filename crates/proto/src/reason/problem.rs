@@ -146,6 +146,10 @@ impl NoteKind {
                 .remedy("if it lasts, tell that host's administrator"),
             NoteKind::MasterDiskFull | NoteKind::ForemanDiskFull => fault("disk_full"),
             NoteKind::DiskShort { .. } | NoteKind::QuotaExceeded { .. } => warning("disk_short"),
+            NoteKind::StoreUnreadable { .. } => fault("store_unreadable")
+                .remedy("repair the disk or the permissions; if the file is beyond repair, delete it to accept the loss"),
+            NoteKind::StoreAbsent { .. } => fault("store_absent")
+                .remedy("mount its disk; if it was purged, create it with `mkdir -p` to accept the loss of its files"),
             NoteKind::JournalFailed { .. } => fault("journal_failed")
                 .remedy("run `muster disk` on that host"),
             NoteKind::BudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low")

@@ -98,6 +98,8 @@ pub enum WaitCause {
     /// The connected sites have no workers yet, but a pool is ready to start some, or has submitted
     /// their jobs.
     PoolStarting,
+    /// The master cannot read its copy of this `input` for now.
+    InputUnreadable { input: RelPath },
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

@@ -8,6 +8,7 @@ use std::io;
 
 use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX};
 use crate::os_text;
+use crate::outcome::OWN_OUTPUT;
 use crate::outcome::{ArchiveFault, Failure, Outcome, OutcomeKind, Resource, RunResult};
 use crate::path::RelPath;
 use crate::task::EXIT_CODE_RESTART;
@@ -89,6 +90,10 @@ pub fn describe_cause(failure: &Failure) -> String {
         Failure::Dependency(task) => {
             format!("did not run, because its predecessor {task} did not have the required outcome")
         }
+        Failure::OutputGone(OWN_OUTPUT, name) => format!(
+            "ran, but its output {} was lost or damaged at the master before it was downloaded",
+            display_path(name)
+        ),
         Failure::OutputGone(task, name) => format!(
             "did not run: it needs the output {} of {task}, which the master does not have",
             display_path(name)
@@ -148,6 +153,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
     let advice = match failure {
         Failure::TimeLimit => "raise --time-limit",
         Failure::NotExecutable => "run chmod +x on the program",
+        Failure::OutputGone(OWN_OUTPUT, _) => "run the task again",
         Failure::OutputGone(..) => "if you have the file, send it with --input",
         Failure::NoCheckpoint(_) => "--checkpoint must name the files that the program saves",
         Failure::OutputUnchanged(_) => "--allow-unchanged accepts such an output",

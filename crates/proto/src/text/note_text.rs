@@ -116,6 +116,17 @@ impl Display for NoteKind {
                 f,
                 "short of disk space: the quota of {dir} was exceeded; run `muster disk` on that host"
             ),
+            NoteKind::StoreUnreadable { path, error, others } => {
+                write!(f, "cannot read {path}: {error}")?;
+                if *others > 0 {
+                    write!(f, " (nor {others} more)")?;
+                }
+                f.write_str("; the tasks and results that need it wait")
+            }
+            NoteKind::StoreAbsent { dir } => write!(
+                f,
+                "the directory {dir} with the project's files does not exist; tasks and results wait for it"
+            ),
             NoteKind::JournalFailed { error } => {
                 write!(f, "the journal cannot be written: {error}")
             }

@@ -126,6 +126,10 @@ impl Display for WaitCause {
             WaitCause::BehindOthers { ahead } => write!(f, "{ahead}"),
             WaitCause::FasterSite => f.write_str("only a slow site has a free slot, and the other sites are expected to finish the task sooner"),
             WaitCause::Held => f.write_str("the task is held; `muster update TASKS --release` lets it run"),
+            WaitCause::InputUnreadable { input } => write!(
+                f,
+                "the master cannot read its copy of the input {input}; `muster status` names the file"
+            ),
             WaitCause::Next => f.write_str("all suitable workers are busy"),
             WaitCause::NoDiskSpace { bytes } => write!(
                 f,

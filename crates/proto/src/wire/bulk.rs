@@ -32,6 +32,7 @@
 //! Other answers:
 //!
 //! - `Have`: one byte for each digest, 1 or 0.
+//! - `Verify`: the byte 1 if the file is intact, or 0 if it is lost.
 //! - `SitePeers`: a length and the [`SitePeer`]s in postcard.
 //! - `SourceUrl`: a length and the URL, or a length of 0.
 //! - `PutSourceUrl`: the byte 1.
@@ -127,6 +128,8 @@ pub enum BulkRequest {
     OverTcp,
     /// Resumes an interrupted upload of a large file. Since version 12.
     Resume(FileRef),
+    /// Asks the server to check a file that has arrived damaged. Earlier releases refuse this.
+    Verify(Digest),
 }
 
 /// A worker that, according to its foreman or master, has a file or is about to download it.
@@ -199,6 +202,7 @@ impl BulkRequest {
             | BulkRequest::PutSourceUrl(..)
             | BulkRequest::Range { .. }
             | BulkRequest::OverTcp
+            | BulkRequest::Verify(_)
             | BulkRequest::Push => true,
             BulkRequest::Offer(file) | BulkRequest::Resume(file) => file.bytes <= FILE_BYTES_MAX,
         };

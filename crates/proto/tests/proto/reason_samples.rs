@@ -75,6 +75,8 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::SubtasksStarved { tasks: 2, first: TaskId(1) },
         NoteKind::TooManyFailures { tolerated: 2, task: TaskId(1) },
         NoteKind::RulesInvalid,
+        NoteKind::StoreUnreadable { path: text("/scratch/segment-1"), error: text("I/O error"), others: 2 },
+        NoteKind::StoreAbsent { dir: text("/scratch/files") },
     ]
 }
 

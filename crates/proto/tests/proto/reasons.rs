@@ -57,9 +57,15 @@ fn newest_wait_causes_format_and_round_trip() {
     );
     let line = |cause: WaitCause| state_of_t7(CurrentState::Waiting(cause.into())).into();
     let frame = Frame::from(ExplainReply {
-        lines: [ahead.into(), WaitCause::FasterSite, WaitCause::Held, WaitCause::PoolStarting]
-            .map(line)
-            .into(),
+        lines: [
+            ahead.into(),
+            WaitCause::FasterSite,
+            WaitCause::Held,
+            WaitCause::PoolStarting,
+            WaitCause::InputUnreadable { input: muster_proto::RelPath::new("a").unwrap() },
+        ]
+        .map(line)
+        .into(),
     });
     assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }

@@ -54,6 +54,7 @@ impl Replay {
             | Event::PoolChanged { .. }
             | Event::LoadSampled(_)
             | Event::AttemptsOverlapped { .. }
+            | Event::OutputLost { .. }
             | Event::CoreTimeUsed { .. }
             | Event::Other => {}
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::outcome::Loss;
+use muster_proto::outcome::OutcomeKind;
 use muster_proto::rng::Rng;
 use muster_proto::{Role, Span, Time};
 
@@ -75,6 +76,8 @@ impl FaultInjector {
             Some(FaultKind::HostFault) => self.break_worker(world, Loss::HostFault),
             Some(FaultKind::FullDisk) => self.break_worker(world, Loss::DiskFull),
             Some(FaultKind::SharedName) => self.share_worker_name(world),
+            Some(FaultKind::ReadErrors) => self.stall(world, World::fail_reads),
+            Some(FaultKind::LostResults) => self.lose_results(world),
             None => {}
         }
         self.schedule_next(world.now());
@@ -148,6 +151,37 @@ impl FaultInjector {
         if !foremen.is_empty() {
             let victim = *self.rng.pick(&foremen);
             world.corrupt_content(victim, |bound| self.rng.below(bound));
+        }
+    }
+
+    /// Deletes or damages some of the files that users have yet to download, as soon as a master
+    /// has such files. The master may then be restarted, so that it finds the loss at its start.
+    fn lose_results<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
+        let deadline = world.now() + Span::secs(3);
+        while world.next_at().is_some_and(|at| at < deadline) {
+            for actor in world.actors() {
+                let Some(RoleMachine::Master(master)) = world.state_machine(actor) else {
+                    continue;
+                };
+                let outcomes = master.state().undelivered.values();
+                let mut files = Vec::from_iter(outcomes.flat_map(|outcome| match &outcome.kind {
+                    OutcomeKind::Ran { ran, .. } => {
+                        ran.travelling().map(|file| file.digest).collect()
+                    }
+                    OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => Vec::new(),
+                }));
+                // Spare the files that are also inputs or checkpoints of unfinished tasks.
+                files.retain(|digest| master.state().reference_count(*digest) == 1);
+                files.retain(|_| self.rng.permille(700));
+                if !files.is_empty() {
+                    world.destroy_contents(actor, &files, self.rng.permille(500));
+                    if self.rng.permille(300) {
+                        self.kill_process(world, actor, false);
+                    }
+                    return;
+                }
+            }
+            world.process_next_event();
         }
     }
 

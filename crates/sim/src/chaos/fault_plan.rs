@@ -41,6 +41,10 @@ pub enum FaultKind {
     SharedName,
     /// A process's disk hangs for a while.
     DiskStall,
+    /// A master or foreman cannot read its store for a while.
+    ReadErrors,
+    /// Files of undelivered outcomes are deleted from a master's store, or damaged.
+    LostResults,
 }
 
 impl FaultKind {
@@ -52,7 +56,7 @@ impl FaultKind {
         FaultKind::FlappingLink,
         FaultKind::Pause,
     ];
-    /// All kinds except `CorruptContent`, which only the `disks` profile injects.
+    /// All kinds except those that only the `disks` and `files` profiles inject.
     pub const ALL: &'static [FaultKind] = &[
         FaultKind::Crash,
         FaultKind::DiskLoss,

@@ -62,7 +62,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 12] {
+    pub fn all() -> [Profile; 13] {
         let base = Profile::default;
         [
             base(),
@@ -102,6 +102,21 @@ impl Profile {
                         FaultKind::LostSiteFiles,
                     ],
                     disks: Quality::Degraded,
+                    ..AllowedFaults::NONE
+                },
+                ..base()
+            },
+            Profile {
+                name: "files",
+                allowed_faults: AllowedFaults {
+                    kinds: &[
+                        FaultKind::Crash,
+                        FaultKind::Partition,
+                        FaultKind::ReadErrors,
+                        FaultKind::LostResults,
+                        FaultKind::CorruptContent,
+                        FaultKind::LostSiteFiles,
+                    ],
                     ..AllowedFaults::NONE
                 },
                 ..base()

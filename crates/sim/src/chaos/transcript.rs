@@ -205,6 +205,7 @@ impl Observer for Transcript {
             }
             Observation::ProcessKilled { actor } => self.actor_line(*actor, "is killed"),
             Observation::DiskStalled { actor } => self.actor_line(*actor, "notices a stalled disk"),
+            Observation::FilesDestroyed { actor, .. } => self.actor_line(*actor, "loses results"),
             Observation::DiskLost { actor } => self.actor_line(*actor, "loses its disk"),
             Observation::LinkUp { actor, peer } => self
                 .is_relevant(&[*actor, *peer])

@@ -139,7 +139,25 @@ impl FailureChecker {
         };
         let retries_exhausted =
             entry.failures.len() == usize::from(entry.description.template.policy.retries);
+        let has_lost_files = |task: TaskId| {
+            let files = |task: &BookedTask| match &task.outcome {
+                Some((Outcome { kind: OutcomeKind::Ran { ran, .. }, .. }, _)) => {
+                    ran.files().collect()
+                }
+                Some(_) | None => Vec::new(),
+            };
+            let mut files = facts.book.family(key.master, task).flat_map(files);
+            files.any(|file| facts.book.destroyed_files.contains(&file.digest))
+        };
         let is_justified = match failure {
+            Failure::Dependency(other) if has_lost_files(*other) => true,
+            Failure::InputMissing(_)
+                if (entry.description.body.dependencies.iter()).any(|dependency| {
+                    dependency.output().is_some() && has_lost_files(dependency.last)
+                }) =>
+            {
+                true
+            }
             Failure::Cancelled => self.is_cancelled(key),
             // The master blames the task for killing its workers. That needs at least `KILLS_MIN`
             // attempts, and at least as many killed processes and lost links in total.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::FetchResult;
-use muster_proto::outcome::{AttemptEnd, Outcome, OutcomeKind, RunResult};
+use muster_proto::outcome::{AttemptEnd, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::wire::{Ack, Assign, Frame, Reports, Submit, Submitted};
 use muster_proto::{AttemptId, Digest, MasterId, TaskId, TaskKey, Time};
 
@@ -46,6 +46,8 @@ pub struct OutcomeChecker {
     /// The outputs that may stay at their sites. Such a file is also in `result_files` if it is
     /// transferred as part of a checkpoint, so the method `result_files` subtracts this set.
     site_files: BTreeSet<Digest>,
+    /// The files that users have received.
+    downloaded: BTreeSet<Digest>,
 }
 
 impl OutcomeChecker {
@@ -107,6 +109,11 @@ impl OutcomeChecker {
                 self.result_files.extend(result.travelling().map(|file| file.digest));
                 self.site_files.extend(result.staying().map(|file| file.digest));
             }
+            Observation::FetchEnded { actor, result: FetchResult::Stored, digest, .. }
+                if self.submits.contains_key(&(*actor, 1)) =>
+            {
+                self.downloaded.insert(*digest);
+            }
             // A master must hold the files of every outcome that it sent to a user. Restored
             // masters are exempt, because a backup lacks the files of later outcomes.
             Observation::FetchEnded {
@@ -117,6 +124,7 @@ impl OutcomeChecker {
                 .is_some_and(|master| !facts.book.is_restored(master))
                 // Only users submit, and their first submit has sequence number 1.
                 && self.submits.contains_key(&(*actor, 1))
+                && !facts.book.destroyed_files.contains(digest)
                 && self.result_files().any(|file| file == digest) =>
             {
                 let description =
@@ -127,6 +135,28 @@ impl OutcomeChecker {
                 self.acknowledged_tasks.retain(|_, key| facts.book.get(*key).is_some())
             }
             _ => {}
+        }
+    }
+
+    /// Checks that a delivered task counts as done only if its user has received its outputs.
+    pub(super) fn check_delivered(
+        &self,
+        book: &TaskBook,
+        key: TaskKey,
+        findings: &mut Findings<'_>,
+    ) {
+        let Some(entry) = book.get(key).filter(|entry| entry.lost_files.is_empty()) else {
+            return;
+        };
+        let is_missed = |digest: Digest| {
+            book.destroyed_files.contains(&digest) && !self.downloaded.contains(&digest)
+        };
+        if let Some((Outcome { kind: OutcomeKind::Ran { ran, .. }, .. }, _)) = &entry.outcome
+            && ran.result.is_ok()
+            && self.delivered.contains(&key)
+            && ran.outputs.iter().filter_map(ReturnedFile::stored_for_user).any(is_missed)
+        {
+            findings.add("ledger", format!("{key} counts as done without its outputs"), vec![key]);
         }
     }
 
@@ -337,7 +367,9 @@ fn check_sent_outcome(
     findings: &mut Findings<'_>,
 ) {
     let key = TaskKey { master, task: outcome.task };
-    let recorded = book.get(key).and_then(|task| task.outcome.as_ref());
+    // A loss changes what is sent, so only the outcomes of other tasks are compared.
+    let recorded = book.get(key).filter(|task| task.lost_files.is_empty());
+    let recorded = recorded.and_then(|task| task.outcome.as_ref());
     if recorded.is_some_and(|(recorded, _)| recorded.kind != outcome.kind) {
         findings.add("ledger", format!("{key} has two outcomes"), vec![key]);
     }

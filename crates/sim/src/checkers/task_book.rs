@@ -39,6 +39,8 @@ pub struct TaskBook {
     moved: BTreeSet<MasterId>,
     /// Task outputs that other tasks have received as inputs.
     pub outputs_used_as_inputs: BTreeSet<Digest>,
+    /// The files that a fault has deleted from a master's store, or damaged.
+    pub destroyed_files: BTreeSet<Digest>,
 }
 
 /// A task as its user submitted it.
@@ -69,6 +71,8 @@ pub struct BookedTask {
     pub is_corrected: bool,
     /// The outcome, and when it became durable.
     pub outcome: Option<(Outcome, Time)>,
+    /// The files of the outcome that the master has recorded as lost.
+    pub lost_files: Vec<Digest>,
     /// The attempts that count against the task's retries.
     pub failures: Vec<AttemptNo>,
     /// Whether the task's inputs were replaced by recomputed files.
@@ -144,6 +148,7 @@ impl TaskBook {
             Observation::FrameSent { from, frame: Frame::Submit(submit), .. } => {
                 self.record_submit(submit, actors.submitters.get(from))
             }
+            Observation::FilesDestroyed { digests, .. } => self.destroyed_files.extend(*digests),
             Observation::Operated { actor, action } => {
                 match (actors.master_id_of(*actor), action) {
                     (Some(master), OperatorAction::BackUp) => {
@@ -223,6 +228,16 @@ impl TaskBook {
             MasterEvent::Ready(tasks) => {
                 queue.change(tasks.iter().map(|(task, _)| *task), |entry| entry.is_ready = true)
             }
+            MasterEvent::OutputsLost(files) => {
+                for (task, digest) in files {
+                    queue.change([*task], |entry| {
+                        entry.lost_files.push(*digest);
+                        if !self.destroyed_files.contains(digest) {
+                            add_violation(*task, "is said to have lost a file that is intact");
+                        }
+                    });
+                }
+            }
             MasterEvent::Delivered(tasks) => {
                 queue.change(tasks.clone(), |entry| entry.is_delivered = true)
             }
@@ -278,8 +293,8 @@ impl Queue {
         let Some(failed) = self.tasks.get_mut(&task) else {
             return false;
         };
-        let is_valid =
-            failed.is_done() == Some(false) && !std::mem::replace(&mut failed.is_retried, true);
+        let is_valid = (failed.is_done() == Some(false) || !failed.lost_files.is_empty())
+            && !std::mem::replace(&mut failed.is_retried, true);
         let description = Arc::clone(&failed.description);
         let is_corrected = failed.is_corrected;
         self.add(new, description, is_corrected, Origin::Retry);
@@ -298,6 +313,7 @@ impl Queue {
             origin,
             is_corrected,
             outcome: None,
+            lost_files: Vec::new(),
             failures: Vec::new(),
             has_new_inputs: false,
             is_ready: origin != Origin::Submit,

@@ -99,6 +99,7 @@ impl JournaledRun {
             | MasterEvent::LaterTasksUpdated(..)
             | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
+            | MasterEvent::OutputsLost(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)

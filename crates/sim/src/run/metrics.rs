@@ -489,6 +489,7 @@ impl Observer for RunMetrics {
                 panic!("{checker}: {description}")
             }
             Observation::DiskLost { .. }
+            | Observation::FilesDestroyed { .. }
             | Observation::DiskStalled { .. }
             | Observation::Operated { .. }
             | Observation::LinkUp { .. }

@@ -99,6 +99,10 @@ pub enum Mutant {
     IgnoreStall,
     /// A parent blames the task for a program that is missing on a host.
     BlameForProgram,
+    /// A master does not learn that its store has lost a file.
+    HideLoss,
+    /// A read error at the source counts as a failed transfer.
+    ReadErrorFails,
 }
 
 /// Mutants that act only sometimes do so once in this many opportunities.

@@ -232,6 +232,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         for actor in self.actors() {
             self.actors[actor.0].details.fault = None;
+            self.actors[actor.0].details.store.reads_fail_until = self.now;
             self.end_stall(actor);
             self.resume_process(actor);
             self.restart_process(actor);

@@ -17,7 +17,7 @@ use muster_proto::wire::Frame;
 use muster_proto::{Digest, MasterId, Span, TemplateId, Time};
 
 use super::{HostDetails, Mutant, ScheduledEvent, World};
-use crate::actor::{ActorId, Observer, RoleStateMachine, SimulatedRun};
+use crate::actor::{ActorId, Observation, Observer, RoleStateMachine, SimulatedRun};
 use crate::chaos_task::digest_from_seed;
 
 /// The state of a host's content store, other than its list of files.
@@ -37,6 +37,14 @@ pub(super) struct StoreState {
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The contents of the files that the state machine has saved.
     saved_contents: BTreeMap<Digest, Vec<u8>>,
+    /// Every read fails until this time.
+    pub reads_fail_until: Time,
+    /// The files that peers have requested while reads fail.
+    unreadable: BTreeSet<Digest>,
+    /// Files that look present until they are read.
+    damaged: BTreeSet<Digest>,
+    /// The answers to `StoreRequest::FindLost`, which follow the input that caused the request.
+    pub immediate_answers: Vec<StoreEvent>,
 }
 
 /// How long transfers pause after one fails because the disk is full.
@@ -61,6 +69,44 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if host.contents.insert(digest, bytes).is_none() && self.config.has_power_cuts {
             host.store.unsynced.insert(digest);
         }
+    }
+
+    /// Makes every read from the store of a master or foreman fail for `span`.
+    pub fn fail_reads(&mut self, actor: ActorId, span: Span) {
+        if self.actors[actor.0].role != Role::Worker {
+            self.actors[actor.0].details.store.reads_fail_until = self.now + span;
+        }
+    }
+
+    /// Deletes or damages the only copies of files, without notifying the host's process.
+    pub fn destroy_contents(&mut self, actor: ActorId, digests: &[Digest], is_deleted: bool) {
+        self.observe(&Observation::FilesDestroyed { actor, digests });
+        if is_deleted {
+            self.lose_contents(actor, digests);
+        } else {
+            self.actors[actor.0].details.store.damaged.extend(digests);
+        }
+    }
+
+    /// Reads a file for a peer, and removes it if it is damaged. Returns false on a read error.
+    pub(super) fn read_content(&mut self, actor: ActorId, digest: Digest) -> bool {
+        let (incarnation, host) =
+            (self.actors[actor.0].incarnation, &mut self.actors[actor.0].details);
+        let at = host.store.reads_fail_until;
+        if self.now >= at || !host.contents.contains_key(&digest) {
+            if host.store.damaged.remove(&digest) {
+                host.contents.remove(&digest);
+            }
+            return true;
+        }
+        if host.store.unreadable.insert(digest) {
+            let digests = host.store.unreadable.iter().copied().collect();
+            self.handle_input(actor, Input::Store(StoreEvent::Unreadable(digests)));
+            let event = Box::new(StoreEvent::Unreadable(Vec::new()));
+            self.event_queue
+                .schedule(at, ScheduledEvent::StoreAnswered { actor, incarnation, event });
+        }
+        false
     }
 
     /// Decides whether an actor's crash was a power cut, as three in four are. If so, the store
@@ -168,6 +214,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Saves or loads a file for a state machine, and schedules the reply.
     pub(super) fn handle_store_request(&mut self, actor: ActorId, request: StoreRequest) {
         let event = match request {
+            StoreRequest::FindLost(_) if self.has_mutant(Mutant::HideLoss) => return,
+            StoreRequest::FindLost(mut digests) => {
+                let host = &mut self.actors[actor.0].details;
+                digests.retain(|digest| !host.contents.contains_key(digest));
+                return host.store.immediate_answers.push(StoreEvent::Lost(digests));
+            }
             StoreRequest::Save(_) if self.rng.permille(self.config.disk_full_permille) => {
                 StoreEvent::Saved(None)
             }
@@ -197,6 +249,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     pub(super) fn store_answered(&mut self, actor: ActorId, incarnation: u32, event: StoreEvent) {
+        if matches!(event, StoreEvent::Unreadable(_)) {
+            self.actors[actor.0].details.store.unreadable.clear();
+        }
         if self.process(actor, incarnation).is_some() {
             self.handle_input(actor, Input::Store(event));
         }

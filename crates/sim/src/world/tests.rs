@@ -320,6 +320,7 @@ impl Observer for EventRecorder {
             | Observation::ProcessKilled { .. }
             | Observation::Operated { .. }
             | Observation::DiskLost { .. }
+            | Observation::FilesDestroyed { .. }
             | Observation::DiskStalled { .. }
             | Observation::DataWritten { .. }
             | Observation::TaskRepeated { .. }

@@ -471,10 +471,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         digest: Digest,
         bytes: u64,
     ) -> FetchResult {
+        let is_readable = self.read_content(source, digest);
         let host = &self.actors[source.0];
         match host.details.contents.get(&digest) {
             _ if host.process.is_none() || host.incarnation != incarnation => FetchResult::Failed,
             None => FetchResult::Absent,
+            Some(_) if !is_readable && self.has_mutant(super::Mutant::ReadErrorFails) => {
+                FetchResult::Failed
+            }
+            Some(_) if !is_readable => FetchResult::Unreadable,
             Some(stored_bytes) if *stored_bytes > bytes => FetchResult::Failed,
             Some(_) if self.rng.permille(self.config.fetch_failure_permille) => FetchResult::Failed,
             Some(_) if self.rng.permille(self.config.disk_full_permille) => FetchResult::DiskFull,
@@ -516,7 +521,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.charge(actor, |costs| costs.file);
             self.charge(source, |costs| costs.file);
         }
-        if result == FetchResult::DiskFull {
+        if matches!(result, FetchResult::DiskFull | FetchResult::Unreadable) {
             self.actors[actor.0].details.store.paused_until =
                 self.now + super::stores::FULL_DISK_PAUSE;
         }

@@ -62,6 +62,11 @@ fn many_seeds_with_absent_masters_break_no_guarantee() {
 }
 
 #[test]
+fn x10_many_seeds_with_lost_and_unreadable_files_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS / 2, &Profile::named("files").unwrap());
+}
+
+#[test]
 fn many_seeds_of_the_catalog_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS, &Profile::named("catalog").unwrap());
 }

@@ -212,6 +212,17 @@ fn beginning_work_on_a_stalled_disk_is_caught() {
     assert_caught(Mutant::IgnoreStall, 40, &["stalls"]);
 }
 
+#[test]
+fn x10_a_lost_result_that_counts_as_done_is_caught() {
+    assert_caught_in(&Profile::named("files").unwrap(), Mutant::HideLoss, 0..50, &["ledger"]);
+}
+
+#[test]
+fn x10_a_read_error_that_fails_a_task_is_caught() {
+    let files = Profile::named("files").unwrap();
+    assert_caught_in(&files, Mutant::ReadErrorFails, 0..100, &["failures"]);
+}
+
 /// Asserts that one of `checkers` detects `mutant`, and that the same seed passes without it.
 fn assert_caught(mutant: Mutant, seeds_max: u64, checkers: &[&str]) {
     assert_caught_in(&Profile::default(), mutant, 0..seeds_max, checkers);

@@ -29,7 +29,7 @@ use rustix::fs::OFlags;
 use super::open_watch::OpenWatch;
 use super::proof::{GROUP_CHUNKS_LOG, HashTree, PAIR_BYTES, PROOF_MODE};
 use super::verified_write::VerifiedWriter;
-use super::writer::{move_into, open_or_create, try_lock};
+use super::writer::{move_into, try_lock};
 use super::{ContentError, ContentStore, FileUse, SourceFile, Stamp};
 use crate::dirfd::DirFd;
 use crate::publish::{Durability, flush};
@@ -233,7 +233,7 @@ impl ContentStore {
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
         // First set aside the disk space that is kept for the journal.
         self.restore_reserve()?;
-        let dir = open_or_create(&self.partial_dir())?;
+        let dir = self.directory.open_or_create(&self.partial_dir())?;
         let [name, pairs_name] = partial_names(tree.digest);
         let contents = dir.open_private(&name)?;
         if !try_lock(&contents)? {

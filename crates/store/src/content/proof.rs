@@ -335,7 +335,7 @@ impl ContentStore {
 
     /// Hashes an object and writes its proof file.
     fn compute_pairs(&self, contents: &File, tree: HashTree) -> Result<File, ContentError> {
-        let temp = TempFile::create(&self.temp_dir())?;
+        let temp = TempFile::create(self)?;
         let reader = io::BufReader::with_capacity(READ_BYTES, contents);
         let pairs = ProofFileWriter { tree, file: &temp.file };
         let wanted = tree.digest;

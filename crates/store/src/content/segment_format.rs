@@ -5,7 +5,7 @@
 //! contents. `crates/store/README.md` specifies the format.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -60,10 +60,24 @@ pub(super) fn encode_entry(digest: Digest, contents: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(contents);
 }
 
-/// Returns a segment's intact entries, skipping over damaged data.
-pub(super) fn scan(file: &File, segment: u64) -> io::Result<Vec<(Digest, EntryLocation)>> {
-    let mut bytes = Vec::new();
-    file.take(4 * SEGMENT_BYTES).read_to_end(&mut bytes)?;
+/// A segment's intact entries.
+pub(super) struct Scanned {
+    pub entries: Vec<(Digest, EntryLocation)>,
+    /// Set if a part of the segment could not be read, so that it may have further entries.
+    pub error: Option<io::Error>,
+}
+
+/// Finds a segment's intact entries, skipping over damaged and unreadable data.
+pub(super) fn scan(file: &File, segment: u64) -> io::Result<Scanned> {
+    let mut bytes = vec![0; file.metadata()?.len().min(4 * SEGMENT_BYTES) as usize];
+    let mut error = None;
+    if file.read_exact_at(&mut bytes, 0).is_err() {
+        for (index, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
+            let result = file.read_exact_at(block, (index * BLOCK_BYTES) as u64);
+            // The file ends early if its owner is compacting it.
+            error = error.or(result.err().filter(|e| e.kind() != io::ErrorKind::UnexpectedEof));
+        }
+    }
     let (mut entries, mut offset) = (Vec::new(), 0);
     while offset < bytes.len() {
         if let Some((digest, length)) = decode_entry(&bytes[offset..]) {
@@ -74,7 +88,7 @@ pub(super) fn scan(file: &File, segment: u64) -> io::Result<Vec<(Digest, EntryLo
             offset += 1;
         }
     }
-    Ok(entries)
+    Ok(Scanned { entries, error })
 }
 
 fn decode_entry(bytes: &[u8]) -> Option<(Digest, u32)> {
@@ -94,7 +108,7 @@ pub(super) fn list_segments(root: &Path) -> io::Result<Vec<u64>> {
         if let Some(digits) = entry.file_name().to_string_lossy().strip_prefix(PREFIX)
             && let Ok(number) = digits.parse()
             && entry.path() == segment_path(root, number)
-            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && !entry.file_type().is_ok_and(|kind| kind.is_dir())
         {
             numbers.push(number);
         }
@@ -129,5 +143,7 @@ pub(super) fn open_segment(root: &Path, number: u64, access: Access) -> io::Resu
 /// The size at which a new segment is started. It also bounds how much one compaction copies.
 pub(super) const SEGMENT_BYTES: u64 = 8 << 20;
 pub(super) const HEADER_BYTES: usize = 40;
+/// The unit in which a disk fails to read.
+const BLOCK_BYTES: usize = 4 << 10;
 const MAGIC: &[u8; 4] = b"MSe1";
 const PREFIX: &str = "segment-";

@@ -14,17 +14,18 @@ mod compact;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use muster_proto::Digest;
 
+use super::availability::ReadFault;
+use super::directory::{StoreDirectory, is_deleted};
 use super::lock;
 use super::segment_format::{
     Access, EntryLocation, HEADER_BYTES, SEGMENT_BYTES, encode_entry, list_segments, open_segment,
     scan, segment_path,
 };
-use super::writer::open_or_create;
 use crate::disk;
 use crate::publish::{Durability, flush, sync};
 
@@ -34,6 +35,7 @@ pub use compact::CompactionNeed;
 #[derive(Debug)]
 pub(super) struct Segments {
     root: PathBuf,
+    directory: Arc<StoreDirectory>,
     durability: Durability,
     /// Never held during file IO, so an event loop may take this lock.
     index: Mutex<Index>,
@@ -49,6 +51,9 @@ pub(super) struct Segments {
 struct Index {
     entries: BTreeMap<Digest, EntryLocation>,
     segments: BTreeMap<u64, Segment>,
+    /// The segments that could not be read completely. They are never compacted, because they may
+    /// have entries that the index lacks.
+    unread: BTreeMap<u64, ReadFault>,
 }
 
 #[derive(Debug, Default)]
@@ -82,39 +87,85 @@ pub(super) enum Lookup {
 }
 
 impl Segments {
-    /// Reads and verifies all segments in `root`. This needs no free space.
-    pub(super) fn load(root: &Path, durability: Durability) -> io::Result<Segments> {
-        let (mut index, numbers) = (Index::default(), list_segments(root)?);
-        for &number in &numbers {
-            let Some(file) = open_segment(root, number, Access::ReadWrite)? else {
-                continue;
-            };
-            let bytes = file.metadata()?.len();
-            // Sync the segment, because a killed process may have left entries only in the page
-            // cache. They must be durable before a compaction deletes their older copies.
-            let is_broken = durability == Durability::Synced && disk::sync_data(&file).is_err();
-            let synced_bytes = if is_broken { 0 } else { bytes };
-            index
-                .segments
-                .insert(number, Segment { bytes, synced_bytes, is_broken, ..Segment::default() });
-            for (digest, location) in scan(&file, number)? {
-                // A newer copy replaces an older copy, unless the newer segment could not be
-                // synced.
-                if !is_broken || !index.entries.contains_key(&digest) {
-                    index.insert(digest, location);
-                }
+    pub(super) fn new(directory: Arc<StoreDirectory>, durability: Durability) -> Segments {
+        Segments {
+            root: directory.path().to_owned(),
+            directory,
+            durability,
+            index: Mutex::default(),
+            appender: Mutex::new(Appender { number: 0, file: None }),
+            open_files: Mutex::default(),
+        }
+    }
+
+    /// Reads and verifies the segments that are not loaded yet. This needs no free space.
+    pub(super) fn load_all(&self) -> io::Result<()> {
+        let (mut appender, numbers) = (lock(&self.appender), list_segments(&self.root)?);
+        appender.number = appender.number.max(numbers.last().copied().unwrap_or(0));
+        appender.file = None;
+        for (number, segment) in &mut lock(&self.index).segments {
+            segment.is_broken |= numbers.binary_search(number).is_err();
+        }
+        for number in numbers {
+            if !lock(&self.index).segments.contains_key(&number) {
+                self.load(number);
             }
         }
-        Ok(Segments {
-            root: root.to_owned(),
-            durability,
-            index: Mutex::new(index),
-            appender: Mutex::new(Appender {
-                number: numbers.last().copied().unwrap_or(0),
-                file: None,
-            }),
-            open_files: Mutex::default(),
-        })
+        Ok(())
+    }
+
+    /// Loads the segments that could not be read before.
+    pub(super) fn retry_unread(&self) {
+        let numbers = Vec::from_iter(lock(&self.index).unread.keys().copied());
+        if !numbers.is_empty() && self.directory.check().is_ok() {
+            numbers.into_iter().for_each(|number| self.load(number));
+        }
+    }
+
+    pub(super) fn faults(&self) -> Vec<ReadFault> {
+        lock(&self.index).unread.values().cloned().collect()
+    }
+
+    fn load(&self, number: u64) {
+        let result = self.add_entries(number);
+        let unread = &mut lock(&self.index).unread;
+        match result {
+            Ok(()) => unread.remove(&number),
+            Err(error) => {
+                unread.insert(number, ReadFault::new(segment_path(&self.root, number), &error))
+            }
+        };
+    }
+
+    /// Adds a segment's readable entries to the index. Fails if there may be others.
+    fn add_entries(&self, number: u64) -> io::Result<()> {
+        let Some(file) = open_segment(&self.root, number, Access::ReadWrite)? else {
+            return Ok(());
+        };
+        let bytes = file.metadata()?.len();
+        // Sync the segment, because a killed process may have left entries only in the page cache.
+        // They must be durable before a compaction deletes their older copies.
+        let is_broken = self.durability == Durability::Synced && disk::sync_data(&file).is_err();
+        let scanned = scan(&file, number)?;
+        let mut index = lock(&self.index);
+        let segment = index.segments.entry(number).or_default();
+        segment.is_broken |= is_broken;
+        segment.bytes = bytes;
+        segment.synced_bytes = if segment.is_broken { 0 } else { bytes };
+        for (digest, location) in scanned.entries {
+            // A newer copy replaces an older copy, unless the newer segment could not be synced.
+            let is_newer = |other: &EntryLocation| {
+                !is_broken && (other.segment, other.offset) < (number, location.offset)
+            };
+            if index.entries.get(&digest).is_none_or(is_newer) {
+                index.insert(digest, location);
+            }
+        }
+        if let Some(error) = &scanned.error {
+            // Mark the segment before the index is unlocked, so that no compaction chooses it.
+            index.unread.insert(number, ReadFault::new(segment_path(&self.root, number), error));
+        }
+        scanned.error.map_or(Ok(()), Err)
     }
 
     pub(super) fn locate(&self, digest: Digest) -> Option<EntryLocation> {
@@ -162,7 +213,7 @@ impl Segments {
         for file in files {
             // Skip an object that is already stored intact. A journal record may rely on the
             // existing entry being synced, and a new entry would not be synced yet.
-            if seen.insert(file.0) && !matches!(self.read(file.0)?, Lookup::Found(_)) {
+            if seen.insert(file.0) && !matches!(self.read(file.0), Ok(Lookup::Found(_))) {
                 new_files.push(*file);
             }
         }
@@ -246,7 +297,7 @@ impl Segments {
     /// Starts a new segment. A synced store also syncs the segment's directory entry.
     fn create_segment(&self, appender: &mut Appender) -> io::Result<Arc<File>> {
         appender.file = None;
-        open_or_create(&self.root)?;
+        self.directory.check()?;
         let file = Arc::new(disk::create(&segment_path(&self.root, appender.number + 1))?);
         if self.durability == Durability::Synced {
             sync(&File::open(&self.root)?)?;
@@ -269,7 +320,18 @@ impl Segments {
     }
 
     fn read_at(&self, digest: Digest, location: EntryLocation) -> io::Result<Option<Vec<u8>>> {
-        self.open(location.segment)?.map_or(Ok(None), |file| location.read(&file, digest))
+        let Some(file) = self.open(location.segment)? else {
+            return Ok(None);
+        };
+        let result = location.read(&file, digest);
+        if matches!(result, Ok(Some(_))) || !is_deleted(&file) {
+            return result;
+        }
+        // The file may have been replaced by a copy, or its file server may have been replaced.
+        match open_segment(&self.root, location.segment, Access::Read)? {
+            Some(file) => location.read(&file, digest),
+            None => self.directory.check().map(|()| None),
+        }
     }
 
     /// Returns a segment's descriptor, or `None` if the file is gone.
@@ -280,7 +342,10 @@ impl Segments {
         let file = open_segment(&self.root, number, Access::ReadWrite)?.map(Arc::new);
         match &file {
             Some(file) => self.keep_open(number, file),
-            None => self.with_segment(number, |segment| segment.is_broken = true),
+            None => {
+                self.directory.check()?;
+                self.with_segment(number, |segment| segment.is_broken = true);
+            }
         }
         Ok(file)
     }

@@ -86,7 +86,7 @@ impl SlotFiles {
             };
             last_searched = next;
             if let Some(file) = open_segment(root, next, Access::Read)? {
-                for (digest, new_location) in scan(&file, next)? {
+                for (digest, new_location) in scan(&file, next)?.entries {
                     self.inputs.entry(digest).and_modify(|location| *location = new_location);
                 }
             }

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use muster_proto::Digest;
@@ -27,7 +28,7 @@ use super::{ContentError, ContentStore, FileUse, lock};
 pub enum SmallFiles {
     /// As entries of segments.
     InSegments,
-    /// As one file each. Standby masters and backups use this form.
+    /// As one file each, which older releases can read.
     Separate,
 }
 
@@ -44,15 +45,13 @@ pub(super) struct SeparateFiles {
 impl ContentStore {
     /// Makes this process the store's owner, and loads its segments. The caller must hold the state
     /// directory's lock, and must already have set the durability.
-    ///
-    /// # Errors
-    /// Fails if a segment cannot be read.
-    pub fn into_owned(self, small_files: SmallFiles) -> io::Result<Self> {
-        Ok(Self {
-            segments: Some(Segments::load(&self.root, self.durability)?),
-            small_files,
-            ..self
-        })
+    #[must_use]
+    pub fn into_owned(self, small_files: SmallFiles) -> Self {
+        let segments = Segments::new(Arc::clone(&self.directory), self.durability);
+        if let Err(error) = segments.load_all() {
+            self.directory.note_error(&error);
+        }
+        Self { segments: Some(segments), small_files, ..self }
     }
 
     /// Stores files from memory, with one write for all small files. Returns for each file whether
@@ -112,7 +111,7 @@ impl ContentStore {
     /// Fails if that file cannot be written.
     pub fn separate_path(&self, digest: Digest) -> io::Result<PathBuf> {
         if let Some(contents) = self.read_small(digest)? {
-            let mut temp = TempFile::create(&self.temp_dir())?;
+            let mut temp = TempFile::create(self)?;
             temp.file.write_all(&contents)?;
             temp.publish(self, digest, FileUse::Data)?;
         }
@@ -211,6 +210,15 @@ impl ContentStore {
             separate.expected.remove(&digest);
             separate.known.insert(digest);
         }
+    }
+
+    /// Returns whether a separate file may exist, as far as this process knows.
+    pub(super) fn knows_separate(&self, digest: Digest) -> bool {
+        self.segments.is_none() || lock(&self.separate_files).known.contains(&digest)
+    }
+
+    pub(super) fn forget_all_separate(&self) {
+        lock(&self.separate_files).known.clear();
     }
 
     pub(super) fn forget_separate(&self, digest: Digest) {

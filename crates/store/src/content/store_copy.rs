@@ -98,6 +98,7 @@ impl ContentStore {
         }
         // Link by descriptor, because the path may no longer refer to the file that was hashed.
         let file = format!("/proc/self/fd/{}", source.file.as_raw_fd());
+        self.directory.check()?;
         self.record_separate_file(digest);
         let target = self.path(digest);
         let (dir, name) = open_target_dir(&target)?;

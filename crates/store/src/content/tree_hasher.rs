@@ -130,7 +130,7 @@ impl ContentStore {
         if tree_hash.pairs.is_empty() {
             return;
         }
-        let result = TempFile::create(&self.temp_dir()).and_then(|mut temp| {
+        let result = TempFile::create(self).and_then(|mut temp| {
             temp.file.write_all(&tree_hash.pairs)?;
             temp.publish_as(&self.proof_path(tree_hash.digest), PROOF_MODE)
         });

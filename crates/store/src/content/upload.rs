@@ -12,7 +12,7 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 
 use super::tree_hasher::TreeHasher;
-use super::writer::{TempFile, open_or_create};
+use super::writer::TempFile;
 use super::{ContentError, ContentStore, FileUse, READ_BYTES, lock};
 use crate::sparse::write_sparse_at;
 
@@ -46,7 +46,10 @@ impl Upload {
         let guard = UploadGuard { store, expected };
         // Reserve disk space for the journal first, in case this upload fills the disk.
         guard.store.restore_reserve()?;
-        let file = open_or_create(&guard.store.partial_dir())?
+        let file = guard
+            .store
+            .directory
+            .open_or_create(&guard.store.partial_dir())?
             .open_private(&file_name(expected.digest))?;
         let (mut hasher, mut chunk, mut received_bytes) =
             (TreeHasher::new(expected.bytes), Vec::new(), 0);

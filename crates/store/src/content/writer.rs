@@ -60,7 +60,7 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         let destination = if store.belongs_in_segment(bytes_max) {
             Destination::Segment(Vec::new())
         } else {
-            Destination::File(TempFile::create(&store.temp_dir())?)
+            Destination::File(TempFile::create(&store)?)
         };
         Ok(Self {
             store,
@@ -170,8 +170,9 @@ pub(super) struct TempFile {
 }
 
 impl TempFile {
-    pub(super) fn create(temp_dir: &Path) -> io::Result<Self> {
-        let dir = open_or_create(temp_dir)?;
+    pub(super) fn create(store: &ContentStore) -> io::Result<Self> {
+        let temp_dir = store.temp_dir();
+        let dir = store.directory.open_or_create(&temp_dir)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         loop {
             let name = random_name()?;
@@ -234,24 +235,19 @@ pub(super) fn move_into(path: &Path, target: &Path) -> io::Result<()> {
 /// Opens the parent directory of `target`, creating it if necessary. Also returns the file name.
 pub(super) fn open_target_dir(target: &Path) -> io::Result<(DirFd, &OsStr)> {
     let [grandparent, dir, name] = split_path(target)?;
-    let grandparent = open_or_create(grandparent.as_ref())?;
+    let grandparent = match DirFd::open(grandparent.as_ref()) {
+        // Only `StoreDirectory` may create the store's own directory, so create no parents.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            DirBuilder::new().mode(0o700).create(grandparent).ok();
+            DirFd::open(grandparent.as_ref())?
+        }
+        result => result?,
+    };
     let dir = match grandparent.open_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => grandparent.create_dir(dir)?,
         result => result?,
     };
     Ok((dir, name))
-}
-
-/// Opens a directory of the store, and recreates it if it was removed.
-pub(super) fn open_or_create(path: &Path) -> io::Result<DirFd> {
-    match DirFd::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let mut builder = DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(path)?;
-            DirFd::open(path)
-        }
-        result => result,
-    }
 }
 
 /// Splits a path such as `STORE/objects/a/DIGEST` into `STORE/objects`, `a` and `DIGEST`.

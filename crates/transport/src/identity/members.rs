@@ -105,7 +105,7 @@ impl Authority {
     }
 
     /// Returns whether a name is unavailable to a new member with this role, because it is
-    /// reserved, belongs to another person, or is assigned by an invitation.
+    /// reserved, belongs to another person, or is assigned by an unexpired invitation.
     ///
     /// A host that runs masters is treated as a person, because it submits tasks.
     pub(super) fn is_name_taken(
@@ -128,7 +128,9 @@ impl Authority {
         Ok(is_same(OWNER)
             || self.members()?.iter().any(has_name)
             || invitations.any(|invitation| {
-                is_person(invitation.role) && invitation.name.as_deref().is_some_and(is_same)
+                invitation.expires_ms > crate::clock::wall_ms()
+                    && is_person(invitation.role)
+                    && invitation.name.as_deref().is_some_and(is_same)
             }))
     }
 

@@ -122,8 +122,8 @@ impl TrustedKeys {
         keys.iter().find_map(|key| current.revoked.get(key).cloned())
     }
 
-    /// Adopts a list if it is newer and signed by a trusted authority. Returns whether the list was
-    /// adopted.
+    /// Adopts a list if it is newer and signed by the newest authority. Returns whether the list
+    /// was adopted.
     pub fn learn(&self, signed: &Trust) -> bool {
         // Verify the signatures before taking the write lock, which would block handshakes.
         let Some(newer) = self.known().verify_update(signed) else {
@@ -248,34 +248,23 @@ impl TrustSnapshot {
         })
     }
 
-    /// Returns the state after applying `signed`, or `None` if the list is not newer or no trusted
-    /// authority has signed it.
+    /// Returns the state after applying `signed`, or `None` if the list is not newer, or is signed
+    /// neither by the newest known authority nor by one of its successors. Older authorities remain
+    /// trusted for certificates during a rotation, but copies of their keys may be in other hands.
     fn verify_update(&self, signed: &Trust) -> Option<TrustSnapshot> {
         let list = TrustList::decode(&signed.list)?;
         if list.number <= self.number {
             return None;
         }
         // Follow the key rotations: each authority signs the certificate of its successor.
-        let mut trusted = self.authorities.clone();
+        let mut signer = self.authorities[0].clone();
         for next in &signed.successors {
             let certificate = CertificateDer::from(next.certificate.clone());
-            let is_successor = |predecessor: &CertificateDer<'_>| {
-                is_signed(predecessor, Purpose::Successor, &certificate, &next.signature)
-            };
-            if !trusted.contains(&certificate) && trusted.iter().any(is_successor) {
-                trusted.push(certificate);
+            if is_signed(&signer, Purpose::Successor, &certificate, &next.signature) {
+                signer = certificate;
             }
         }
-        // The last successor must have signed the list. A list from before the first rotation has
-        // no successors, and may be signed by any trusted authority.
-        let newest = signed.successors.last();
-        let newest = newest.map(|next| CertificateDer::from(next.certificate.clone()));
-        let mut signers = trusted
-            .iter()
-            .filter(|authority| newest.as_ref().is_none_or(|newest| newest == *authority));
-        let is_valid = signers
-            .any(|signer| is_signed(signer, Purpose::TrustList, &signed.list, &signed.signature));
-        if !is_valid {
+        if !is_signed(&signer, Purpose::TrustList, &signed.list, &signed.signature) {
             return None;
         }
         let authorities = list.authorities.into_iter().map(CertificateDer::from);

@@ -348,6 +348,56 @@ async fn rotation_notice_is_accepted_only_from_the_same_federation() {
 }
 
 #[tokio::test]
+async fn a_copy_of_the_old_key_cannot_undo_a_rotation() {
+    let federation = TestFederation::new();
+    let foreman = federation.foreman().await;
+    let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
+    let laptop = TempDir::new().unwrap();
+    let mut copy = std::process::Command::new("cp");
+    assert!(
+        copy.arg("-a")
+            .arg(federation.dir.path().join("keys"))
+            .arg(laptop.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let user = peer(Role::User, "home", "u");
+    let push_from = async |dir: &Path| {
+        push_trust_list(&open_authority(dir).issue(&user).unwrap(), listener.local_address()).await
+    };
+    federation.authority.rotate().unwrap();
+    push_from(federation.dir.path()).await;
+
+    // Each revocation raises the list's number, so the laptop's list is the newer one.
+    let old = open_authority(laptop.path());
+    for _ in 0..2 {
+        old.revoke(&old.members().unwrap(), "undo").unwrap();
+    }
+    let stale = old.issue(&user).unwrap().trusted().signed().unwrap();
+
+    assert!(!foreman.trusted().learn(&stale));
+    assert_eq!(foreman.trusted().list().authorities.len(), 2);
+}
+
+#[tokio::test]
+async fn an_expired_invitation_frees_its_name() {
+    let federation = TestFederation::new();
+    for (name, expires_ms) in [("alex", wall_ms() - 1), ("kim", wall_ms() + 60_000)] {
+        let (role, site, name) = (Role::Submitter, "people".to_owned(), Some(name.to_owned()));
+        federation
+            .authority
+            .invite(&Invitation { role, site, name, expires_ms }, 1, &[], &[])
+            .unwrap();
+    }
+    let (token, address) =
+        (federation.invite(Role::Submitter, "people", 60_000), [federation.address()]);
+
+    assert!(expect_refusal(join(&token, &address, None, "kim").await).is_name_taken());
+    join(&token, &address, None, "alex").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_backup_has_the_key_the_members_and_the_revocations() {
     let federation = TestFederation::new();
     let revoked = federation.foreman().await;

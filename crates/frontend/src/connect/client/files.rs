@@ -16,6 +16,7 @@ use muster_proto::wire::bulk::BulkRequest;
 use muster_proto::{Digest, Role, SourceUrl};
 use muster_store::Durability;
 use muster_transfer::RefusalReason;
+use muster_transfer::carrier::Source as _;
 use muster_transfer::fetch::send_request;
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
@@ -31,6 +32,7 @@ use super::receive_files::Download;
 use super::send_files::{Uploads, send_missing};
 use super::write_files::path_of;
 use super::{ClientError, ClientOptions};
+use crate::places::UnplacedCause::{Lost, NotWritten, Unreadable};
 use crate::places::{ResultFile, ResultPlaces, UnplacedResult};
 
 /// A client's bulk connection, opened on the first transfer and reopened when it breaks.
@@ -172,22 +174,16 @@ impl FileTransfers {
         files: &[ResultFile],
         durability: Durability,
     ) -> Result<(), ClientError> {
-        // An `error` of `None` means that the master has lost the file.
-        let record_failure = |file: &ResultFile, error: Option<String>| {
-            let result = UnplacedResult {
-                task: file.task,
-                path: root.join(path_of(&file.target.name)),
-                file: file.clone(),
-                is_lost: error.is_none(),
-                error: error
-                    .unwrap_or_else(|| "its file at the master is missing or damaged".to_owned()),
-            };
+        let record_failure = |file: &ResultFile, cause, error: &dyn ToString| {
+            let path = root.join(path_of(&file.target.name));
+            let error = error.to_string();
+            let result = UnplacedResult { task: file.task, path, file: file.clone(), cause, error };
             places.note(|notes| notes.unplaced.push(result));
         };
         let mut download = match Download::new(root, places, files, durability).await {
             Ok(download) => download,
             Err(ClientError::File { source, .. }) => {
-                files.iter().for_each(|file| record_failure(file, Some(source.to_string())));
+                files.iter().for_each(|file| record_failure(file, NotWritten, &source));
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -195,25 +191,49 @@ impl FileTransfers {
         while let Err(error) = self.receive(&mut download).await {
             match (error, download.skip()) {
                 (ClientError::File { source, .. }, Some(file)) => {
-                    record_failure(file, Some(source.to_string()));
+                    record_failure(file, NotWritten, &source);
                 }
-                // Treat a protocol error as a damaged file too: a file that was truncated at the
-                // master arrives with the wrong length.
+                (ClientError::Transfer(TransferError::DISK), Some(file)) => {
+                    record_failure(file, Unreadable, &UNREADABLE);
+                }
+                (ClientError::ContentMissing { .. }, Some(file)) => {
+                    record_failure(file, Lost, &LOST)
+                }
+                // A file that was truncated at the master arrives with the wrong length, which is a
+                // protocol error.
                 (
-                    ClientError::ContentMissing { .. }
-                    | ClientError::Transfer(
+                    ClientError::Transfer(
                         TransferError::Protocol
                         | TransferError::Refused(RefusalReason::WrongContents),
                     ),
                     Some(file),
-                ) => record_failure(file, None),
+                ) => match self.is_damaged_at_master(file.digest()).await? {
+                    true => record_failure(file, Lost, &LOST),
+                    false => record_failure(file, Unreadable, &UNREADABLE),
+                },
                 (error @ ClientError::Transfer(_), Some(file)) if !places.stops_at_errors => {
-                    record_failure(file, Some(error.to_string()))
+                    record_failure(file, NotWritten, &error)
                 }
                 (error, _) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    /// Makes the master check a file that has arrived damaged, so that it records the loss.
+    async fn is_damaged_at_master(&self, digest: Digest) -> Result<bool, ClientError> {
+        let (link, _) = self.connect().await?;
+        let exchange = async {
+            let (_sending, mut answer) = send_request(&link, &BulkRequest::Verify(digest)).await?;
+            // Use no timeout, because the master reads the whole file.
+            let mut is_intact = Vec::new();
+            answer.read_arrived(1, &mut is_intact).await.map(|_| is_intact)
+        };
+        Ok(match exchange.await {
+            Ok(is_intact) => is_intact == [0],
+            // An older master does not know the request, and keeps no record of losses.
+            Err(error) => error == TransferError::Refused(RefusalReason::Protocol),
+        })
     }
 
     /// Receives the remaining files of a download, up to the first that cannot be written.
@@ -225,8 +245,11 @@ impl FileTransfers {
             }
             let progress_before = (download.remaining(), download.resume_offset());
             let (link, local_store) = self.connect().await?;
-            if let Err(failure) = download.receive_some(&link, local_store).await {
-                tries_left = back_off_or_fail(failure, tries_left).await?;
+            match download.receive_some(&link, local_store).await {
+                Ok(()) => download.widen_requests(),
+                Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::DISK)))
+                    if download.narrow_requests() => {}
+                Err(failure) => tries_left = back_off_or_fail(failure, tries_left).await?,
             }
             if (download.remaining(), download.resume_offset()) != progress_before {
                 tries_left = TRIES_MAX;
@@ -343,3 +366,6 @@ const TRIES_MAX: u32 = 12;
 /// The delay before the first retry. It doubles each time, so that the total exceeds the time that
 /// a standby needs to take over.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+const LOST: &str = "its file at the master is missing or damaged";
+const UNREADABLE: &str = "the master cannot read its file for now; `muster status` has the details";

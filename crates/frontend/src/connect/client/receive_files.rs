@@ -37,6 +37,8 @@ pub(super) struct Download<'a> {
     remaining: &'a [ResultFile],
     /// The partially received next file, kept so that a retry resumes the transfer (guarantee X3).
     partial_file: Option<TempFile>,
+    /// The most files to request at once.
+    request_files_max: usize,
 }
 
 impl<'a> Download<'a> {
@@ -54,6 +56,7 @@ impl<'a> Download<'a> {
             root_path: root.to_owned(),
             remaining: targets,
             partial_file: None,
+            request_files_max: PACK_FILES,
         })
     }
 
@@ -65,6 +68,18 @@ impl<'a> Download<'a> {
     /// Returns how many bytes of the next file have been received.
     pub(super) fn resume_offset(&self) -> u64 {
         self.partial_file.as_ref().map_or(0, TempFile::written_bytes)
+    }
+
+    /// Requests fewer files at once, to find a file that the master cannot read. Returns false if
+    /// the last request was for the next file alone.
+    pub(super) fn narrow_requests(&mut self) -> bool {
+        let count = self.request_files_max.min(self.remaining.len());
+        self.request_files_max = (count / 2).max(1);
+        count > 1
+    }
+
+    pub(super) fn widen_requests(&mut self) {
+        self.request_files_max = (self.request_files_max * 2).min(PACK_FILES);
     }
 
     /// Skips the next file and returns it.
@@ -125,7 +140,7 @@ impl<'a> Download<'a> {
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
         let non_direct_files = self.remaining.iter().take_while(|file| file.direct_path.is_none());
-        let candidates = &self.remaining[..non_direct_files.take(PACK_FILES).count()];
+        let candidates = &self.remaining[..non_direct_files.take(self.request_files_max).count()];
         // If the master is on this host, copy large files straight from its store. Small files
         // always use the connection, because the store keeps many of them in one file.
         let large_count =
@@ -229,8 +244,13 @@ impl<'a> Download<'a> {
                 return (None, partial);
             };
             let mut response = FileResponse::Stream(streams);
-            let mut download =
-                Download { root, root_path, remaining: &batch, partial_file: partial };
+            let mut download = Download {
+                root,
+                root_path,
+                remaining: &batch,
+                partial_file: partial,
+                request_files_max: 1,
+            };
             let receive_result = download.receive_batch(&mut response, &batch).await;
             if let (Err(TransferFailure::Connection(error)), FileResponse::Stream(streams)) =
                 (&receive_result, response)

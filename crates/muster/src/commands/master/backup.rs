@@ -126,8 +126,16 @@ fn describe(contents: &BackupContents) -> String {
     }
     if *missing_files > 0 {
         text += &format!(
-            "warning: {files} missing or damaged at the master\n",
-            files = counted(missing_files, "input or result file")
+            "warning: {files} missing or damaged at the master, or unreadable: {names}{more}\n",
+            files = counted(missing_files, "input or result file"),
+            names = escape_control(&contents.missing_names.join(", ")),
+            more = if *missing_files > contents.missing_names.len() as u64 { ", ..." } else { "" }
+        );
+    }
+    if let Some(path) = &contents.written_to {
+        text += &format!(
+            "warning: the earlier backup is complete and was kept; this one is {}\n",
+            escape_control(&path.display().to_string())
         );
     }
     text

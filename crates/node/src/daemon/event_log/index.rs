@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use muster_proto::TaskId;
-use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::outcome::{Failure, OWN_OUTPUT};
 
 /// Line positions of finished tasks, submit times, and the new ids of retried tasks.
 #[derive(Debug, Default)]
@@ -17,6 +18,8 @@ pub(super) struct Index {
     submits: BTreeMap<TaskId, (TaskId, u64)>,
     /// Maps each retried task to its new id.
     retried: BTreeMap<TaskId, TaskId>,
+    /// The tasks that were logged as done, and the outputs that they have lost since.
+    pub lost_outputs: BTreeMap<TaskId, muster_proto::RelPath>,
 }
 
 /// A line's position in the file. Zero `bytes` means that there is no line.
@@ -115,8 +118,12 @@ impl Index {
         record
     }
 
-    /// Fills in a record's submit time and retry id.
-    pub(super) fn fill_in_record(&self, record: TaskRecord) -> TaskRecord {
+    /// Fills in a record's submit time, retry id and lost output.
+    pub(super) fn fill_in_record(&self, mut record: TaskRecord) -> TaskRecord {
+        if let Some(output) = self.lost_outputs.get(&record.task) {
+            record.state = TaskState::Failed;
+            record.failure = Some(Failure::OutputGone(OWN_OUTPUT, output.clone()));
+        }
         TaskRecord {
             submitted_ms: self.submitted_ms(record.task),
             retried_as: self.retried.get(&record.task).copied(),

@@ -10,13 +10,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use muster_master::{DurableState, MasterEvent};
+use muster_proto::TaskId;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::machine::Record;
-use muster_proto::outcome::OutcomeKind;
 use muster_proto::peer::is_name;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::{CopyItem, CopyRequest};
-use muster_proto::{Digest, TaskId};
 use muster_transfer::store_handle::blocking;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
@@ -46,8 +45,14 @@ pub struct BackupContents {
     /// Number of outputs that are stored at sites. The backup refers to them but does not contain
     /// them.
     pub site_outputs: u64,
-    /// Number of needed input and result files that were missing or damaged at the master.
+    /// Number of needed input and result files that were missing, damaged or unreadable at the
+    /// master.
     pub missing_files: u64,
+    /// The names of the first missing files, such as `a.out of task 5`.
+    pub missing_names: Vec<String>,
+    /// Where an incomplete backup was written, because the requested file is a complete backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written_to: Option<PathBuf>,
 }
 
 /// The reason why a backup cannot be written or restored.
@@ -92,7 +97,8 @@ impl Diagnostic for BackupError {
 }
 
 /// Writes a backup of the master at `address` to `path`. An existing backup is replaced only once
-/// the new backup is verified and durable.
+/// the new backup is verified and durable. A complete backup is never replaced by an incomplete
+/// one, which gets the suffix `.incomplete` instead.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -124,10 +130,16 @@ pub async fn write(
     let (written, ()) = tokio::join!(written, receive);
     accepted.link.finish(CloseCode::Done).await;
     let file = written.map_err(file_error(path))?;
-    let contents = match inspect(file.path()) {
+    let mut contents = match inspect(file.path()) {
         Err(BackupError::Damaged { .. }) => return Err(BackupError::Interrupted),
         inspected => inspected?,
     };
+    if contents.missing_files > 0 && inspect(path).is_ok_and(|old| old.missing_files == 0) {
+        let mut other_path = path.as_os_str().to_owned();
+        other_path.push(".incomplete");
+        contents.written_to = Some(other_path.into());
+    }
+    let path = contents.written_to.as_deref().unwrap_or(path);
     file.persist(path)
         .map_err(|failure| failure.error)
         .and_then(|_| File::open(dir)?.sync_all())
@@ -226,8 +238,11 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
     for record in records {
         state.apply(&MasterEvent::decode(&record).map_err(io::Error::other)?);
     }
-    let is_missing =
-        |digest: &Digest| !files.contains(digest) && !state.site_outputs.contains_key(digest);
+    let missing = state.needed_files().filter(|needed| !files.contains(&needed.digest));
+    let mut missing = Vec::from_iter(missing);
+    missing.sort_by_key(|needed| needed.digest);
+    missing.dedup_by_key(|needed| needed.digest);
+    missing.sort_by_key(|needed| needed.task);
     Ok(BackupContents {
         epoch: state.epoch.0,
         submitted: state.submitted,
@@ -236,24 +251,10 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
         undelivered: state.undelivered.len() as u64,
         files: files.len() as u64,
         site_outputs: state.site_outputs.len() as u64,
-        missing_files: needed_files(&state).into_iter().filter(is_missing).count() as u64,
+        missing_files: missing.len() as u64,
+        missing_names: missing.iter().take(NAMES_MAX).map(ToString::to_string).collect(),
         ..contents
     })
-}
-
-/// Returns the files that a complete backup must contain: the submitted inputs of unfinished tasks,
-/// and the outputs of undelivered results.
-fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
-    // A template holds the settings and input files that several tasks share.
-    let shared = state.templates.values().flat_map(|shared| shared.template.files());
-    let inputs = shared.chain(state.open.values().flat_map(|open| open.body.submitted_files()));
-    let mut needed: BTreeSet<Digest> = inputs.map(|input| input.file.digest).collect();
-    for outcome in state.undelivered.values() {
-        if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
-            needed.extend(ran.travelling().map(|file| file.digest));
-        }
-    }
-    needed
 }
 
 fn parent_dir(path: &Path) -> &Path {
@@ -264,6 +265,8 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     let path = path.to_owned();
     |source| BackupError::File { path, source }
 }
+
+const NAMES_MAX: usize = 20;
 
 /// The first bytes of a backup file, including the format version.
 const MAGIC: &[u8; 16] = b"muster backup 1\n";

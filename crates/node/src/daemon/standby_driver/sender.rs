@@ -55,11 +55,19 @@ struct Sender<'a> {
     log: LogTail,
     /// The settings that were sent last.
     settings: Option<ProjectSettings>,
+    /// The files that were not sent because they could not be read.
+    unread: BTreeSet<Digest>,
 }
 
 impl Sender<'_> {
     fn new(context: &PrimaryContext, items: ItemWriter<PipeWriter>) -> Sender<'_> {
-        Sender { context, items, log: LogTail::new(&context.dir), settings: None }
+        Sender {
+            context,
+            items,
+            log: LogTail::new(&context.dir),
+            settings: None,
+            unread: BTreeSet::new(),
+        }
     }
 
     /// Sends the store, the event log and the journal. Returns the number of the last record, and
@@ -75,8 +83,9 @@ impl Sender<'_> {
         let mut sent = BTreeSet::new();
         for stored in self.context.store.list() {
             let digest = match stored {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                stored => stored?.digest,
+                // The peer finds out from the journal which files it lacks.
+                Err(_) => continue,
+                Ok(stored) => stored.digest,
             };
             if peer_digests.contains(&digest) || self.send_file(digest)? {
                 sent.insert(digest);
@@ -132,6 +141,7 @@ impl Sender<'_> {
                 self.items.output.check_open()?;
                 self.send_settings()?;
                 self.log.send_new(last_record, &mut self.items)?;
+                self.send_recovered_files()?;
                 next_poll = clock.now() + Span(POLL_INTERVAL.as_micros() as u64);
             }
             self.items.output.flush()?;
@@ -175,21 +185,46 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Sends the files that can be read again.
+    fn send_recovered_files(&mut self) -> io::Result<()> {
+        if !self.unread.is_empty() {
+            let unreadable = self.context.store.unreadable_objects();
+            let is_recovered = |digest: &Digest| unreadable.binary_search(digest).is_err();
+            for digest in Vec::from_iter(self.unread.extract_if(.., is_recovered)) {
+                self.send_file(digest)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn note_unread(&mut self, digest: Digest, error: &io::Error) {
+        self.context.store.note_unreadable(digest, Some(error));
+        self.unread.insert(digest);
+    }
+
     /// Sends a stored file. Returns `false` if the peer will not have it, because the file is
-    /// missing or damaged. Damage shows only after the file has been sent; the peer then discards
-    /// the file.
+    /// missing, damaged or unreadable. That may show only after the file has been announced; the
+    /// peer then discards the file.
     fn send_file(&mut self, digest: Digest) -> io::Result<bool> {
-        let mut file = match self.context.store.open_object(digest) {
-            Err(ContentError::Absent { .. }) => return Ok(false),
-            opened => opened.map_err(io::Error::other)?,
-        };
-        let mut remaining = file.metadata()?.len();
+        let opened = self.context.store.open_object(digest);
+        let (mut remaining, mut file) =
+            match opened.and_then(|file| Ok((file.metadata()?.len(), Some(file)))) {
+                Ok(opened) => opened,
+                Err(ContentError::Absent { .. }) => return Ok(false),
+                Err(error) => {
+                    self.note_unread(digest, &error.into());
+                    return Ok(false);
+                }
+            };
         self.items.write(&CopyItem::File { digest, bytes: remaining }, &[])?;
         let mut hasher = blake3::Hasher::new();
         let mut buffer = vec![0; remaining.min(CHUNK_BYTES as u64) as usize];
         while remaining > 0 {
             let part = &mut buffer[..remaining.min(CHUNK_BYTES as u64) as usize];
-            file.read_exact(part)?;
+            if let Some(Err(error)) = file.as_mut().map(|file| file.read_exact(part)) {
+                self.note_unread(digest, &error);
+                file = None;
+            }
             hasher.update(part);
             self.items.write(&CopyItem::FilePart, part)?;
             remaining -= part.len() as u64;

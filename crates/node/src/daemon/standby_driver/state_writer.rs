@@ -14,7 +14,7 @@ use muster_master::{DurableState, MasterEvent};
 use muster_proto::machine::Record;
 use muster_proto::wire::copies::CopyItem;
 use muster_proto::{Digest, Lsn};
-use muster_store::content::{CompactionNeed, SmallFiles};
+use muster_store::content::CompactionNeed;
 use muster_store::{ContentError, ContentStore};
 
 use super::items::{ItemReader, malformed};
@@ -45,10 +45,9 @@ impl StateWriter {
         let opened = state::open_journal::<MasterEvent>(dir)?;
         let writer = StateWriter {
             dir: dir.to_owned(),
-            store: crate::daemon::store_dir::open_store(
+            store: crate::daemon::store_dir::open_journaled_store(
                 dir,
                 muster_store::Durability::Synced,
-                SmallFiles::Separate,
             )?
             .0,
             unsynced_files: BTreeSet::new(),
@@ -77,6 +76,7 @@ impl StateWriter {
             CopyItem::Deputies(keys) => settings::save_deputies(&self.dir, &keys),
             CopyItem::Settings(settings) => settings::save(&self.dir, &settings),
             CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_chunk),
+            CopyItem::Forget(digest) if self.store.remove_small(digest) => Ok(()),
             CopyItem::Forget(digest) => {
                 self.store.remove(digest).map(drop).map_err(io::Error::other)
             }
@@ -122,8 +122,7 @@ impl StateWriter {
         self.unsynced_files.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
-        // A primary packs small files into large segment files, which still need compacting after
-        // it becomes a standby. If compaction fails, the next commit tries again.
+        // If compaction fails, the next commit tries again.
         self.store.compact(CompactionNeed::Periodic).ok();
         Ok(self.journal.durable())
     }

@@ -18,6 +18,7 @@ pub(super) fn start(credentials: &Credentials, store: &StoreHandle) -> Tasks {
         tasks.spawn("trusted keys", keep_exchanging(credentials.clone()));
     }
     tasks.spawn("disk space", store_tasks::watch_space(store.clone()));
+    tasks.spawn("read faults", store_tasks::watch_read_faults(store.clone()));
     let store = store.clone();
     // Wake the event loop regularly, so that it notices a stalled disk even if nothing happens.
     tasks.spawn("stalls", async move {

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
 use muster_proto::Digest;
 
 use super::{Appender, Segment, Segments};
+use crate::content::directory::is_deleted;
 use crate::content::lock;
 use crate::content::segment_format::{EntryLocation, SEGMENT_BYTES, segment_path};
 use crate::disk;
@@ -44,7 +44,9 @@ impl Segments {
             CompactionNeed::Urgent => dead_bytes(segment) > 0,
         };
         let index = lock(&self.index);
-        let candidates = index.segments.iter().filter(|(_, segment)| is_worthwhile(segment));
+        let candidates = (index.segments.iter()).filter(|(number, segment)| {
+            is_worthwhile(segment) && !index.unread.contains_key(number)
+        });
         // A segment without live entries comes first, because deleting it needs no free space.
         candidates
             .max_by_key(|(_, segment)| (segment.live_bytes == 0, dead_bytes(segment)))
@@ -56,8 +58,7 @@ impl Segments {
     pub(in crate::content) fn detect_deleted(&self) {
         let open_files = lock(&self.open_files).clone();
         for (number, file) in open_files {
-            let is_stale = |error: io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
-            if file.metadata().map_or_else(is_stale, |metadata| metadata.nlink() == 0) {
+            if is_deleted(&file) {
                 self.with_segment(number, |segment| segment.is_broken = true);
             }
         }
@@ -75,6 +76,9 @@ impl Segments {
         number: u64,
         step_bytes: u64,
     ) -> io::Result<()> {
+        if lock(&self.index).unread.contains_key(&number) {
+            return Err(io::Error::other("a segment cannot be read completely"));
+        }
         if appender.number == number {
             appender.file = None;
         }

@@ -171,7 +171,6 @@ fn open(dir: &Path) -> ContentStore {
         .unwrap()
         .with_durability(Durability::Synced)
         .into_owned(SmallFiles::InSegments)
-        .unwrap()
 }
 
 /// Returns the digest and contents of a file whose size grows with `number`.

@@ -1,0 +1,118 @@
+//! A store's directory, which a purge may delete and an unmounted disk may hide.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use super::availability::ReadFault;
+use super::lock;
+use crate::dirfd::DirFd;
+
+/// What a store does when its directory is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IfAbsent {
+    /// Creates the directory, because the files can be fetched or computed again.
+    Create,
+    /// Waits for the directory, unless it was certainly deleted. A new directory would take the
+    /// place of an unmounted disk, and make the files on that disk look lost.
+    Wait,
+}
+
+#[derive(Debug)]
+pub(super) struct StoreDirectory {
+    path: PathBuf,
+    if_absent: IfAbsent,
+    /// The directory as it was last seen. It has no links left once it is deleted.
+    handle: Mutex<Option<File>>,
+    /// Set until the store has listed the directory again.
+    fault: Mutex<Option<ReadFault>>,
+}
+
+impl StoreDirectory {
+    pub fn new(path: &Path, if_absent: IfAbsent) -> StoreDirectory {
+        let handle = (if_absent == IfAbsent::Wait).then(|| File::open(path).ok()).flatten();
+        StoreDirectory {
+            path: path.to_owned(),
+            if_absent,
+            handle: Mutex::new(handle),
+            fault: Mutex::default(),
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn fault(&self) -> Option<ReadFault> {
+        lock(&self.fault).clone()
+    }
+
+    /// Checks that the directory is there, and creates it if [`IfAbsent`] allows that.
+    pub fn check(&self) -> io::Result<()> {
+        if self.if_absent == IfAbsent::Wait && self.fault().is_some() {
+            return Err(io::Error::other(format!("{} is not available", self.path.display())));
+        }
+        match self.path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.may_create() => {
+                create_private(&self.path)?;
+                self.reopen();
+                Ok(())
+            }
+            result => result.map(drop).inspect_err(|error| self.note_error(error)),
+        }
+    }
+
+    /// Opens the directory or one of its subdirectories, and creates it if it was removed.
+    pub fn open_or_create(&self, path: &Path) -> io::Result<DirFd> {
+        match DirFd::open(path) {
+            Ok(dir) if self.fault().is_none() => Ok(dir),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(_) | Err(_) => {
+                self.check()?;
+                create_private(path)?;
+                DirFd::open(path)
+            }
+        }
+    }
+
+    pub fn note_error(&self, error: &io::Error) {
+        *lock(&self.fault) = Some(match error.kind() {
+            io::ErrorKind::NotFound => ReadFault::AbsentDirectory(self.path.clone()),
+            _ => ReadFault::new(self.path.clone(), error),
+        });
+    }
+
+    /// Records the result of listing the directory after a fault.
+    pub fn end_retry(&self, result: io::Result<()>) {
+        match result {
+            Ok(()) => {
+                self.reopen();
+                *lock(&self.fault) = None;
+            }
+            Err(error) => self.note_error(&error),
+        }
+    }
+
+    fn may_create(&self) -> bool {
+        self.if_absent == IfAbsent::Create || lock(&self.handle).as_ref().is_some_and(is_deleted)
+    }
+
+    fn reopen(&self) {
+        if self.if_absent == IfAbsent::Wait {
+            *lock(&self.handle) = File::open(&self.path).ok();
+        }
+    }
+}
+
+/// Returns whether an open file or directory has been deleted, on this host or on a file server.
+pub(super) fn is_deleted(file: &File) -> bool {
+    let is_stale = |error: io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+    file.metadata().map_or_else(is_stale, |metadata| metadata.nlink() == 0)
+}
+
+/// Creates a directory and its parents, accessible only to their owner.
+pub(super) fn create_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
