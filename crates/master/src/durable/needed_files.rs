@@ -22,7 +22,7 @@ pub struct NeededFile {
 impl fmt::Display for NeededFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name.as_ref().map_or("the printed output", RelPath::as_str))?;
-        self.task.map_or(Ok(()), |task| write!(f, " of {task}"))
+        self.task.map_or(Ok(()), |task| write!(f, " of task {}", task.0))
     }
 }
 

@@ -148,6 +148,10 @@ impl OutcomeChecker {
         let Some(entry) = book.get(key).filter(|entry| entry.lost_files.is_empty()) else {
             return;
         };
+        // After a restore, a task runs again whose loss its user has already been told of.
+        if book.is_restored(key.master) {
+            return;
+        }
         let is_missed = |digest: Digest| {
             book.destroyed_files.contains(&digest) && !self.downloaded.contains(&digest)
         };

@@ -170,9 +170,10 @@ pub(super) fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency)
     tasks_of((dependency.first, dependency.last)).all(|task| {
         let family =
             book.family(master, task).filter(|entry| entry.origin != Origin::Recomputation);
-        family.filter_map(|entry| entry.is_done()).any(|has_succeeded| match dependency.kind {
+        let mut ended = family.filter_map(|entry| Some((entry.is_done()?, &entry.lost_files)));
+        ended.any(|(has_succeeded, lost_files)| match dependency.kind {
             DependencyKind::Ended => true,
-            DependencyKind::Failed => !has_succeeded,
+            DependencyKind::Failed => !has_succeeded || !lost_files.is_empty(),
             _ => has_succeeded,
         })
     })
