@@ -90,7 +90,7 @@ class Stories:
         self.lab.must("muster site add b --ssh b")
 
     def repairs(self) -> None:
-        """`up` starts killed sites, leaves stopped sites alone, and does not repeat a rejected login."""
+        """`up` starts killed sites, leaves stopped sites alone, and tries a rejected login once each time."""
         lab = self.lab
         lab.must("muster site add b --ssh b --pool local && muster site add c --ssh c && muster site add d --ssh closed --tunnel")
         self.closed.must("muster down d")
@@ -100,7 +100,7 @@ class Stories:
         printed = lab.must("muster up lab")
         assert "b (started)" in printed and "but without c, d." in printed, printed
         before = self.connections("c")
-        assert "c is not ready" in lab.must("muster up lab") and self.connections("c") == before
+        assert "c is not ready" in lab.must("muster up lab") and self.connections("c") == before + 1
         assert "foreman" not in self.closed.must("muster service list")
         assert lab.must("muster run --on lab hostname") == "b\n"
 

@@ -5,6 +5,7 @@ mod campaign;
 mod far_campuses;
 mod file_costs;
 mod login_node;
+mod outages;
 
 use std::process::Command;
 
@@ -14,6 +15,10 @@ use crate::fixture::Fixture;
 
 /// Runs one `scenario` from a script in `tests/network`.
 fn run_network_scenario(script: &str, scenario: &str) {
+    run_network_scenario_with(script, scenario, &[]);
+}
+
+fn run_network_scenario_with(script: &str, scenario: &str, variables: &[(&str, &str)]) {
     if !require_root("creating networks") {
         return;
     }
@@ -22,6 +27,7 @@ fn run_network_scenario(script: &str, scenario: &str) {
         .args(["--mount", "python3", "-B", script])
         .arg(Fixture::binary())
         .arg(scenario)
+        .envs(variables.iter().copied())
         .status();
     assert!(status.expect("Python runs").success());
 }

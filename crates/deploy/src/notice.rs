@@ -60,9 +60,11 @@ pub enum Notice {
     NoServiceManager,
     #[error(
         "muster: warning: the services of {site} run on {host}, and ssh from {here} to there fails. To \
-         restart or upgrade them, name that login node with --ssh"
+         restart or upgrade them, name that login node with --ssh. If it is gone, `muster site add` moves the site"
     )]
     OtherLoginNode { site: String, here: String, host: String },
+    #[error("muster: no foreman runs on {from} any more, so {site} moves to {to}")]
+    SiteMoved { site: String, from: String, to: String },
     #[error("muster: warning: the site's login shell runs no command, so its profile is not used")]
     NoLoginShell,
     #[error("muster: {message}")]

@@ -16,6 +16,8 @@ mod removal;
 pub mod repair;
 pub mod session;
 pub mod ssh;
+pub(crate) mod ssh_log;
+mod supervision;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -80,9 +82,6 @@ pub struct SiteRecord {
     pub addresses: Vec<String>,
     /// The project for which the site was added.
     pub project: Option<String>,
-    /// Set when the site rejected a login by `muster up`. No automatic login is tried again until
-    /// `site add` has succeeded.
-    pub needs_login: bool,
 }
 
 impl SiteRecord {
@@ -130,12 +129,12 @@ pub enum SiteError {
 impl SiteError {
     /// Builds an error from the standard error of a failed `ssh`.
     fn from_ssh_stderr(host: &str, stderr: &str) -> SiteError {
-        let (failure, reason) = ssh::SshFailure::of(stderr);
+        let log = ssh_log::SshLog(stderr.to_owned());
         let message = format!(
             "ssh to {host} has failed: {}",
-            escape_control(reason.trim().trim_end_matches('.'))
+            escape_control(log.reason().unwrap_or("ssh has exited").trim_end_matches('.'))
         );
-        if failure == ssh::SshFailure::Login {
+        if log.rejection().is_some() {
             SiteError::LoginRejected(message)
         } else {
             SiteError::Failed(message)

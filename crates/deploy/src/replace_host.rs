@@ -94,7 +94,7 @@ impl Deployment {
                 )?
                 .save()?;
             }
-            private_file::write(&path, &SiteRecord { needs_login: false, ..record.clone() })?;
+            private_file::write(&path, record)?;
         }
         // Use the surviving replicas if this host knows no catalog yet. Only in that case does
         // `finish` have to replace the lost host's replica.

@@ -8,7 +8,8 @@
 //! - The `resolver` looks up the address. It runs on the host that started `ssh`, and connects only
 //!   to the federation's daemons.
 //! - `mux` carries the connections over the standard input and output of `ssh`.
-//! - The `keeper` is the service that runs `ssh` and reconnects it.
+//! - The `keeper` is the service that runs `ssh` and reconnects it. `heartbeat` tells it when the
+//!   connection is dead, and `state` when it may log in.
 //!
 //! A site's tunnel is started by the host where `muster site add` ran. A person's tunnel is started
 //! by their own computer, and ends in a relay that opens TCP connections on their behalf.
@@ -20,17 +21,21 @@
 
 mod entrance;
 pub(crate) mod far_end;
+mod frame_reader;
+mod heartbeat;
 pub(crate) mod keeper;
 mod known_daemons;
 mod legacy;
 mod mux;
 pub mod person;
 mod resolver;
+mod state;
 
-use keeper::TunnelState;
+use state::TunnelState;
 
-use crate::remote_site::SiteError;
+use crate::notice::{Notice, notify};
 use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, install};
 use crate::services;
 use crate::services::definition::{ServiceDefinition, ServiceLocation};
 use crate::services::{Manager, definition};
@@ -39,9 +44,11 @@ use crate::waiting::wait_for;
 
 pub use legacy::use_port_forward;
 use muster_frontend::connect::find_master::MasterLocation;
+use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
+use muster_transport::clock::wall_ms;
 
 /// Returns the installed tunnel service for a site, if there is one.
 pub fn find(site: &str) -> Option<ServiceDefinition> {
@@ -62,29 +69,31 @@ pub fn to_site(
     .without_directory())
 }
 
-/// Opens a tunnel to a host at which the user has just logged in. A new tunnel that cannot be
-/// opened is removed again.
-pub fn open(manager: Manager, desired: &ServiceDefinition) -> Result<Step, CommandError> {
-    let existing = services::find_here(desired.name())?;
-    if existing
-        .as_ref()
-        .is_some_and(|existing| existing.runs_as(desired) && TunnelState::of(existing).is_open)
-    {
+/// Opens a tunnel to a host at which the user has just logged in, and runs `then`. If either fails,
+/// a new tunnel is removed again, and a changed tunnel gets its earlier definition back.
+pub fn open<T>(
+    manager: Manager,
+    desired: &ServiceDefinition,
+    then: impl FnOnce(Step) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let (existing, state) = (services::find_here(desired.name())?, TunnelState::of(desired));
+    let is_current = state.is_open && state.release == install::RELEASE;
+    if is_current && existing.as_ref().is_some_and(|existing| existing.runs_as(desired)) {
         // The tunnel keeps running, but save the definition anyway. It names the user's current
         // `ssh-agent` socket, which the keeper needs when it reconnects.
         desired.save()?;
     } else {
-        restart(
-            manager,
-            desired,
-            &TunnelState { is_being_set_up: true, ..TunnelState::default() },
-        )?;
+        restart(manager, desired, &TunnelState::default())?;
     }
-    let result = wait_until_open(desired);
-    if result.is_err() && existing.is_none() {
-        remove(desired)?;
+    let result = wait_until_open(desired).map_err(CommandError::from).and_then(then);
+    match existing {
+        None if result.is_err() => remove(desired)?,
+        Some(existing) if result.is_err() && existing.words() != desired.words() => {
+            restart(manager, &existing, &state)?;
+        }
+        Some(_) | None => {}
     }
-    Ok(result?)
+    result
 }
 
 /// Reopens an existing tunnel through `host`, where the user has just logged in.
@@ -93,7 +102,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
     if let Some(argument) = arguments.get_mut(HOST_ARGUMENT) {
         host.clone_into(argument);
     }
-    open(Manager::find_persistent(), &service.with_command(&arguments)?.with_current_login())
+    open(Manager::find_persistent(), &service.with_command(&arguments)?.with_current_login(), Ok)
 }
 
 /// Stops a tunnel and removes its service.
@@ -103,24 +112,52 @@ pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
     services::remove(service)
 }
 
-/// Restarts this host's tunnels to sites if they are down or run an older `muster` executable.
+/// Restarts this host's tunnels to sites if they are down or run an older `muster` executable. Each
+/// tunnel that is down tries once more at once. If it needs a login, the user is prompted instead,
+/// where that is possible.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
+    let mut restarted = Vec::new();
     for (_, service) in site_tunnels() {
         if matches!(service.location()?, ServiceLocation::Elsewhere(_)) {
             continue;
         }
-        let (desired, state) = (
-            service.with_command(service.words())?.with_current_login(),
-            TunnelState::of(&service),
-        );
+        let desired = service.with_command(service.words())?.with_current_login();
+        let state = TunnelState::of(&service);
         if state.is_open && service.runs_as(&desired) {
             desired.save()?;
             manager.enable(&desired)?;
+        } else if state.needs_login() && can_prompt() {
+            log_in(manager, &desired)?;
         } else {
-            restart(manager, &desired, &state.for_restart())?;
+            restart(manager, &desired, &state.for_one_more_try())?;
+            restarted.push(desired);
+        }
+    }
+    for service in restarted.iter().filter(|_| can_prompt()) {
+        if wait_until_open(service).is_err() && TunnelState::of(service).needs_login() {
+            log_in(manager, service)?;
         }
     }
     Ok(())
+}
+
+/// Lets the user log in, and restarts the tunnel, which then uses that connection.
+fn log_in(manager: Manager, service: &ServiceDefinition) -> Result<(), CommandError> {
+    notify(&Notice::LoggingIn { host: host_of(service).to_owned() });
+    let (has_logged_in, state) = (ssh_of(service)?.log_in(), TunnelState::of(service));
+    restart(manager, service, &if has_logged_in { state.for_one_more_try() } else { state })
+}
+
+fn can_prompt() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
+        || std::env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never")
+}
+
+/// Returns the connection that a tunnel uses, or would use next.
+pub(crate) fn ssh_of(service: &ServiceDefinition) -> Result<Ssh, CommandError> {
+    let avoided = TunnelState::of(service).avoided_connection;
+    let ssh = Ssh::shared(host_of(service))?.with_working_socket(avoided.as_deref());
+    Ok(ssh.map_err(DaemonError::System)?)
 }
 
 /// Waits for the result of a tunnel's current attempt to connect.
@@ -146,11 +183,24 @@ pub fn notes() -> Vec<NoteKind> {
         let reason = if is_stopped {
             "its service does not run; `muster up` starts it".to_owned()
         } else {
-            state.reason?
+            let next_ms = state.next_login_ms(wall_ms());
+            state.reason? + &next_ms.map(describe_next_attempt).unwrap_or_default()
         };
         Some(NoteKind::TunnelDown { site, reason, needs_login })
     };
     site_tunnels().filter_map(note).collect()
+}
+
+fn describe_next_attempt(at_ms: u64) -> String {
+    match i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+        Some(at) if at_ms > wall_ms() => {
+            format!(
+                "; the next attempt is at {}",
+                at.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%H:%M:%S %Z")
+            )
+        }
+        Some(_) | None => "; the next attempt is due now".to_owned(),
+    }
 }
 
 fn restart(
@@ -180,4 +230,4 @@ const SITE_PREFIX: &str = "muster-tunnel-";
 const PERSON_PREFIX: &str = "muster-login-";
 /// The position of the host in `__site tunnel NAME HOST`.
 const HOST_ARGUMENT: usize = 3;
-const OPEN_TIMEOUT: Span = Span::secs(60);
+const OPEN_TIMEOUT: Span = Span::secs(70);

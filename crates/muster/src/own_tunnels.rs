@@ -6,8 +6,10 @@ use muster_proto::wire::StatusReply;
 /// these problems itself.
 pub fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
     for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
-        if !status.notes.contains(&note) {
-            status.notes.push(note);
+        // A master on this host has the same note, but may have read it a few seconds ago.
+        match status.notes.iter_mut().find(|other| other.is_like(&note)) {
+            Some(other) => *other = note,
+            None => status.notes.push(note),
         }
     }
     status

@@ -266,6 +266,13 @@ pub trait LocalEffects<C> {
     /// turn.
     fn release(&mut self, _lsn: Lsn) {}
 
+    /// Returns whether the driver should regularly pass the machine's status to `observe_status`.
+    fn watches_status(&self) -> bool {
+        false
+    }
+
+    fn observe_status(&mut self, _status: &muster_proto::wire::StatusReply) {}
+
     /// Returns whether so many log entries wait for the disk that no more tasks should start.
     fn is_behind(&self) -> bool {
         false

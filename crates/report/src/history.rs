@@ -172,6 +172,8 @@ impl History {
             | Event::TasksStarted { .. }
             | Event::AttemptsOverlapped { .. }
             | Event::OutputLost { .. }
+            | Event::ProblemLasted { .. }
+            | Event::ProblemEnded { .. }
             | Event::Other => {}
         }
     }

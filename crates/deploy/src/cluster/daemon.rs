@@ -208,7 +208,12 @@ impl Daemon {
         Ok(())
     }
 
-    fn lock_holder(&self) -> Option<LockError> {
+    /// Returns when the process that holds the daemon's journal has last renewed its lock.
+    pub(crate) fn lock_renewed_at(&self) -> Option<std::time::SystemTime> {
+        fs::metadata(self.state_dir.join("journal/lock")).ok()?.modified().ok()
+    }
+
+    pub(crate) fn lock_holder(&self) -> Option<LockError> {
         DirLock::acquire(&self.state_dir.join("journal"))
             .err()
             .filter(|error| matches!(error, LockError::Held { .. }))
@@ -234,7 +239,8 @@ impl Daemon {
         let arguments = if self.installed.is_some() {
             self.arguments().to_vec()
         } else {
-            with_listen_option(command)
+            let kept = self.state_dir.join(NO_RESERVES_FILE).exists().then_some(NO_RESERVES);
+            with_listen_option(&[command, kept.as_slice()].concat())
         };
         self.ensure_running(manager, &self.definition(&arguments)?)
     }
@@ -289,8 +295,15 @@ impl Daemon {
         Ok(Started { role, address: services::ensure_running(manager, desired)?, change })
     }
 
-    /// Stops the service and removes it, if it is installed.
+    /// Stops the service and removes it, if it is installed. A master's `--no-reserves` is kept for
+    /// its next start, because sites would otherwise spend an allocation that nobody expects.
     pub fn uninstall(&self) -> Result<(), CommandError> {
+        let marker = self.state_dir.join(NO_RESERVES_FILE);
+        if self.has_argument(NO_RESERVES) {
+            private_file::write(&marker, &true)?;
+        } else if self.installed.is_some() {
+            private_file::remove(&marker)?;
+        }
         services::find_here(&self.service)?.iter().try_for_each(services::remove)
     }
 
@@ -338,3 +351,5 @@ pub fn start_catalog(manager: Manager) -> Result<Vec<Step>, CommandError> {
 
 /// The file in a daemon's state directory that records its last port.
 const PORT_FILE: &str = "port";
+const NO_RESERVES: &str = "--no-reserves";
+const NO_RESERVES_FILE: &str = "no-reserves";

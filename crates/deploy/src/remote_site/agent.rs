@@ -6,7 +6,7 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::{env, io};
+use std::{env, fs, io};
 
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
@@ -21,7 +21,8 @@ use serde::Serialize;
 use super::protocol::{self, Failure, Hello, Request, Wanted};
 use super::reach::{Listening, Responder};
 use super::ssh::{Forward, Ssh};
-use super::{keys, login, removal, repair};
+use super::ssh_log::SshLog;
+use super::{keys, login, removal, repair, supervision};
 use crate::cluster::daemon::Daemon;
 use crate::cluster::joined_site;
 use crate::joining::{JoinError, join_with_free_name};
@@ -65,9 +66,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
     }
     let site = Site::named(&args.site)?;
     if let ServiceLocation::Elsewhere(host) = Daemon::foreman(&site)?.location()? {
-        if !args.after.contains(&Stage::Hop)
-            && hop(args, &host).is_ok_and(|status| status.success())
-        {
+        if !args.after.contains(&Stage::Hop) && hop(args, &host).unwrap_or(false) {
             return Ok(ExitCode::Success);
         }
         notify(&Notice::OtherLoginNode { site: site.name.clone(), here: this_host(), host });
@@ -77,23 +76,23 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
     }
     // This Unix account may hold several sets of keys. Use the site's set from now on.
     keys::select(&site)?;
-    let repair = || {
-        if let Err(error) = repair::start_services(&site) {
-            notify(&Notice::RepairFailed { error: error.to_string() });
-        }
-    };
     match args.tunnel_port {
         Some(port) => far_end::hold_port_forward(port)?,
         None if args.tunnel => {
-            far_end::run_at_site(&dirs::keys()?, repair).map_err(DaemonError::System)?
+            let supervise = move || supervision::keep_services_running(&site);
+            far_end::run_at_site(&dirs::keys()?, supervise).map_err(DaemonError::System)?
         }
         None => serve(&site)?,
     }
     Ok(ExitCode::Success)
 }
 
-/// Hands the session to an agent on another login node with the same home directory.
-fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
+/// Hands the session to an agent on another login node with the same home directory. Returns
+/// whether that has worked.
+///
+/// A tunnel does not repeat a login that the other node has rejected, until the user has run a
+/// command that needs an agent.
+fn hop(args: &AgentArgs, host: &str) -> io::Result<bool> {
     let program = env::current_exe()?.display().to_string();
     let mut arguments =
         Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
@@ -103,13 +102,28 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
         args.tunnel_port.map(|port| Forward { remote_port: port, local_port: port }.to_string());
     let _waiting =
         Waiting::for_event(&format!("the login node {host}, which has the site's services"));
-    Ssh::plain(host).unattended(forward.as_deref(), &arguments)?.status()
+    let mut command = Ssh::plain(host).unattended(forward.as_deref(), &arguments)?;
+    let rejected = super::ssh::private_dir()?.join(format!("rejected-{}-{host}", this_host()));
+    if !args.tunnel {
+        fs::remove_file(rejected).ok();
+        return Ok(command.status()?.success());
+    }
+    if rejected.exists() {
+        return Ok(false);
+    }
+    // Keep the messages from the keeper, which would take them for those of its own login.
+    let log = tempfile::NamedTempFile::new()?;
+    let is_success = command.stderr(log.reopen()?).status()?.success();
+    if !is_success && SshLog::read(log.path()).rejection().is_some() {
+        fs::write(rejected, "")?;
+    }
+    Ok(is_success)
 }
 
 fn serve(site: &Site) -> Result<(), FileError> {
     // The probe port is 0, because only the relay of a user's tunnel opens one.
     send(&Hello::new(0))?;
-    let mut responders = Vec::new();
+    let (mut responders, mut suspension) = (Vec::new(), None);
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
         // Close the test ports that `check` opened, so that the daemons can bind them.
         responders.drain(..).for_each(Responder::stop);
@@ -117,9 +131,20 @@ fn serve(site: &Site) -> Result<(), FileError> {
             send_result(Err::<(), _>(error))?;
             continue;
         }
+        // Do not suspend the tunnel's repairs during this wait, because the other node may return.
+        let is_site_add = matches!(request, Request::Check(_));
+        let abandoned_node =
+            is_site_add.then(|| supervision::find_abandoned_node(site).ok()?).flatten();
+        suspension = suspension.or_else(|| supervision::suspend(site));
         match request {
             Request::Repair(addresses) => send_result(repair::repair_local_site(site, &addresses)),
-            Request::Check(wanted) => send_result(check(site, &wanted, &mut responders)),
+            Request::Check(wanted) => {
+                send_result(check(site, &wanted, &mut responders).and_then(|ports| {
+                    abandoned_node
+                        .map_or(Ok(()), |node| supervision::move_foreman_here(site, node))?;
+                    Ok(ports)
+                }))
+            }
             Request::SetUp(wanted, tokens) => send(
                 &join(site, &wanted, &tokens)
                     .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
@@ -182,7 +207,7 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     let manager = Manager::find_persistent();
     Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
     Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
-    for entry in std::fs::read_dir(dirs::state()?.join("masters")).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dirs::state()?.join("masters")).into_iter().flatten().flatten() {
         let project = entry.file_name().to_string_lossy().into_owned();
         Daemon::master(&project)?
             .adopt_process(manager, &["master", "--project", &project, "--standby"])?;

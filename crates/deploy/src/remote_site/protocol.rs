@@ -104,11 +104,19 @@ pub struct Hello {
     /// whether sshd allows port forwarding. A site's agent opens no such port, and sends 0.
     #[serde(default)]
     pub probe_port: u16,
+    /// Whether the far end of a tunnel answers heartbeats.
+    #[serde(default)]
+    pub echoes_heartbeats: bool,
 }
 
 impl Hello {
     pub fn new(probe_port: u16) -> Hello {
-        Hello { host: this_host(), release: super::install::RELEASE.to_owned(), probe_port }
+        Hello {
+            host: this_host(),
+            release: super::install::RELEASE.to_owned(),
+            probe_port,
+            echoes_heartbeats: true,
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Repairs remote sites, which means restarting any of their services that have stopped. This
-//! happens on `muster up` and when a site's ssh tunnel reconnects.
+//! happens on `muster up`, and while a site's ssh tunnel is open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,13 +21,13 @@ use crate::cluster::catalog_addresses::token_addresses;
 use crate::cluster::daemon::Daemon;
 use crate::cluster::primary;
 use crate::pool_site::Site;
+use crate::remote_site::SiteRecord;
 use crate::remote_site::ssh::Ssh;
-use crate::remote_site::{SiteError, SiteRecord};
 use crate::services::Manager;
-use crate::services::definition::ServiceLocation;
+use crate::services::definition::{ServiceDefinition, ServiceLocation};
 use crate::step::{SiteProblem, Step};
 use crate::waiting::{Waiting, wait_for};
-use crate::{private_file, services, tunnel};
+use crate::{services, tunnel};
 
 /// Repairs all sites added with `muster site add` in parallel, and waits for them to connect to the
 /// master at `location`. Returns a line of the report (`Step`) for each site that was started or is
@@ -49,7 +49,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
         // This error remains if the site's thread does not report in time.
         results.insert(site.clone(), Err("ssh does not answer".to_owned()));
         spawn_thread(move || {
-            let result = repair(&site, record, addresses).map_err(|error| error.to_string());
+            let result = repair(&site, &record, addresses).map_err(|error| error.to_string());
             sender.send((site, result)).ok();
         });
     }
@@ -74,26 +74,17 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
 
 fn repair(
     site: &str,
-    mut record: SiteRecord,
+    record: &SiteRecord,
     addresses: CurrentAddresses,
 ) -> Result<Repaired, CommandError> {
-    let host = record.ssh.clone().unwrap_or_default();
     let ssh = match tunnel::find(site) {
         Some(service) => {
             tunnel::wait_until_open(&service)?;
-            Ssh::shared(&host)?
+            tunnel::ssh_of(&service)?
         }
-        None => Ssh::plain(&host),
+        None => Ssh::plain(record.ssh.as_deref().unwrap_or_default()),
     };
-    if record.needs_login && !ssh.is_logged_in() {
-        return Err(SiteError::Failed(format!("{host} needs you to log in")).into());
-    }
-    let session = Session::open_unattended(&ssh, site);
-    if let Err(SiteError::LoginRejected(_)) = session {
-        record.needs_login = true;
-        private_file::write(&SiteRecord::path(site)?, &record)?;
-    }
-    Ok(session?.send_request(&Request::Repair(addresses))?)
+    Ok(Session::open_unattended(&ssh, site)?.send_request(&Request::Repair(addresses))?)
 }
 
 /// Waits for the running sites to connect to the master, and returns the connected sites. A site
@@ -158,15 +149,10 @@ pub(super) fn repair_local_site(
 
 /// Starts the site's stopped services with their saved settings.
 pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
-    let foreman = Daemon::foreman(site)?.on_this_host()?;
-    let is_down = foreman.installed.is_none();
+    let is_down = Daemon::foreman(site)?.on_this_host()?.installed.is_none();
     let mut launches = Vec::new();
-    for daemon in [Daemon::catalog()?, foreman].into_iter().chain(Daemon::standbys()?) {
-        if let Some(service) = &daemon.installed
-            && service.location()? == ServiceLocation::Stopped
-        {
-            launches.push(Manager::find_persistent().install(service)?);
-        }
+    for service in stopped_services(site)? {
+        launches.push(Manager::find_persistent().install(&service)?);
     }
     for launch in &mut launches {
         launch.wait_until_ready()?;
@@ -180,6 +166,19 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
     } else {
         Repaired::Started
     })
+}
+
+/// Returns the site's services that belong to this host, and do not run.
+pub(super) fn stopped_services(site: &Site) -> Result<Vec<ServiceDefinition>, CommandError> {
+    let mut stopped = Vec::new();
+    for daemon in
+        [Daemon::catalog()?, Daemon::foreman(site)?].into_iter().chain(Daemon::standbys()?)
+    {
+        if daemon.location()? == ServiceLocation::Stopped {
+            stopped.extend(daemon.installed);
+        }
+    }
+    Ok(stopped)
 }
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);

@@ -1,7 +1,7 @@
 //! Runs the system's `ssh` for sites and tunnels. The user's ssh configuration still applies.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fmt, fs, io};
 
@@ -30,10 +30,20 @@ pub struct Ssh {
 enum Sharing {
     /// Muster does not manage a shared connection, and leaves this to the user's ssh configuration.
     AsConfigured,
+    /// No connection is shared.
+    Off,
     /// Uses the `ControlPath` from the user's ssh configuration.
     UsersSocket(String),
     /// Uses a control socket in Muster's state directory.
     OwnSocket(String),
+}
+
+/// How a session reaches its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    New,
+    /// Over a shared connection that is already open, and in no other way.
+    Shared,
 }
 
 /// The argument of `ssh -R`: forwards `remote_port` on the remote host to `local_port` on the local
@@ -74,21 +84,74 @@ impl Ssh {
         let settings =
             String::from_utf8_lossy(&settings.map(|output| output.stdout).unwrap_or_default())
                 .into_owned();
-        let dir = private_dir().map_err(DaemonError::System)?;
-        let path = format!("{}/{:.8}", dir.display(), blake3::hash(host.as_bytes()).to_hex());
         let sharing = match settings.lines().find_map(|line| line.strip_prefix("controlpath ")) {
             Some(path) => Sharing::UsersSocket(path.to_owned()),
-            None if path.len() <= SOCKET_PATH_MAX => Sharing::OwnSocket(path.replace('%', "%%")),
-            None => Sharing::AsConfigured,
+            None => own_socket(host).map_err(DaemonError::System)?,
         };
         Ok(Ssh { sharing, ciphers: fastest_ciphers_first(&settings), ..Ssh::plain(host) })
+    }
+
+    /// Uses Muster's own control socket, unless the user's shared connection is open and is not
+    /// the `avoided` one.
+    pub fn with_working_socket(&self, avoided: Option<&str>) -> io::Result<Ssh> {
+        let is_working = || self.shared_connection().is_some_and(|open| Some(&*open) != avoided);
+        Ok(match self.sharing {
+            Sharing::UsersSocket(_) if !is_working() => {
+                Ssh { sharing: own_socket(&self.host)?, ..self.clone() }
+            }
+            Sharing::UsersSocket(_)
+            | Sharing::OwnSocket(_)
+            | Sharing::AsConfigured
+            | Sharing::Off => self.clone(),
+        })
+    }
+
+    /// Returns the command for a tunnel's session, whose standard error is an
+    /// [`SshLog`](super::ssh_log::SshLog). A new connection is shared, so that one login is enough
+    /// for the session and for the test of forwarding.
+    pub fn for_tunnel(
+        &self,
+        login: Login,
+        forward: Option<&str>,
+        arguments: &[String],
+    ) -> io::Result<Command> {
+        let line = self.forwarding(forward).args(["-v"]);
+        let line = match (login, &self.sharing) {
+            // `ssh` would log in by itself if the shared connection has just ended.
+            (Login::Shared, _) => line.options(&["ProxyCommand=false"]),
+            (Login::New, Sharing::OwnSocket(_)) => line.options(&SHARE),
+            (Login::New, _) => line,
+        };
+        let mut command = self.without_prompts(line, arguments)?;
+        let dir = private_dir()?.join("bin");
+        write_script(&dir.join("ssh"), VERBOSE_SCRIPT)?;
+        let mut path = dir.into_os_string();
+        path.extend([":".into(), std::env::var_os("PATH").unwrap_or("/usr/bin:/bin".into())]);
+        command.env("PATH", path);
+        Ok(command)
+    }
+
+    /// Logs in, which may prompt the user, and leaves a shared connection open. Returns whether
+    /// that has worked.
+    pub fn log_in(&self) -> bool {
+        let line = self
+            .base_options()
+            .options(&SHARE)
+            .options(&KEEP_ALIVE)
+            .options(&["ConnectTimeout=60"]);
+        let mut command = self.command(line, &["true".to_owned()]);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
     }
 
     /// Returns an `ssh` command that runs `arguments` on the host and may prompt for a password.
     pub fn interactive(&self, arguments: &[String]) -> Command {
         let mut line = self.base_options();
-        if !matches!(self.sharing, Sharing::AsConfigured) {
-            line = line.options(&["ControlMaster=auto", "ControlPersist=10m"]).options(&KEEP_ALIVE);
+        if !matches!(self.sharing, Sharing::AsConfigured | Sharing::Off) {
+            line = line.options(&SHARE).options(&KEEP_ALIVE);
         }
         self.command(line, arguments)
     }
@@ -96,10 +159,13 @@ impl Ssh {
     /// Returns an `ssh` command that runs `arguments` on the host without prompts, with an optional
     /// `-R` forward.
     pub fn unattended(&self, forward: Option<&str>, arguments: &[String]) -> io::Result<Command> {
-        let line = forward.into_iter().fold(self.base_options(), |line, forward| {
+        self.without_prompts(self.forwarding(forward), arguments)
+    }
+
+    fn forwarding(&self, forward: Option<&str>) -> SshLine {
+        forward.into_iter().fold(self.base_options(), |line, forward| {
             line.options(&["ExitOnForwardFailure=yes"]).args(["-R", forward])
-        });
-        self.without_prompts(line, arguments)
+        })
     }
 
     /// Returns whether the host's sshd refuses `ssh -R`. Call it only after a successful login.
@@ -137,9 +203,12 @@ impl Ssh {
             || messages.contains("Stdio forwarding request failed"))
     }
 
-    /// Returns whether a shared connection is open, so that no login is needed.
-    pub fn is_logged_in(&self) -> bool {
-        self.succeeds(self.base_options().args(["-O", "check"]))
+    /// Identifies the open shared connection, over which no login is needed, by its process.
+    pub fn shared_connection(&self) -> Option<String> {
+        let mut check = self.command(self.base_options().args(["-O", "check"]), &[]);
+        let output =
+            check.stdin(Stdio::null()).output().ok().filter(|output| output.status.success())?;
+        Some(String::from_utf8_lossy(&output.stderr).trim().to_owned())
     }
 
     /// Sends an `ssh -O` control command to the shared connection, and returns whether it
@@ -160,8 +229,15 @@ impl Ssh {
     /// Makes the shared connection close after its last session. A connection on the user's own
     /// `ControlPath` is left open.
     pub fn close(&self) {
+        if let Ok(sharing @ Sharing::OwnSocket(_)) = own_socket(&self.host) {
+            Ssh { sharing, ..self.clone() }.control(&["stop"]);
+        }
+    }
+
+    /// Ends the shared connection at once, unless it is on the user's own `ControlPath`.
+    pub fn abort(&self) {
         if matches!(self.sharing, Sharing::OwnSocket(_)) {
-            self.control(&["stop"]);
+            self.control(&["exit"]);
         }
     }
 
@@ -183,10 +259,7 @@ impl Ssh {
     /// process, which ignores that option and would send empty passwords.
     fn without_prompts(&self, line: SshLine, arguments: &[String]) -> io::Result<Command> {
         let script = private_dir()?.join("askpass");
-        if !script.exists() {
-            private_file::write_text(&script, ASKPASS_SCRIPT)?;
-        }
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o700))?;
+        write_script(&script, ASKPASS_SCRIPT)?;
         let line = line
             .unattended()
             .options(&["ControlMaster=no", "ConnectionAttempts=1", "LogLevel=INFO"])
@@ -205,6 +278,7 @@ impl Ssh {
             Sharing::OwnSocket(path) => {
                 SshLine::default().options(&[&format!("ControlPath=\"{path}\"")])
             }
+            Sharing::Off => SshLine::default().options(&["ControlPath=none"]),
             Sharing::AsConfigured | Sharing::UsersSocket(_) => SshLine::default(),
         }
     }
@@ -230,44 +304,32 @@ fn fastest_ciphers_first(settings: &str) -> Option<String> {
     Some(format!("Ciphers={}", [fast, others].concat().join(",")))
 }
 
+fn own_socket(host: &str) -> io::Result<Sharing> {
+    let path =
+        format!("{}/{:.8}", private_dir()?.display(), blake3::hash(host.as_bytes()).to_hex());
+    Ok(if path.len() <= SOCKET_PATH_MAX {
+        Sharing::OwnSocket(path.replace('%', "%%"))
+    } else {
+        Sharing::Off
+    })
+}
+
+fn write_script(path: &Path, text: &str) -> io::Result<()> {
+    if !path.exists() {
+        path.parent().map_or(Ok(()), dirs::create_private)?;
+        private_file::write_text(path, text)?;
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(0o700))
+}
+
 /// Returns a directory for control sockets that is hidden from other users' tasks.
-fn private_dir() -> io::Result<PathBuf> {
+pub(super) fn private_dir() -> io::Result<PathBuf> {
     let dir = std::path::absolute(dirs::state().map_err(io::Error::other)?.join("ssh"))?;
     dirs::create_private(&dir)?;
     Ok(dir)
 }
 
-/// Why `ssh` failed. This is inferred from its messages, because the exit status is always 255.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SshFailure {
-    /// The connection failed before authentication, so retrying cannot lock the account.
-    Network,
-    Login,
-    Unknown,
-}
-
-impl SshFailure {
-    /// Classifies the standard error of `ssh`. Also returns the matching line, or else the last
-    /// line.
-    pub fn of(messages: &str) -> (SshFailure, &str) {
-        let find = |texts: &str| {
-            messages.lines().rfind(|line| texts.split('|').any(|text| line.contains(text)))
-        };
-        let session_limit = find("Session open refused by peer")
-            .map(|_| "its sshd allows no second session for one login (MaxSessions)");
-        let login = find(LOGIN_FAILURE_TEXTS)
-            .map(|line| (SshFailure::Login, session_limit.unwrap_or(line)));
-        let network = find(NETWORK_FAILURE_TEXTS).map(|line| (SshFailure::Network, line));
-        login
-            .or(network)
-            .unwrap_or((SshFailure::Unknown, messages.lines().last().unwrap_or("ssh has exited")))
-    }
-}
-
-// Fragments of ssh's error messages, separated by `|`.
-const LOGIN_FAILURE_TEXTS: &str = "Permission denied (|Permission denied, |Permission denied: ssh|authentication failures|Host key verification failed";
-const NETWORK_FAILURE_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
-    open failed: connect failed|System is booting up";
+const SHARE: [&str; 2] = ["ControlMaster=auto", "ControlPersist=10m"];
 /// Keep-alive settings that detect a dead connection within 30 seconds.
 const KEEP_ALIVE: [&str; 2] = ["ServerAliveInterval=10", "ServerAliveCountMax=3"];
 /// Maximum length of a control socket's path. Unix socket paths are limited to 107 bytes, and `ssh`
@@ -275,22 +337,6 @@ const KEEP_ALIVE: [&str; 2] = ["ServerAliveInterval=10", "ServerAliveCountMax=3"
 const SOCKET_PATH_MAX: usize = 90;
 const ASKPASS_SCRIPT: &str =
     "#!/bin/sh\necho 'Permission denied: ssh asks for a password' >&2\nkill $PPID\n";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failures_are_classified_as_network_login_or_unknown() {
-        // A failed login at a jump host also causes a network message. The login failure wins.
-        let jump = "me@jump: Permission denied (password).\nkex_exchange_identification: Connection closed by remote host";
-        for (messages, failure) in [
-            ("ssh: connect to host b port 22: Connection refused", SshFailure::Network),
-            ("me@b: Permission denied (keyboard-interactive).", SshFailure::Login),
-            (jump, SshFailure::Login),
-            ("Connection closed by 10.0.0.2 port 22", SshFailure::Unknown),
-        ] {
-            assert_eq!(SshFailure::of(messages).0, failure, "{messages}");
-        }
-    }
-}
+/// Makes the `ssh` of a `ProxyCommand` verbose. The script's directory is the first in `PATH`.
+const VERBOSE_SCRIPT: &str = "#!/bin/sh\nssh=$(PATH=${PATH#*:}; command -v ssh)\n\
+    case \" $* \" in *' -v '*) exec \"$ssh\" \"$@\" ;; esac\nexec \"$ssh\" -v \"$@\"\n";

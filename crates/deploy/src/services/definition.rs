@@ -105,6 +105,12 @@ impl ServiceDefinition {
         environment::per_login_variables(&self.environment)
     }
 
+    /// Assigns the service to this host.
+    #[must_use]
+    pub fn moved_here(self) -> ServiceDefinition {
+        ServiceDefinition { host: Some(this_host()), ..self }
+    }
+
     /// Overrides the service's state directory (`MUSTER_STATE`).
     #[must_use]
     pub fn with_state(mut self, dir: &Path) -> ServiceDefinition {

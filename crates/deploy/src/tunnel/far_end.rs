@@ -12,10 +12,11 @@
 //! the multiplexed connections.
 
 use std::fs::File;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
 
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
@@ -24,22 +25,26 @@ use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use yamux::Mode;
 
 use super::entrance::Entrance;
-use super::mux::{Opener, Pipes, splice};
+use super::heartbeat;
+use super::mux::{Opener, Pipes, Stream, splice};
 use crate::private_file;
 use crate::remote_site::protocol::{self, Hello};
 
 /// The local end's last handshake message, after which multiplexing begins.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Start {
-    /// Whether the remote end should restart the site's stopped services.
+    /// Makes the far end of an earlier release restart the site's stopped services.
     pub repairs_site: bool,
+    #[serde(default)]
+    pub sends_heartbeats: bool,
 }
 
-/// Forwards connections from the site's processes until the session ends. After an automatic
-/// reconnect, also runs `repair` on a thread to restart stopped services.
-pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> {
+/// Forwards connections from the site's processes until the session ends, and meanwhile runs
+/// `supervise` on a thread.
+pub fn run_at_site(keys: &Path, supervise: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let runtime = runtime().map_err(io::Error::other)?;
     let entrance = runtime.block_on(Entrance::for_keys(keys))?;
     let ((pipes, start), (opener, requests)) = (handshake(0)?, Opener::new());
@@ -47,16 +52,14 @@ pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> 
         let opener = opener.clone();
         async move { splice(opener.open().await?, socket).await }
     };
-    thread::scope(|scope| {
-        if start.repairs_site {
-            scope.spawn(repair);
+    spawn_thread(supervise);
+    let pulse = Arc::clone(&pipes.pulse);
+    runtime.block_on(async {
+        tokio::select! {
+            ended = pipes.run(Mode::Client, requests, heartbeat::echo) => ended,
+            () = entrance.serve(forward) => Ok(()),
+            () = pulse.wait_for_silence(), if start.sends_heartbeats => Ok(()),
         }
-        runtime.block_on(async move {
-            tokio::select! {
-                ended = pipes.open_streams(requests) => ended,
-                () = entrance.serve(forward) => Ok(()),
-            }
-        })
     })
 }
 
@@ -67,14 +70,24 @@ pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
-    let (pipes, _) = handshake(probe_port)?;
-    runtime().map_err(io::Error::other)?.block_on(pipes.accept_streams(|mut stream| async move {
-        let address: SocketAddr = route::read_line(&mut stream).await?;
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-        // An empty message confirms that the connection is open.
-        route::write_line(&mut stream, &()).await?;
-        splice(stream, socket).await
-    }))
+    let ((pipes, start), (_opener, requests)) = (handshake(probe_port)?, Opener::new());
+    let pulse = Arc::clone(&pipes.pulse);
+    runtime().map_err(io::Error::other)?.block_on(async {
+        tokio::select! {
+            ended = pipes.run(Mode::Server, requests, relay) => ended,
+            () = pulse.wait_for_silence(), if start.sends_heartbeats => Ok(()),
+        }
+    })
+}
+
+async fn relay(mut stream: Stream) -> io::Result<()> {
+    let Some(address) = route::read_line::<Option<SocketAddr>>(&mut stream).await? else {
+        return heartbeat::echo(stream).await;
+    };
+    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    // An empty message confirms that the connection is open.
+    route::write_line(&mut stream, &()).await?;
+    splice(stream, socket).await
 }
 
 /// Writes the forwarded port to a file for local processes, and removes the file when the session
@@ -105,7 +118,7 @@ fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
     rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
     protocol::send(&mut output, &Hello::new(probe_port))?;
     let start = protocol::receive_unbuffered(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((Pipes { input: input.into(), output: output.into() }, start))
+    Ok((Pipes { input: input.into(), output: output.into(), pulse: Arc::default() }, start))
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,37 +1,42 @@
 //! The keeper: a service that runs a tunnel's `ssh` process and restarts it when it exits.
 //!
-//! It reconnects after network failures. To avoid getting the account locked, it never retries a
-//! rejected login, even after a reboot, until the user has logged in interactively again. That
-//! login leaves a *shared connection* (ssh's `ControlMaster`) open, which the keeper reuses.
+//! [`TunnelState`] says when it may log in. A *shared connection* (ssh's `ControlMaster`) needs no
+//! login, so the keeper uses one whenever it is open, for example after the user has logged in.
 //!
 //! A *site* tunnel lets a remote site reach the daemons on this side. A *person* tunnel lets a
 //! user's commands reach the daemons on the remote side. In both, an `Entrance` is the loopback
 //! port that accepts connections, and a `Resolver` finds the daemon that a connection asks for.
 
 use std::fs::File;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{fs, io, thread};
 
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::MasterLocation;
-use muster_node::daemon::service_dir;
+use muster_node::daemon::{DaemonError, service_dir};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
-use serde::{Deserialize, Serialize};
+use muster_transport::clock::{Clock, wall_ms};
+use muster_transport::runtime::limits::spawn_thread;
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::entrance::Entrance;
 use super::far_end::Start;
+use super::heartbeat::Pulse;
 use super::known_daemons::Source;
-use super::mux::Pipes;
+use super::mux::{Opener, Pipes};
 use super::resolver::Resolver;
+use super::state::TunnelState;
 use super::{PERSON_PREFIX, SITE_PREFIX, legacy, person};
-use crate::private_file;
 use crate::remote_site::protocol::{self, Hello};
-use crate::remote_site::ssh::{Forward, Ssh, SshFailure};
+use crate::remote_site::ssh::{Forward, Login, Ssh};
+use crate::remote_site::ssh_log::{LoginFailure, SshLog};
 use crate::remote_site::{SiteRecord, install};
 use crate::services::definition;
 use crate::services::definition::ServiceDefinition;
@@ -61,120 +66,112 @@ enum TunnelKind {
     PortForward,
 }
 
-/// The keeper's persistent state, stored in its service directory.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct TunnelState {
-    pub is_open: bool,
-    /// Set while `muster site add` is setting the site up. The tunnel then does not restart the
-    /// site's stopped services, as it otherwise does when it connects.
-    pub is_being_set_up: bool,
-    /// The message of the last failure.
-    pub reason: Option<String>,
-    /// Number of consecutive attempts that the host may have counted as failed logins.
-    pub failed_logins: u32,
-    /// Whether the host's sshd forbids forwarding.
-    pub is_forbidden: bool,
-    /// The `-R` argument of a legacy tunnel. It is saved so that the forward can be cancelled,
-    /// because on a shared connection a forward outlives the `ssh` that opened it.
-    pub forward: Option<String>,
-}
-
-impl TunnelState {
-    pub fn of(service: &ServiceDefinition) -> TunnelState {
-        private_file::read(&service.log().with_file_name(STATE_FILE))
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-    }
-
-    pub fn save(&self, service: &ServiceDefinition) -> Result<(), FileError> {
-        private_file::write(&service.log().with_file_name(STATE_FILE), self)
-    }
-
-    pub fn needs_login(&self) -> bool {
-        self.failed_logins >= FAILED_LOGINS_MAX
-    }
-
-    /// Returns the state for a restarted keeper. Failed logins and a ban on forwarding are
-    /// remembered, because they limit further attempts.
-    pub fn for_restart(self) -> TunnelState {
-        let reason = if self.needs_login() || self.is_forbidden { self.reason } else { None };
-        TunnelState { reason, is_open: false, is_being_set_up: false, forward: None, ..self }
-    }
-
-    pub fn cancel_forward(&mut self, ssh: &Ssh) {
-        if let Some(forward) = self.forward.take() {
-            ssh.control(&["cancel", "-R", &forward]);
-        }
-    }
-}
-
 /// Runs the keeper. When the keeper exits, the remote process's standard input closes, so `ssh`
 /// exits too.
 pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
     let prefix = if args.kind == TunnelKind::Person { PERSON_PREFIX } else { SITE_PREFIX };
     let service = definition::open(&format!("{prefix}{}", args.name), None)?;
-    let state = TunnelState { is_open: false, ..TunnelState::of(&service) };
-    let mut keeper = Keeper { args, ssh: Ssh::shared(&args.host)?, service, state };
+    let mut state = TunnelState::of(&service);
+    state.is_open = false;
+    let configured = Ssh::shared(&args.host)?;
+    let mut keeper = Keeper {
+        args,
+        ssh: configured.clone(),
+        service,
+        state,
+        pause: PAUSE_MIN,
+        shared_failures: 0,
+    };
     keeper.state.cancel_forward(&keeper.ssh);
     // Report that the service is ready.
     service_dir::announce(&args.host);
-    let mut backoff = BACKOFF_MIN;
     loop {
-        // Even after failed logins it is safe to use an open shared connection, because that needs
-        // no new login.
-        if !keeper.state.is_forbidden
-            && (!keeper.state.needs_login() || keeper.ssh.is_logged_in())
-            && keeper.connect()?
-        {
-            backoff = BACKOFF_MIN;
+        if let Some(login) = keeper.choose_login(&configured).map_err(DaemonError::System)? {
+            keeper.connect(login)?;
         }
-        thread::sleep(backoff);
-        backoff = (2 * backoff).min(BACKOFF_MAX);
+        let now_ms = wall_ms();
+        let until_login = keeper.state.next_login_ms(now_ms).filter(|at_ms| *at_ms > now_ms);
+        let until_login = until_login.map(|at_ms| Duration::from_millis(at_ms - now_ms));
+        thread::sleep(until_login.map_or(keeper.pause, |time| time.min(PAUSE_MAX)));
+        keeper.pause = (2 * keeper.pause).min(PAUSE_MAX);
     }
 }
 
 struct Keeper<'a> {
     args: &'a TunnelArgs,
+    /// The connection of the current attempt.
     ssh: Ssh,
     service: ServiceDefinition,
     state: TunnelState,
+    /// The pause after an attempt that no server has seen as a login.
+    pause: Duration,
+    /// The number of attempts in a row that have failed on a shared connection.
+    shared_failures: u32,
 }
 
 impl Keeper<'_> {
-    /// Runs `ssh` until it exits. Returns whether the tunnel opened in the meantime.
-    fn connect(&mut self) -> Result<bool, CommandError> {
-        // Check that the state is writable first, because a failed login must never go unrecorded.
-        self.state.save(&self.service)?;
-        self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
-        let stderr_path = self.service.log().with_file_name("ssh-messages");
-        let result = muster_node::daemon::runtime()?.block_on(self.run_session(&stderr_path));
-        let was_open = std::mem::take(&mut self.state.is_open);
-        self.state.cancel_forward(&self.ssh);
-        let messages =
-            String::from_utf8_lossy(&fs::read(stderr_path).unwrap_or_default()).into_owned();
-        let (failure, reason) = SshFailure::of(&messages);
-        self.state.reason = Some(match result {
-            Err(error) if !was_open => error.to_string(),
-            Ok(()) | Err(_) => escape_control(reason.trim()),
-        });
-        // An unexplained failure may have been a rejected login, so it counts as one failed login.
-        // A definite rejection uses up all attempts.
-        match failure {
-            SshFailure::Unknown if !was_open && !self.state.is_forbidden => {
-                self.state.failed_logins += 1
-            }
-            SshFailure::Login if !was_open => self.state.failed_logins = FAILED_LOGINS_MAX,
-            SshFailure::Network | SshFailure::Login | SshFailure::Unknown => {}
-        }
-        self.save_and_log_state()?;
-        Ok(was_open)
+    /// Chooses the connection for the next attempt. Returns `None` if none may be made now.
+    fn choose_login(&mut self, configured: &Ssh) -> io::Result<Option<Login>> {
+        // If the tunnel may not log in, a connection that has failed before is better than none.
+        let avoided =
+            self.state.avoided_connection.as_deref().filter(|_| !self.state.needs_login());
+        self.ssh = configured.with_working_socket(avoided)?;
+        let now_ms = wall_ms();
+        Ok(if self.state.is_forbidden {
+            None
+        } else if self.ssh.shared_connection().is_some() {
+            Some(Login::Shared)
+        } else {
+            self.state.next_login_ms(now_ms).filter(|at_ms| *at_ms <= now_ms).map(|_| Login::New)
+        })
     }
 
-    async fn run_session(&mut self, stderr_path: &Path) -> io::Result<()> {
+    /// Runs `ssh` until it exits, and records how it ended.
+    fn connect(&mut self, login: Login) -> Result<(), CommandError> {
+        // Fail if the state cannot be written, because a failed login must never go unrecorded.
+        match login {
+            Login::New => self.state.during_login(wall_ms()).save(&self.service)?,
+            Login::Shared => self.state.save(&self.service)?,
+        }
+        self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
+        let (log_path, clock) = (self.service.log().with_file_name("ssh-messages"), Clock::start());
+        let started = clock.now();
+        let result = muster_node::daemon::runtime()?.block_on(self.run_session(login, &log_path));
+        let duration = Duration::from_micros(clock.now().since(started).0);
+        self.state.cancel_forward(&self.ssh);
+        let (log, was_open) = (SshLog::read(&log_path), std::mem::take(&mut self.state.is_open));
+        let is_silent = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        let mut reason = match result {
+            Err(error) if !was_open || is_silent => error.to_string(),
+            Ok(()) | Err(_) => escape_control(log.reason().unwrap_or("ssh has exited")),
+        };
+        if was_open {
+            (self.pause, self.shared_failures) = (PAUSE_MIN, 0);
+        } else if login == Login::New {
+            let failure = log.failure(duration);
+            if failure == LoginFailure::Hung {
+                reason =
+                    format!("the login was not answered, for example by a second factor; {reason}");
+            }
+            self.state.note_failure(wall_ms(), failure, self.pause.as_millis() as u64);
+            // The next login may reach another node.
+            self.ssh.close();
+        } else {
+            self.shared_failures += 1;
+        }
+        if is_silent || self.shared_failures >= SHARED_FAILURES_MAX {
+            self.shared_failures = 0;
+            self.state.avoided_connection =
+                self.ssh.shared_connection().or(self.state.avoided_connection.take());
+            if is_silent { self.ssh.abort() } else { self.ssh.close() }
+        }
+        self.state.reason = Some(reason);
+        Ok(self.save_and_log_state()?)
+    }
+
+    async fn run_session(&mut self, login: Login, log_path: &Path) -> io::Result<()> {
         let (name, mut legacy_entrance) = (&self.args.name, None);
-        let remote_command = match self.args.kind {
+        let remote_command = SshLog::announcing(match self.args.kind {
             TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
             TunnelKind::Person => install::relay_command(),
             TunnelKind::PortForward => {
@@ -183,33 +180,36 @@ impl Keeper<'_> {
                 self.state.forward = Some(forward.to_string());
                 install::agent_command(&[name, &format!("--tunnel-port={}", forward.remote_port)])
             }
+        });
+        // Use a new file, because an earlier shared connection may still write to the old one.
+        fs::remove_file(log_path).ok();
+        let mut command =
+            self.ssh.for_tunnel(login, self.state.forward.as_deref(), &remote_command)?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(log_path)?);
+        let mut child = command.process_group(0).spawn()?;
+        let result = match await_hello(&mut child, login, log_path) {
+            Ok(Some((hello, from_remote))) => {
+                self.serve(&mut child, hello, from_remote, legacy_entrance).await
+            }
+            result => result.map(drop),
         };
-        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &remote_command)?;
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(stderr_path)?)
-            .spawn()?;
-        let result = self.serve(&mut child, legacy_entrance).await;
-        child.wait()?;
+        end(child, result.is_ok())?;
         result
     }
 
-    /// Performs the handshake with the remote end, and then forwards connections until the ssh
+    /// Completes the handshake with the remote end, and then forwards connections until the ssh
     /// session ends.
     async fn serve(
         &mut self,
         child: &mut Child,
+        hello: Hello,
+        mut from_remote: ChildStdout,
         legacy_entrance: Option<Entrance>,
     ) -> io::Result<()> {
-        let (mut to_remote, mut from_remote) =
-            child.stdin.take().zip(child.stdout.take()).expect("stdin and stdout of ssh are piped");
-        let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut from_remote) else {
-            return Ok(());
-        };
+        let mut to_remote = child.stdin.take().expect("the stdin of ssh is piped");
         if let Some(legacy_entrance) = legacy_entrance {
             let resolver = self.site_resolver();
-            self.mark_open()?;
+            self.mark_open(&hello)?;
             let ended = muster_transport::runtime::spawn_blocking(move || {
                 io::copy(&mut from_remote, &mut io::sink())
             });
@@ -219,27 +219,54 @@ impl Keeper<'_> {
             }
             return Ok(());
         }
-        let is_for_person = self.args.kind == TunnelKind::Person;
-        self.state.is_forbidden = if is_for_person {
-            self.ssh.forbids_local_forwarding(hello.probe_port)?
-        } else {
-            self.ssh.forbids_remote_forwarding()?
+        let person_keys = self.args.keys.as_ref().filter(|_| self.args.kind == TunnelKind::Person);
+        self.state.is_forbidden = match person_keys {
+            Some(_) => self.ssh.forbids_local_forwarding(hello.probe_port)?,
+            None => self.ssh.forbids_remote_forwarding()?,
         };
         if self.state.is_forbidden {
             return Err(io::Error::other(
                 "its sshd forbids port forwarding. Muster takes that as the centre's policy against tunnels; ask its administrators",
             ));
         }
-        protocol::send(&mut to_remote, &Start { repairs_site: !self.state.is_being_set_up })?;
-        let pipes = Pipes { input: from_remote.into(), output: to_remote.into() };
-        if let (true, Some(keys)) = (is_for_person, &self.args.keys) {
-            let entrance = Entrance::for_keys(keys).await?;
-            self.mark_open()?;
-            return person::serve(pipes, &entrance, keys).await;
+        let sends_heartbeats = hello.echoes_heartbeats;
+        protocol::send(&mut to_remote, &Start { repairs_site: true, sends_heartbeats })?;
+        let (pulse, (opener, requests)) = (Arc::<Pulse>::default(), Opener::new());
+        let pipes = Pipes {
+            input: from_remote.into(),
+            output: to_remote.into(),
+            pulse: Arc::clone(&pulse),
+        };
+        let (ssh, service) = (self.ssh.clone(), self.service.clone());
+        let watch = async {
+            tokio::select! {
+                () = pulse.wait_for_silence() => {}
+                // A heartbeat fails only if the session is ending anyway.
+                never = async { pulse.beat(&opener).await.ok(); std::future::pending::<std::convert::Infallible>().await } => match never {},
+            }
+            // Do this before the entrance closes, or a waiting command would reuse the connection.
+            let mut state = TunnelState::of(&service);
+            state.avoided_connection = ssh.shared_connection();
+            state.save(&service).ok();
+            ssh.abort();
+            Err(silence_error())
+        };
+        let session = async {
+            if let Some(keys) = person_keys {
+                let entrance = Entrance::for_keys(keys).await?;
+                self.mark_open(&hello)?;
+                return person::serve(pipes, (opener.clone(), requests), &entrance, keys).await;
+            }
+            let resolver = self.site_resolver();
+            self.mark_open(&hello)?;
+            pipes
+                .run(yamux::Mode::Server, requests, |stream| Arc::clone(&resolver).serve(stream))
+                .await
+        };
+        tokio::select! {
+            ended = session => ended,
+            silent = watch, if sends_heartbeats => silent,
         }
-        let resolver = self.site_resolver();
-        self.mark_open()?;
-        pipes.accept_streams(|stream| Arc::clone(&resolver).serve(stream)).await
     }
 
     fn site_resolver(&self) -> Arc<Resolver> {
@@ -259,12 +286,8 @@ impl Keeper<'_> {
         })
     }
 
-    fn mark_open(&mut self) -> io::Result<()> {
-        self.state = TunnelState {
-            is_open: true,
-            forward: self.state.forward.take(),
-            ..TunnelState::default()
-        };
+    fn mark_open(&mut self, hello: &Hello) -> io::Result<()> {
+        self.state = self.state.opened(hello.release.clone());
         self.save_and_log_state().map_err(io::Error::other)
     }
 
@@ -279,10 +302,56 @@ impl Keeper<'_> {
     }
 }
 
-const STATE_FILE: &str = "tunnel.json";
-/// The keeper gives up after this many attempts that may have been failed logins, because computing
-/// centres lock accounts after three or more failures. After an explicit rejection, the keeper
-/// gives up at once.
-const FAILED_LOGINS_MAX: u32 = 2;
-const BACKOFF_MIN: Duration = Duration::from_secs(2);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Waits for the far end's first message. Returns `None` if the session ends without one.
+fn await_hello(
+    child: &mut Child,
+    login: Login,
+    log_path: &Path,
+) -> io::Result<Option<(Hello, ChildStdout)>> {
+    let mut from_remote = child.stdout.take().expect("the stdout of ssh is piped");
+    let (sender, receiver) = mpsc::sync_channel(1);
+    spawn_thread(move || {
+        if let Some(hello) = protocol::receive_unbuffered(&mut from_remote) {
+            sender.send((hello, from_remote)).ok();
+        }
+    });
+    let mut result =
+        receiver.recv_timeout(if login == Login::New { LOGIN_TIMEOUT } else { SHARED_TIMEOUT });
+    if matches!(result, Err(RecvTimeoutError::Timeout)) && SshLog::read(log_path).has_started() {
+        result = receiver.recv_timeout(START_TIMEOUT);
+    }
+    match result {
+        Err(RecvTimeoutError::Timeout) => Err(silence_error()),
+        result => Ok(result.ok()),
+    }
+}
+
+/// Ends `ssh`. After a regular end of the session, it first gets some time to say why.
+fn end(mut child: Child, is_regular: bool) -> io::Result<()> {
+    drop(child.stdin.take());
+    for _ in 0..if is_regular { 100 } else { 10 } {
+        if child.try_wait()?.is_some() {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    // The process group includes the `ssh` of a jump host.
+    kill_process_group(Pid::from_child(&child), Signal::KILL).ok();
+    child.wait().map(drop)
+}
+
+fn silence_error() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the connection is silent")
+}
+
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A shared connection is given up after this many failed sessions, because it may lead to the
+/// wrong login node.
+const SHARED_FAILURES_MAX: u32 = 3;
+/// How long a login may take, including the answer to a push.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a session on a shared connection may take to start.
+const SHARED_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much longer the far end may take once its command runs, for a slow login shell.
+const START_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::task::Poll;
 
 use muster_transport::tasks::Tasks;
@@ -12,6 +13,9 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
+use super::frame_reader::FrameReader;
+use super::heartbeat::Pulse;
+
 /// One connection within the session.
 pub type Stream = Compat<yamux::Stream>;
 
@@ -19,9 +23,10 @@ pub type Stream = Compat<yamux::Stream>;
 pub struct Pipes {
     pub input: OwnedFd,
     pub output: OwnedFd,
+    pub pulse: Arc<Pulse>,
 }
 
-/// Opens streams while [`Pipes::open_streams`] runs.
+/// Opens streams while [`Pipes::run`] runs.
 #[derive(Clone)]
 pub struct Opener(mpsc::Sender<oneshot::Sender<Stream>>);
 
@@ -42,9 +47,19 @@ impl Opener {
 }
 
 impl Pipes {
-    /// Runs the client side, which opens streams on request, until the session ends.
-    pub async fn open_streams(self, mut requests: OpenRequests) -> io::Result<()> {
-        let (mut connection, mut pending_request) = (self.connect(yamux::Mode::Client)?, None);
+    /// Opens streams on request, and runs `serve` for each stream that the other end opens, until
+    /// the session ends. The end with the entrance has the `mode` of a client.
+    pub async fn run<F>(
+        self,
+        mode: yamux::Mode,
+        mut requests: OpenRequests,
+        serve: impl Fn(Stream) -> F,
+    ) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let (mut connection, mut tasks) = (self.connect(mode)?, Tasks::new());
+        let mut pending_request = None;
         let session = poll_fn(|context| {
             loop {
                 if pending_request.is_none()
@@ -63,25 +78,15 @@ impl Pipes {
                     }
                 }
             }
-            // The other end opens no streams, but this call is needed because it drives the I/O of
-            // all streams.
-            connection.poll_next_inbound(context).map(Option::transpose)
+            // This call also drives the I/O of all streams.
+            while let Some(stream) = std::task::ready!(connection.poll_next_inbound(context)) {
+                let handler = serve(stream?.compat());
+                // Ignore errors, because the client sees the connection close and reconnects.
+                tasks.spawn("tunnelled connection", async { drop(handler.await) });
+            }
+            Poll::Ready(Ok::<_, yamux::ConnectionError>(()))
         });
-        session.await.map(drop).map_err(io::Error::other)
-    }
-
-    /// Runs `serve` for each stream that the other end opens, until the session ends.
-    pub async fn accept_streams<F>(self, serve: impl Fn(Stream) -> F) -> io::Result<()>
-    where
-        F: Future<Output = io::Result<()>> + Send + 'static,
-    {
-        let (mut connection, mut tasks) = (self.connect(yamux::Mode::Server)?, Tasks::new());
-        while let Some(stream) = poll_fn(|context| connection.poll_next_inbound(context)).await {
-            let handler = serve(stream.map_err(io::Error::other)?.compat());
-            // Ignore errors, because the client sees the connection close and reconnects.
-            tasks.spawn("tunnelled connection", async { drop(handler.await) });
-        }
-        Ok(())
+        session.await.map_err(io::Error::other)
     }
 
     fn connect(
@@ -104,7 +109,7 @@ impl Pipes {
         let mut config = yamux::Config::default();
         config.set_max_num_streams(STREAMS_MAX).set_split_send_size(BUFFER_BYTES);
         Ok(yamux::Connection::new(
-            tokio::io::join(input, BufWriter::new(output)).compat(),
+            tokio::io::join(FrameReader::new(input, self.pulse), BufWriter::new(output)).compat(),
             config,
             mode,
         ))

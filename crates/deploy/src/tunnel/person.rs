@@ -23,11 +23,11 @@ use muster_transport::tasks::Tasks;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::entrance::Entrance;
-use super::keeper::TunnelState;
+use super::heartbeat::{self, Pulse};
 use super::known_daemons::Source;
-use super::mux::{Opener, Pipes, splice};
+use super::mux::{OpenRequests, Opener, Pipes, splice};
 use super::resolver::Resolver;
-use crate::remote_site::ssh::Ssh;
+use super::state::TunnelState;
 use crate::remote_site::{SiteError, install};
 use crate::services::Manager;
 use crate::services::definition::ServiceDefinition;
@@ -101,24 +101,21 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     if runtime()?.block_on(route.query_tunnel(&RouteRequest::Ping)).is_ok() {
         return Ok(());
     }
-    let (service, can_prompt) = (
-        define_service(keys, host)?,
-        File::open("/dev/tty").is_ok()
-            || env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never"),
-    );
+    let (service, can_prompt) = (define_service(keys, host)?, super::can_prompt());
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
     // Log in here if the user can type a password and was not rejected before, or if an open shared
     // ssh connection makes a password unnecessary. Otherwise, unless a login was rejected, let the
     // background service try to log in without a password.
-    let result = if can_prompt && !is_rejected || Ssh::shared(host)?.is_logged_in() {
-        log_in(keys, host)
-    } else if is_rejected {
-        Err(SiteError::Failed(format!("the last login at {host} was rejected")).into())
-    } else {
-        super::restart(Manager::None, &service, &state.for_restart())
-            .and_then(|()| Ok(super::wait_until_open(&service).map(drop)?))
-    };
+    let result =
+        if can_prompt && !is_rejected || super::ssh_of(&service)?.shared_connection().is_some() {
+            log_in(keys, host)
+        } else if is_rejected || state.needs_login() {
+            Err(SiteError::Failed(format!("the last login at {host} was rejected")).into())
+        } else {
+            super::restart(Manager::None, &service, &state.for_one_more_try())
+                .and_then(|()| Ok(super::wait_until_open(&service).map(drop)?))
+        };
     result.map_err(|error| {
         SiteError::Failed(format!(
             "{error}. To log in again, run `muster join --ssh {host}` and give an empty token"
@@ -129,15 +126,15 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
 
 /// Logs in, which may ask for a password, and opens the tunnel.
 fn log_in(keys: &Path, host: &str) -> Result<(), CommandError> {
-    if let Err(error) = install::relay(&Ssh::shared(host)?) {
+    let service = define_service(keys, host)?;
+    if let Err(error) = install::relay(&super::ssh_of(&service)?) {
         if matches!(error, SiteError::LoginRejected(_)) {
             private_file::write(&keys.join(REJECTED_FILE), &true)?;
         }
         return Err(error.into());
     }
     private_file::remove(&keys.join(REJECTED_FILE))?;
-    let service = define_service(keys, host)?;
-    super::restart(Manager::None, &service, &TunnelState::default())?;
+    super::restart(Manager::None, &service, &TunnelState::of(&service).for_one_more_try())?;
     super::wait_until_open(&service)?;
     Ok(())
 }
@@ -178,14 +175,27 @@ fn service_name(keys: &Path) -> String {
 
 /// Accepts connections from the user's commands at `entrance`, and forwards them through the ssh
 /// session's `pipes`. Returns when the session ends.
-pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io::Result<()> {
-    let (opener, requests) = Opener::new();
-    *lock_session() = Some((opener, Tasks::new()));
+pub(super) async fn serve(
+    pipes: Pipes,
+    (opener, requests): (Opener, OpenRequests),
+    entrance: &Entrance,
+    keys: &Path,
+) -> io::Result<()> {
+    *lock_session() = Some((opener.clone(), Tasks::new()));
     route::set_relay(|address| Box::pin(connect_through_relay(address)));
-    let resolver = Resolver::new(Source::Person(keys.to_owned()));
+    let (resolver, pulse) =
+        (Resolver::new(Source::Person(keys.to_owned())), Arc::clone(&pipes.pulse));
+    let serve_command = |socket| {
+        let (resolver, pulse, opener) =
+            (Arc::clone(&resolver), Arc::<Pulse>::clone(&pulse), opener.clone());
+        async move {
+            pulse.confirm_after_sleep(&opener).await;
+            resolver.serve(socket).await
+        }
+    };
     tokio::select! {
-        ended = pipes.open_streams(requests) => ended,
-        () = entrance.serve(|socket| Arc::clone(&resolver).serve(socket)) => Ok(()),
+        ended = pipes.run(yamux::Mode::Client, requests, heartbeat::echo) => ended,
+        () = entrance.serve(serve_command) => Ok(()),
     }
 }
 

@@ -83,6 +83,8 @@ pub enum LogEvent {
     },
     /// The complete list of pools, after a possible change.
     Pools(Vec<PoolSummary>),
+    /// The problems of the latest status. The event belongs to no journal record.
+    Problems(Vec<muster_proto::logs::event::LoggedProblem>),
     /// A sample of the project's load is complete.
     Sampled(LoadSample),
     /// Tasks have their outcomes.

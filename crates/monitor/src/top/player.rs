@@ -104,6 +104,8 @@ impl Player {
                 | Event::LoadSampled(_)
                 | Event::AttemptsOverlapped { .. }
                 | Event::OutputLost { .. }
+                | Event::ProblemLasted { .. }
+                | Event::ProblemEnded { .. }
                 | Event::CoreTimeUsed { .. }
                 | Event::Other => None,
             };

@@ -29,7 +29,7 @@ use crate::output::{print, print_steps, wait_for};
 /// The master and foreman run as services, so they keep running after you log out. While tasks are
 /// waiting, the pool submits workers to this host's batch system. If there is no batch system, a
 /// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
-/// Sites added with `muster site add` are restarted too, if ssh can log in there without a prompt.
+/// Sites added with `muster site add` are restarted too. A tunnel that needs a login prompts you.
 /// `muster down` stops everything.
 #[derive(Args, Debug)]
 pub struct UpArgs {

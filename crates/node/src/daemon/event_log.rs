@@ -28,6 +28,7 @@ use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
 mod index;
+mod problems;
 mod read_lines;
 mod requests;
 mod summary;
@@ -91,6 +92,7 @@ pub(super) struct EventLog {
     drop_threshold_bytes: u64,
     index: Index,
     summary: Summary,
+    problems: problems::ProblemTracker,
     /// Core time used by the tasks in the file, as of the last time the index was rebuilt.
     pub core_times: CoreTimes,
     /// Lines that could not be written yet.
@@ -119,6 +121,7 @@ impl EventLog {
             drop_threshold_bytes: bytes_max,
             index: Index::default(),
             summary: Summary::default(),
+            problems: problems::ProblemTracker::default(),
             core_times: CoreTimes::default(),
             unwritten: Vec::new(),
             last_record: Lsn(0),
@@ -188,6 +191,11 @@ impl EventLog {
                     self.index.add_retried(&parsed.tasks, parsed.retried_ms);
                     self.summary.failures.add_retries(&parsed.tasks);
                 }
+                (PROBLEM_LASTED | PROBLEM_ENDED, ..) => {
+                    serde_json::from_slice(&line)
+                        .into_iter()
+                        .for_each(|event| self.problems.replay(event));
+                }
                 (OUTPUT_LOST, ..) => {
                     if let Ok(Event::OutputLost { task, output, .. }) =
                         serde_json::from_slice(&line)
@@ -214,7 +222,9 @@ impl EventLog {
 
     /// Adds an event that took place at `at_ms`.
     pub(super) fn add(&mut self, entry: &LogEntry, at_ms: u64) -> io::Result<()> {
-        self.begin_record(entry.lsn);
+        if !matches!(entry.event, LogEvent::Problems(_)) {
+            self.begin_record(entry.lsn);
+        }
         // An event that is replayed from the journal gets no time, because it did not happen now.
         self.append_entry(entry, (!entry.is_replayed).then_some(at_ms));
         self.write()
@@ -261,6 +271,12 @@ impl EventLog {
             },
             LogEvent::CoreTimeUsed(person, core_time) => {
                 Event::CoreTimeUsed { person: person.clone(), core_time: *core_time, at_ms: now_ms }
+            }
+            LogEvent::Problems(problems) => {
+                for event in self.problems.update(wall_ms(), problems) {
+                    self.append(self.last_record.0, &event);
+                }
+                return;
             }
             LogEvent::OutputsLost(outputs) => {
                 for (task, output) in outputs.iter().cloned() {
@@ -446,6 +462,8 @@ pub(super) const FILE_NAME: &str = "events.jsonl";
 const TASK_ENDED: &str = "task_ended";
 const TASKS_SUBMITTED: &str = "tasks_submitted";
 const TASKS_RETRIED: &str = "tasks_retried";
+const PROBLEM_LASTED: &str = "problem_lasted";
+const PROBLEM_ENDED: &str = "problem_ended";
 const OUTPUT_LOST: &str = "output_lost";
 const POOL_CHANGED: &str = "pool_changed";
 const LOAD_SAMPLED: &str = "load_sampled";

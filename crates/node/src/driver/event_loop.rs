@@ -87,6 +87,8 @@ pub(super) struct Driver<M, L, E, C, H> {
     next_observation: Time,
     /// Whether the machine has had an input since the observer was last called.
     needs_observation: bool,
+    /// When the driver next asks the machine for its status, for `effects`.
+    next_status: Time,
     /// File transfers, store requests and maintenance tasks.
     transfers: Tasks,
     link_tasks: Tasks,
@@ -191,6 +193,7 @@ where
             observer: setup.observer,
             next_observation: Time(0),
             needs_observation: true,
+            next_status: setup.clock.now() + STATUS_INTERVAL,
             transfers: Tasks::new(),
             link_tasks,
             is_name_taken: false,
@@ -216,6 +219,7 @@ where
             }
             self.handle_arrived_inputs();
             self.check_disks();
+            self.ask_for_status();
             self.tick();
             self.flush()?;
             self.observe();
@@ -348,6 +352,17 @@ where
             if let Some(event) = event {
                 self.handle_link_event(event);
             }
+        }
+    }
+
+    /// Asks for the status as a user would, so that the answer includes the problems of the sites.
+    fn ask_for_status(&mut self) {
+        if self.effects.watches_status() && self.clock.now() >= self.next_status {
+            self.next_status = self.clock.now() + STATUS_INTERVAL;
+            self.handle(Input::Frame {
+                link: OWN_LINK,
+                frame: muster_proto::wire::Status {}.into(),
+            });
         }
     }
 
@@ -528,7 +543,7 @@ where
         // nor needs them.
         let is_unsupported =
             matches!(frame, Frame::Activity(_)) && self.links.is_earlier_release(link);
-        if !self.links.contains(link) || is_unsupported {
+        if !self.links.contains(link) && link != OWN_LINK || is_unsupported {
             return;
         }
         if let Some(reply) = status::status_reply_mut(&mut frame) {
@@ -551,6 +566,9 @@ where
             );
             if let Some(feed) = &self.mirror_feed {
                 feed.fill_status(self.clock.now(), reply);
+            }
+            if link == OWN_LINK {
+                return self.effects.observe_status(reply);
             }
         }
         // On a high-latency link, send the files that this frame names without waiting for the peer
@@ -755,3 +773,6 @@ const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 /// The pause before a peer is asked again for a file that it could not read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
+/// The link on which the driver itself asks for the status. Real links are numbered from 1.
+const OWN_LINK: LinkId = LinkId(0);
+const STATUS_INTERVAL: muster_proto::Span = muster_proto::Span::secs(15);

@@ -76,9 +76,33 @@ pub enum Event {
         output: crate::RelPath,
         at_ms: Option<u64>,
     },
+    /// A problem has lasted ten minutes.
+    ProblemLasted {
+        #[serde(flatten)]
+        problem: LoggedProblem,
+        at_ms: Option<u64>,
+    },
+    /// A problem that was logged as lasting is over.
+    ProblemEnded {
+        #[serde(flatten)]
+        problem: LoggedProblem,
+        at_ms: Option<u64>,
+    },
     /// An event that only a later release knows.
     #[serde(other)]
     Other,
+}
+
+/// A problem of a project's status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedProblem {
+    /// The name of its kind, such as `tunnel_down`.
+    pub kind: String,
+    pub site: Option<String>,
+    /// Its latest description, with the remedy.
+    pub text: String,
+    /// When the master first saw it.
+    pub since_ms: u64,
 }
 
 /// A group of workers with equal resources.
@@ -102,6 +126,8 @@ impl Event {
             | Event::AttemptRepeated { at_ms, .. }
             | Event::AttemptsOverlapped { at_ms, .. }
             | Event::OutputLost { at_ms, .. }
+            | Event::ProblemLasted { at_ms, .. }
+            | Event::ProblemEnded { at_ms, .. }
             | Event::CoreTimeUsed { at_ms, .. }
             | Event::TasksStarted { at_ms, .. }
             | Event::SlotsChanged { at_ms, .. }

@@ -348,6 +348,9 @@ impl NoteKind {
                 NoteKind::StoreUnreadable { path, .. },
                 NoteKind::StoreUnreadable { path: other, .. },
             ) => path == other,
+            (NoteKind::TunnelDown { .. }, NoteKind::TunnelDown { .. }) => {
+                self.site() == other.site() && self.problem() == other.problem()
+            }
             (NoteKind::JobsPending(this), NoteKind::JobsPending(other)) => this.pool == other.pool,
             (
                 NoteKind::BudgetLow { budget, .. },
@@ -361,7 +364,6 @@ impl NoteKind {
                 | NoteKind::HostFails(_)
                 | NoteKind::ProjectHasTooFew { .. }
                 | NoteKind::OutlastsJob { .. }
-                | NoteKind::TunnelDown { .. }
                 | NoteKind::SiteLost { .. }
                 | NoteKind::TooManyFailures { .. }
                 | NoteKind::Drained { .. }

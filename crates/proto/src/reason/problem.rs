@@ -135,7 +135,7 @@ impl NoteKind {
                 .remedy("if that is a limit, ask the cluster's support, or change the pool's account or size"),
             NoteKind::TunnelDown { needs_login: true, .. } => fault("tunnel_needs_login"),
             NoteKind::TunnelDown { .. } => fault("tunnel_down")
-                .remedy("check that you can log in there with ssh"),
+                .remedy("check that you can log in there with ssh; `muster up` tries again at once"),
             NoteKind::QuorumLost => fault("quorum_lost")
                 .remedy("start the replicas that `muster catalog status` shows as down"),
             NoteKind::StandbySilent(_) => fault("standby_silent")

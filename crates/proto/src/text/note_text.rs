@@ -180,8 +180,8 @@ impl Display for NoteKind {
             ),
             NoteKind::TunnelDown { site, reason, needs_login: true } => write!(
                 f,
-                "the ssh tunnel to {site} needs you to log in again, with a password or second \
-                 factor ({reason}); run `muster site add {site}`"
+                "the ssh tunnel to {site} needs you to log in again ({reason}); run `muster up` or \
+                 `muster site add {site}`"
             ),
             NoteKind::TunnelDown { site, reason, .. } => {
                 write!(f, "the ssh tunnel to {site} is down: {reason}")

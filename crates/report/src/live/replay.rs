@@ -55,6 +55,8 @@ impl Replay {
             | Event::LoadSampled(_)
             | Event::AttemptsOverlapped { .. }
             | Event::OutputLost { .. }
+            | Event::ProblemLasted { .. }
+            | Event::ProblemEnded { .. }
             | Event::CoreTimeUsed { .. }
             | Event::Other => {}
         }

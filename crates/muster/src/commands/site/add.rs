@@ -104,21 +104,29 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     if args.replica || args.standby {
         start_first_replica(&master)?;
     }
+    let (record_path, earlier_record) = (SiteRecord::path(site)?, record.clone());
     (record.ssh, record.project) = (Some(host.clone()), Some(project));
-    record.needs_login = false;
     if !args.addresses.is_empty() {
         record.addresses.clone_from(&args.addresses);
     }
-    if has_tunnel {
+    let set_up =
+        || print_steps(set_up(args, &mut session, site_spec, &authority, &record.addresses)?);
+    let result = if has_tunnel {
         // Save the site record first, because the tunnel reads addresses from it.
-        private_file::write(&SiteRecord::path(site)?, &record)?;
-        print_steps([tunnel::open(
-            Manager::find_persistent(),
-            &tunnel::to_site(site, &host, &master.location())?,
-        )?])?;
+        private_file::write(&record_path, &record)?;
+        let service = tunnel::to_site(site, &host, &master.location())?;
+        tunnel::open(Manager::find_persistent(), &service, |opened| {
+            print_steps([opened]).and_then(|_| set_up())
+        })
+    } else {
+        set_up()
+    };
+    match (&result, &earlier_record.ssh) {
+        (Ok(_), _) => private_file::write(&record_path, &record)?,
+        (Err(_), Some(_)) => private_file::write(&record_path, &earlier_record)?,
+        (Err(_), None) => private_file::remove(&record_path)?,
     }
-    print_steps(set_up(args, &mut session, site_spec, &authority, &record.addresses)?)?;
-    private_file::write(&SiteRecord::path(site)?, &record)?;
+    result?;
     drop(session);
     wait_until_complete(args, &authority, &master)?;
     print(&format!("{site} is linked. Its tasks and workers: muster status\n"))

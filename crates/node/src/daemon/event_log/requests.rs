@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::thread::{self, JoinHandle};
 
-use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
+use muster_master::{LISTED_MAX, LogEntry, LogEvent, LogQuestion, LogReply, LogRequest};
 use muster_proto::limits::BODY_BYTES_MAX;
+use muster_proto::logs::event::LoggedProblem;
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::reason::Sentence;
-use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
+use muster_proto::reason::{NoteKind, Sentence};
+use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply, StatusReply};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::stalls::Disk;
@@ -76,6 +77,26 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         } else {
             tracing::warn!("the event log is too far behind; task lists will be incomplete");
         }
+    }
+
+    fn watches_status(&self) -> bool {
+        true
+    }
+
+    fn observe_status(&mut self, status: &StatusReply) {
+        // A master that still waits for its sites after a restart does not know their problems.
+        let mut notes = status.notes.iter().filter_map(Sentence::typed);
+        if notes.any(|note| matches!(note.kind, NoteKind::Restarted(_))) {
+            return;
+        }
+        let problems = status.problems().map(|problem| LoggedProblem {
+            kind: problem.kind.name.to_owned(),
+            site: problem.note.site().map(str::to_owned),
+            text: problem.to_string(),
+            since_ms: 0,
+        });
+        let event = LogEvent::Problems(problems.collect());
+        self.perform(LogRequest::Add(LogEntry { lsn: Lsn(0), event, is_replayed: false }));
     }
 
     fn is_behind(&self) -> bool {
