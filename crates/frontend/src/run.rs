@@ -98,6 +98,9 @@ pub struct RunPolicy {
     pub stops_at_errors: bool,
     /// Whether an unrecorded task's result is kept if it cannot be written to its destination.
     pub keeps_unrecorded_results: bool,
+    /// How often a file that the master cannot read is requested again, once a second. A command
+    /// need not wait, because it can be repeated.
+    pub unreadable_tries: u32,
 }
 
 impl RunPolicy {
@@ -110,6 +113,7 @@ impl RunPolicy {
             acknowledges_late: true,
             stops_at_errors: false,
             keeps_unrecorded_results: false,
+            unreadable_tries: 30,
             ..RunPolicy::default()
         }
     }
@@ -130,6 +134,7 @@ impl Default for RunPolicy {
             acknowledges_late: false,
             stops_at_errors: true,
             keeps_unrecorded_results: true,
+            unreadable_tries: 0,
         }
     }
 }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::places::UnplacedCause;
 use muster_describe::ensemble::EnsembleTask;
 use muster_history::file_time::end_of_ms;
 use muster_history::records::recorded_tasks::RecordedTasks;
@@ -30,8 +29,8 @@ use super::origins::{Origins, Route};
 use super::submitter::Submitter;
 use super::unplaced::{UnplacedResults, fallback_dir};
 use super::{DeliveredTask, KeptAt, RunEvent, RunObserver, RunPolicy, RunReport};
-use crate::places::{PlacedFile, ResultPlaces, UnplacedResult};
-use crate::receive::download::download;
+use crate::places::{PlacedFile, ResultPlaces, UnplacedCause, UnplacedResult};
+use crate::receive::download::{TaskStreams, download};
 use crate::studies::await_records;
 use crate::{Client, MasterUse};
 
@@ -99,10 +98,8 @@ impl<'a> Delivery<'a> {
             observer.observe(RunEvent::Note(note))?;
         }
         self.places.set_origins(routes.iter().map(|(task, route)| (*task, route.origin)).collect());
-        let destinations = |task| routes[&task].destinations.clone();
-        let streams =
-            download(client, &self.streams_dir, &self.places, outcomes, destinations).await?;
-        let (outcomes, failures) = self.fail_lost(outcomes);
+        let (streams, failures) = self.download(outcomes, routes).await?;
+        let (outcomes, failures) = self.fail_lost(outcomes, failures);
         let outcomes = &outcomes[..];
         let mut copies_by_task = self.keep_unplaced(&failures, outcomes, routes, observer).await?;
         let first_failures =
@@ -162,10 +159,46 @@ impl<'a> Delivery<'a> {
         Ok(acknowledged.len())
     }
 
+    /// Downloads the files of `outcomes`. Returns each task's streams, and the files that were not
+    /// written. Files that the master cannot read are tried again as often as the policy says.
+    async fn download(
+        &self,
+        outcomes: &[Outcome],
+        routes: &Routes,
+    ) -> Result<(Vec<TaskStreams>, Vec<UnplacedResult>), CommandError> {
+        let destinations = |task| routes[&task].destinations.clone();
+        let (client, dir, places) = (self.client, &self.streams_dir, &self.places);
+        let mut streams = download(client, dir, places, outcomes, destinations).await?;
+        let mut failures = places.take_unplaced();
+        for _ in 0..self.policy.unreadable_tries {
+            let unreadable = failures.iter().filter(|file| file.cause == UnplacedCause::Unreadable);
+            let tasks = TaskSet::of(unreadable.map(|file| file.task));
+            if tasks.is_empty() {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            failures.retain(|file| !tasks.contains(file.task));
+            let again = outcomes
+                .iter()
+                .zip(&mut streams)
+                .filter(|(outcome, _)| tasks.contains(outcome.task));
+            let (again, places_of_streams): (Vec<_>, Vec<_>) =
+                again.map(|(outcome, streams)| (outcome.clone(), streams)).unzip();
+            let new_streams = download(client, dir, places, &again, destinations).await?;
+            places_of_streams.into_iter().zip(new_streams).for_each(|(old, new)| *old = new);
+            failures.extend(places.take_unplaced());
+        }
+        Ok((streams, failures))
+    }
+
     /// Returns the outcomes without the files that turned out to be lost, as the master now records
     /// them unless it is an older release, and the other files that were not written.
-    fn fail_lost<'o>(&self, outcomes: &'o [Outcome]) -> (Cow<'o, [Outcome]>, Vec<UnplacedResult>) {
-        let (mut outcomes, mut failures) = (Cow::Borrowed(outcomes), self.places.take_unplaced());
+    fn fail_lost<'o>(
+        &self,
+        outcomes: &'o [Outcome],
+        mut failures: Vec<UnplacedResult>,
+    ) -> (Cow<'o, [Outcome]>, Vec<UnplacedResult>) {
+        let mut outcomes = Cow::Borrowed(outcomes);
         // Nobody can download an unreadable file later from a master that exits with this command.
         let is_lost = |file: &mut UnplacedResult| match file.cause {
             UnplacedCause::Lost => true,

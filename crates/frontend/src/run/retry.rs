@@ -22,7 +22,7 @@ use muster_history::records::submitted_tasks::{
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::outcome::Failure;
+use muster_proto::outcome::{Failure, OWN_OUTPUT};
 use muster_proto::task::Argv;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::escape::escape_control;
@@ -52,6 +52,9 @@ pub struct EndedTask {
     /// Whether the master no longer knows the command.
     pub is_partial: bool,
     pub is_on_done: bool,
+    /// Whether the task succeeded, but its output was lost. The master has not kept such a task.
+    has_lost_output: bool,
+    lacked_input: bool,
     is_in_bash: bool,
     /// The truncated command.
     command: Vec<String>,
@@ -70,6 +73,11 @@ impl EndedTask {
             has_checkpoints: record.has_checkpoints,
             is_partial: record.is_partial,
             is_on_done: record.category == super::on_done::CATEGORY,
+            has_lost_output: matches!(record.failure, Some(Failure::OutputGone(OWN_OUTPUT, _))),
+            lacked_input: matches!(
+                record.failure,
+                Some(Failure::InputMissing(_) | Failure::OutputGone(..))
+            ),
             is_in_bash: record.is_in_bash,
             command: record.command,
             inputs: record.inputs,
@@ -142,8 +150,11 @@ impl Retry<'_> {
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
         let limited = self.find_limited(tasks);
+        // A task that lacked a lost output must be submitted again to get the new one.
+        let has_lost_outputs = tasks.values().any(|record| record.has_lost_output);
         let master_can_retry = |record: &&EndedTask| {
             self.client.stores_submits()
+                && !(record.has_lost_output || has_lost_outputs && record.lacked_input)
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_replaced_predecessor(record)

@@ -54,6 +54,15 @@ impl DurableState {
         })
     }
 
+    /// Returns the files of the delivered outcomes that are held for a repeated submit of their keys.
+    pub(crate) fn files_of_keys(&self) -> impl Iterator<Item = (TaskId, Digest)> {
+        let held = self.keys.iter().filter_map(|(task, entry)| Some((task, entry.held.as_ref()?)));
+        held.flat_map(|(task, outcome)| {
+            let outputs = super::undelivered::outputs_of(outcome).into_iter().flatten();
+            outputs.filter_map(move |output| Some((task, output.stored_for_user()?)))
+        })
+    }
+
     /// Removes a lost file from an undelivered outcome.
     pub(crate) fn lose_output(&mut self, task: TaskId, digest: Digest) {
         let Some(changed) = self.outcome_without(task, digest) else {

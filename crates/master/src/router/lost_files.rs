@@ -11,10 +11,10 @@ use crate::files::site_outputs::is_in_master_store;
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
-    /// Asks the store whether it has lost files that users have yet to download.
+    /// Asks the store whether it has lost files that users have yet to download, or that keys hold.
     pub(super) fn check_undelivered_files(&self, out: &mut Vec<Effect>) {
-        let files = self.state().undelivered_files().map(|(_, digest)| digest);
-        let files = Vec::from_iter(files);
+        let files = self.state().undelivered_files().chain(self.state().files_of_keys());
+        let files = Vec::from_iter(files.map(|(_, digest)| digest));
         if !files.is_empty() {
             out.push(Output::Store(StoreRequest::FindLost(files)));
         }
@@ -45,6 +45,13 @@ impl Master {
         let files = self.state().undelivered_files().filter(|(_, digest)| digests.contains(digest));
         for files in Vec::from_iter(files).chunks(BATCH_MAX) {
             self.journal.record(MasterEvent::OutputsLost(files.to_vec()), out);
+        }
+        // These tasks were delivered, and stay done. A repeated submit runs them again.
+        let held = self.state().files_of_keys().filter(|(_, digest)| digests.contains(digest));
+        for tasks in
+            Vec::from_iter(BTreeSet::from_iter(held.map(|(task, _)| task))).chunks(BATCH_MAX)
+        {
+            self.journal.record(MasterEvent::KeysReleased(tasks.to_vec()), out);
         }
         for digest in digests {
             if is_in_master_store(self.state(), digest) {

@@ -75,6 +75,8 @@ impl Harness {
     /// Simulates a request for `SITE_OUTPUT` that the master's store cannot serve.
     pub fn request_missing(&mut self) {
         self.input(Input::Missed { digest: digest(SITE_OUTPUT) });
+        let lost = muster_proto::machine::StoreEvent::Lost(vec![digest(SITE_OUTPUT)]);
+        self.input(Input::Store(lost));
         self.tick();
     }
 }
