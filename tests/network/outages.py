@@ -118,6 +118,7 @@ class Stories:
         self.cut(host)
         until(f"the status gives the next attempt at {host.name}", lambda: "next attempt" in self.note(host.name))
         time.sleep(OUTAGE_SECONDS)
+        assert "next attempt" in self.note(host.name)
 
     def needs_user(self, host: Host) -> None:
         """Checks that a tunnel gives up, and makes no attempt even after a restart."""
@@ -187,7 +188,7 @@ class Stories:
         host.must("mv .ssh/expired .ssh/authorized_keys")
 
     def push(self, host: Host) -> None:
-        host.must(f"echo 'echo >> {host.home}/pushes; sleep 20' > check")
+        host.must(f"echo 'echo >> {host.home}/pushes; sleep 10; exit 1' > check")
         self.cut(host)
         self.needs_user(host)
         assert host.must("wc -l < pushes; rm check") == "2\n"
@@ -260,7 +261,7 @@ class Stories:
         on_server, on_laptop, *_ = re.findall(r"```bash\n(.*?)```", GUIDE.read_text().replace("me@", ""), re.DOTALL)
         # These clusters have no batch system, so each runs a worker on its login node.
         token = server.must("set -e\n" + on_server.replace("--tunnel", "--tunnel --pool local"), seconds=200).split()[-1]
-        self.laptop.must("echo 'cat $1' > simulate; chmod +x simulate; echo a > a.conf; echo b > b.conf")
+        self.laptop.must("echo 'cp $1 ${1%conf}out' > simulate; chmod +x simulate; echo a > a.conf; echo b > b.conf")
         self.laptop.must(f"set -e\necho {token} | {on_laptop}")
         kill_processes(self.laptop, sent=signal.SIGSTOP)
         until("the tasks end", lambda: json.loads(server.must("muster status --json"))["tasks"]["accounted"] == 2)

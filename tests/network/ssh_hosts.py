@@ -33,7 +33,7 @@ def start_sshd(world: World, host: Host, settings: str = "") -> Path:
     config, log = (world.directory / f"sshd-{host.name}.{ending}" for ending in ("conf", "log"))
     variables = f"PATH={world.programs}:/usr/bin:/bin TMPDIR={host.home}/tmp"
     config.write_text(
-        f"HostKey {world.directory}/host-key\nPidFile none\nStrictModes no\nUsePAM no\nLogLevel VERBOSE\nSetEnv {variables}\n{settings}\n"
+        f"HostKey {world.directory}/host-key\nPidFile none\nStrictModes no\nLogLevel VERBOSE\nSetEnv {variables}\n{settings}\n"
     )
     line = f"hostname {host.name} && exec /usr/sbin/sshd -f {config} -E {log}"
     subprocess.run(["ip", "netns", "exec", host.namespace, "unshare", "--uts", "sh", "-c", line], check=True)
