@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import time
@@ -161,6 +160,7 @@ class Stories:
         with self.firewall(host, f"tcp sport {port} drop"):
             until("the tunnel logs in again", lambda: self.logins(host.name) > 1)
             self.check_site(host.name)
+            self.laptop.must(f"muster site add {host.name}")
         self.laptop.must("ssh -O check silent")
 
     def noisy(self, host: Host) -> None:
@@ -210,7 +210,8 @@ class Stories:
             row(self.world.hosts[row.__name__])
             if row in passing:
                 self.check_site(row.__name__)
-                assert self.rejections(row.__name__) == 0
+                # sshd logs a login that its account check has refused as a rejected key.
+                assert self.rejections(row.__name__) <= (2 if row == self.nologin else 0)
             say(f"{row.__name__} is right")
 
         with ThreadPoolExecutor(len(rows)) as threads:

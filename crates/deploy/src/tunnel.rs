@@ -153,6 +153,22 @@ fn can_prompt() -> bool {
         || std::env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never")
 }
 
+/// Returns the connection on which the user logs in at a site that has, or will get, a tunnel. It
+/// bypasses a shared connection that the tunnel has found dead.
+///
+/// # Errors
+/// Fails if the directory for control sockets cannot be created.
+pub fn ssh_for_user(site: &str, host: &str) -> Result<Ssh, CommandError> {
+    let (ssh, avoided) = (
+        Ssh::shared(host)?,
+        find(site).and_then(|service| TunnelState::of(&service).avoided_connection),
+    );
+    if avoided.is_none() || ssh.shared_connection() != avoided {
+        return Ok(ssh);
+    }
+    Ok(ssh.with_working_socket(avoided.as_deref()).map_err(DaemonError::System)?)
+}
+
 /// Returns the connection that a tunnel uses, or would use next.
 pub(crate) fn ssh_of(service: &ServiceDefinition) -> Result<Ssh, CommandError> {
     let avoided = TunnelState::of(service).avoided_connection;

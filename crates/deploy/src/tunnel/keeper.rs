@@ -255,7 +255,7 @@ impl Keeper<'_> {
             if let Some(keys) = person_keys {
                 let entrance = Entrance::for_keys(keys).await?;
                 self.mark_open(&hello)?;
-                return person::serve(pipes, (opener.clone(), requests), &entrance, keys).await;
+                return person::serve(pipes, opener.clone(), requests, &entrance, keys).await;
             }
             let resolver = self.site_resolver();
             self.mark_open(&hello)?;

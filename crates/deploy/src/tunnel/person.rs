@@ -177,7 +177,8 @@ fn service_name(keys: &Path) -> String {
 /// session's `pipes`. Returns when the session ends.
 pub(super) async fn serve(
     pipes: Pipes,
-    (opener, requests): (Opener, OpenRequests),
+    opener: Opener,
+    requests: OpenRequests,
     entrance: &Entrance,
     keys: &Path,
 ) -> io::Result<()> {

@@ -94,7 +94,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     };
     let authority = KeysArgs { keys: master.keys.clone() }.authority()?;
     let has_tunnel = args.tunnel || tunnel::find(site).is_some();
-    let ssh = if has_tunnel { Ssh::shared(&host)? } else { Ssh::plain(&host) };
+    let ssh = if has_tunnel { tunnel::ssh_for_user(site, &host)? } else { Ssh::plain(&host) };
     let site_spec = build_site_spec(args, &project, &authority, has_tunnel)?;
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(

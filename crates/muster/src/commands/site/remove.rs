@@ -125,7 +125,7 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
     let Some(service) = tunnel::find(site) else {
         return Session::open(&Ssh::plain(&host), site);
     };
-    let session = Session::open(&Ssh::shared(&host)?, site)?;
+    let session = Session::open(&tunnel::ssh_for_user(site, &host)?, site)?;
     if !args.force {
         tunnel::reopen(&service, &host)?;
     }
