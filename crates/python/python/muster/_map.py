@@ -51,7 +51,7 @@ class Ensemble:
     Outputs are downloaded to ``output_dir``. Without that option, outputs that contain a
     placeholder or are ``"."``, and those of a single task, are downloaded under their own names. Otherwise, each
     ``map`` call gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
-    holds hard links to the newest files.
+    holds hard links to the files of the newest call. ``muster retry`` does not update these links.
 
     With ``max_fails=3`` or ``max_fails="5%"``, the remaining tasks are cancelled when more tasks than that have failed.
 

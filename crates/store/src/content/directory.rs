@@ -78,9 +78,10 @@ impl StoreDirectory {
     }
 
     pub fn note_error(&self, error: &io::Error) {
-        *lock(&self.fault) = Some(match error.kind() {
-            io::ErrorKind::NotFound => ReadFault::AbsentDirectory(self.path.clone()),
-            _ => ReadFault::new(self.path.clone(), error),
+        *lock(&self.fault) = Some(if error.kind() == io::ErrorKind::NotFound {
+            ReadFault::AbsentDirectory(self.path.clone())
+        } else {
+            ReadFault::new(self.path.clone(), error)
         });
     }
 

@@ -207,10 +207,13 @@ impl FileTransfers {
                         | TransferError::Refused(RefusalReason::WrongContents),
                     ),
                     Some(file),
-                ) => match self.is_damaged_at_master(file.digest()).await? {
-                    true => record_failure(file, Lost, &LOST),
-                    false => record_failure(file, Unreadable, &UNREADABLE),
-                },
+                ) => {
+                    if self.is_damaged_at_master(file.digest()).await? {
+                        record_failure(file, Lost, &LOST);
+                    } else {
+                        record_failure(file, Unreadable, &UNREADABLE);
+                    }
+                }
                 (error @ ClientError::Transfer(_), Some(file)) if !places.stops_at_errors => {
                     record_failure(file, NotWritten, &error)
                 }
