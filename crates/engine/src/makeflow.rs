@@ -173,7 +173,8 @@ fn run_pass(
     let (mut log, outputs, statuses) = resume::open_log(&options.log, makeflow, graph, &nesting)?;
     site_files.tasks_with_site_files = log.take_site_tasks();
     let complete = Vec::from_iter(statuses.iter().map(|status| *status == RuleStatus::UpToDate));
-    let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
+    let collection = options.storage_limit.map_or(options.collection, |_| Collection::AtCount(1));
+    let mut schedule = Schedule::new(makeflow, graph, &complete, collection);
     if let Some(limit) = options.storage_limit {
         let result = schedule.limit_storage(makeflow, graph, limit);
         result.map_err(MakeflowError::Storage)?;

@@ -41,8 +41,8 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     Ok(write_table(&jobs_of(path, &makeflow, &graph, |rule| logged_run_times.get(&rule).copied())))
 }
 
-/// Converts each rule into a `ParsedJob`, the simulator's description of one task. `run_us` returns
-/// a rule's run time in microseconds, given the rule's index.
+/// Converts each rule into a `ParsedJob`, the simulator's description of one task, in the order in
+/// which the rules start. `run_us` returns a rule's run time in microseconds, given the rule's index.
 ///
 /// File sizes come from the workflow's `.SIZE` directives, or else from the files next to `path`.
 pub fn jobs_of(
@@ -92,5 +92,6 @@ pub fn jobs_of(
             })),
         }
     };
-    (0..).zip(&makeflow.rules).map(job).collect()
+    let rules = graph.start_order().into_iter();
+    rules.map(|number| job((number, &makeflow.rules[number as usize]))).collect()
 }

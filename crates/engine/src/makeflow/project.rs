@@ -24,7 +24,7 @@ impl Engine<'_> {
     /// Marks and returns the rules that can be submitted now, because their inputs exist or will be
     /// produced by other tasks at the master.
     pub fn plan_submissions(&mut self) -> Vec<u32> {
-        let mut planned = self.graph.order();
+        let mut planned = self.schedule.order().to_vec();
         planned.retain(|number| self.has_project() && self.mark_for_submission(*number));
         planned
     }

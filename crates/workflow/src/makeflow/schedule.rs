@@ -3,8 +3,9 @@
 //! A rule is *complete* once it has succeeded. It has *ended* if it is complete or has failed
 //! permanently.
 //!
-//! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). A rule
-//! starts *early* if a rule before it in this order has not ended.
+//! Rules start in [`Graph::start_order`]. If files are deleted on the way, one branch instead
+//! completes before the next begins ([`Graph::order`]), which saves space. A rule starts *early* if
+//! a rule before it in the order has not ended.
 //!
 //! A storage limit restricts early starts. For example, if running the rules one at a time needs 8
 //! GB and the limit is 10 GB, the outputs of early rules may total 2 GB. Rules and files are
@@ -78,7 +79,10 @@ impl Schedule {
         complete: &[bool],
         collection: Collection,
     ) -> Schedule {
-        let order = graph.order();
+        let order = match collection {
+            Collection::None => graph.start_order(),
+            Collection::AtCount(_) => graph.order(),
+        };
         let mut positions = vec![0; order.len()];
         for (position, rule) in (0..).zip(&order) {
             positions[*rule as usize] = position;
@@ -117,8 +121,13 @@ impl Schedule {
         schedule
     }
 
-    /// Limits the total size of the workflow's files at any time. This also makes files be deleted
-    /// as soon as they are unneeded.
+    /// Returns all rules, in the order in which they should start.
+    pub fn order(&self) -> &[u32] {
+        &self.order
+    }
+
+    /// Limits the total size of the workflow's files at any time. The schedule must delete files as
+    /// soon as they are unneeded, with `Collection::AtCount(1)`.
     ///
     /// # Errors
     /// Fails if the workflow needs more storage even when its rules run one at a time.
@@ -148,7 +157,6 @@ impl Schedule {
             return Err(StorageError { needed, limit });
         }
         self.spare_bytes = Some(limit - needed);
-        self.collection = Collection::AtCount(1);
         Ok(())
     }
 

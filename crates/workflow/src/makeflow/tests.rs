@@ -207,6 +207,30 @@ proptest! {
 }
 
 #[test]
+fn five_chains_of_six_steps_take_eight_rounds_on_four_slots() {
+    let rule = |number: u32| {
+        let input =
+            if number.is_multiple_of(6) { String::new() } else { format!("f{}", number - 1) };
+        format!("f{number}: {input}\n\ttouch f{number}\n")
+    };
+    let makeflow =
+        parse_workflow(&String::from_iter((0..30).map(rule))).expect("the workflow is valid");
+    let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
+    for (collection, expected_rounds) in [(Collection::None, 8), (Collection::AtCount(1), 12)] {
+        let (mut schedule, mut rounds) =
+            (Schedule::new(&makeflow, &graph, &[false; 30], collection), 0);
+        while let round @ [_, ..] = &Vec::from_iter(schedule.ready().take(4))[..] {
+            for rule in round {
+                schedule.start(*rule);
+                schedule.succeed(&makeflow, &graph, *rule);
+            }
+            rounds += 1;
+        }
+        assert_eq!(rounds, expected_rounds);
+    }
+}
+
+#[test]
 fn forecast_predicts_duration_critical_path_and_concurrency() {
     // Rule a takes 1 µs. Then b, c and d can run in parallel for 5 µs each, and finally e takes 2
     // µs.
