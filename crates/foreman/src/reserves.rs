@@ -15,13 +15,15 @@
 //! This module keeps the entries, which are journalled in `durable::reserves`. `inputs` downloads
 //! their files in the background. `activation` turns the entries into ordinary leases when the link
 //! is lost, so the rest of the foreman need not know about reserves. `restarts` handles lost and
-//! interrupted runs, and `hand_over` tells a returning master what has happened.
+//! interrupted runs, `successors` passes results along chains of entries, and `hand_over` tells a
+//! returning master what has happened.
 
 mod activation;
 mod failure_limits;
 mod hand_over;
 mod inputs;
 mod restarts;
+mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,7 +151,9 @@ impl Foreman {
             self.set_failures(master, counts, out);
         }
         self.remove_entries(master, withdrawn, out);
+        let tasks = Vec::from_iter(added.tasks.iter().map(|task| task.task));
         self.add_entries(master, added, out);
+        self.advance_entries(master, &tasks, out);
     }
 
     /// Journals a master's drain windows, the periods in which a host or site must not get that

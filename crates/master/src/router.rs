@@ -145,6 +145,13 @@ impl Master {
         self
     }
 
+    /// Sets for how long the master was down before it started at `now`.
+    #[must_use]
+    pub fn with_absence(mut self, now: Time, length: muster_proto::Span) -> Self {
+        self.attempts.leases.reserves.note_absence(now, length);
+        self
+    }
+
     /// Sets whether sites get reserves: tasks that they may start while the master is unreachable.
     #[must_use]
     pub fn with_reserves(mut self, policy: ReservePolicy) -> Self {

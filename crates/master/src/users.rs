@@ -65,11 +65,7 @@ impl Users {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let deadlines = [
-            self.failed_timers.deadline(),
-            self.keys.deadline(),
-            self.cancellations.spared.deadline(),
-        ];
+        let deadlines = [self.failed_timers.deadline(), self.keys.deadline()];
         deadlines.into_iter().flatten().min()
     }
 }

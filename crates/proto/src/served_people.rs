@@ -16,6 +16,11 @@ pub struct ServedPeople {
 }
 
 impl ServedPeople {
+    /// Returns a list that serves no one.
+    pub fn nobody() -> ServedPeople {
+        ServedPeople { served: vec![OWNER.to_owned()], banned: vec![OWNER.to_owned()] }
+    }
+
     /// Returns whether tasks with the settings in `template` may run, based on their submitter.
     pub fn allow(&self, template: &Template) -> bool {
         self.allow_person(template.submitter.as_deref())

@@ -164,6 +164,23 @@ impl ChildRegistry {
         self.site_grace.of(site, Span::ZERO)
     }
 
+    /// Returns how long to wait for a site with a reserve, after the master's own `absence`.
+    pub fn grace_after_absence(&self, site: &str, absence: Span) -> Span {
+        self.site_grace.after_absence(site, absence)
+    }
+
+    /// Changes when a child's grace period ends, if the child is disconnected.
+    pub fn move_grace_end(&mut self, peer: &Peer, new_end: impl FnOnce(Time) -> Time) {
+        if let Some(&child) = self.by_peer.get(peer)
+            && let Some(KnownChild { link: LinkState::Disconnected { until, .. }, .. }) =
+                self.children.get_mut(&child)
+        {
+            self.disconnected.remove(&(*until, child));
+            *until = new_end(*until);
+            self.disconnected.insert((*until, child));
+        }
+    }
+
     /// Removes a lost link. If the link led to a child, starts the child's grace period and returns
     /// the child. `wasted_time` gives the run time that restarting a task would waste.
     pub fn disconnect(
@@ -222,6 +239,7 @@ impl ChildRegistry {
             }
             sched.set_search_paths(*child, offer.search_paths);
             sched.set_capabilities(*child, offer.capabilities);
+            sched.set_features(*child, offer);
             sched.set_sites_below(*child, &offer.sites);
             sched.set_counted_workers(*child, &offer.counted);
             sched.set_offer(*child, &offer.shapes);

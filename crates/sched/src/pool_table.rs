@@ -152,6 +152,7 @@ mod tests {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         };
         // A worker's name contains its pool, here `big-gpu`. The worker `desk` is in no pool.
         let peers = [

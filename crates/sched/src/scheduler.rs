@@ -255,7 +255,7 @@ impl Scheduler {
             let supply = self.census.supply_for(&spec.request.resources);
             let number = self.classes.insert(spec, category, supply);
             self.limits.add_class(number, &self.classes.get(number).spec);
-            self.apply_excluded_names(number);
+            self.apply_exclusions(number);
             number
         });
         self.add_needs(number, needs);

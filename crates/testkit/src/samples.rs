@@ -119,6 +119,7 @@ pub fn offer(cores: u32) -> Offer {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     }
 }
 

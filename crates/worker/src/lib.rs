@@ -464,6 +464,7 @@ impl Worker {
             is_stalled: self.is_stalled,
             search_paths: self.search_paths_hash,
             reserve: None,
+            reserves_successors: false,
         };
         out.push(send_now(link, offer));
     }

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::outcome::{Loss, RunResult};
-use muster_proto::task::{Dependency, MadeInput};
+use muster_proto::task::{MadeInput, TaskBody, Template};
 use muster_proto::{AttemptId, AttemptNo, Epoch, Span, TaskId, TaskKey, Time};
 use muster_sched::{Cache, ChildId, ChildRegistry, RunClock};
 
-use crate::attempts::leases::{AssignedTask, Lease, LeaseMap, LeaseStage, LeasedTask, SiteLeases};
+use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, LeasedTask, SiteLeases};
 use crate::attempts::placement;
 use crate::durable::journal::SpoolJournal;
 use crate::files::staging;
@@ -203,21 +203,16 @@ fn apply_predecessor_result(
     // Give the lease back if the outputs cannot be used as inputs. Also give it back if it was
     // forwarded to one child but the result came from elsewhere, because a child foreman can only
     // use results from its own site.
-    let new_inputs = made_inputs(task, predecessor.key.task, run_result);
-    let Some(new_inputs) =
-        new_inputs.filter(|_| forwarded_to.is_none() || forwarded_to == reported_by)
+    let mut body = task.body.clone();
+    let has_new_inputs = follow_predecessor(&task.template, &mut body, predecessor, run_result);
+    let Some(has_new_inputs) =
+        has_new_inputs.filter(|_| forwarded_to.is_none() || forwarded_to == reported_by)
     else {
         return leases.end_as_lost(cache, links, successor, Loss::Returned);
     };
-    let child_with_outputs = reported_by.filter(|_| !new_inputs.is_empty());
+    let child_with_outputs = reported_by.filter(|_| has_new_inputs);
     cache.release_inputs(successor, &task.template, &task.body);
-    let predecessor_task = predecessor.key.task;
-    task.body.dependencies.retain(|dependency| dependency.last != predecessor_task);
-    let progress = task.body.progress.get_or_insert_default();
-    progress.made_inputs.extend(new_inputs);
-    if let Some(lease_ahead) = &mut progress.lease_ahead {
-        lease_ahead.follow(predecessor_task, Some((predecessor.attempt_no, run_result)));
-    }
+    task.body = body;
     leases.successors.waiting.remove(&(predecessor.key, successor.task));
     let successors_entry = leases.successors.successors_by_result.entry(predecessor.key);
     successors_entry.or_default().push(AttemptId { key: successor, attempt_no });
@@ -337,7 +332,7 @@ fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
 }
 
 /// Returns the task's latest successful attempt in the spool.
-fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
+pub(crate) fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
     let attempt = |epoch, n| AttemptId { key, attempt_no: AttemptNo { epoch, n } };
     let attempt_range = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
     let mut results = spool.results.range(attempt_range);
@@ -345,22 +340,28 @@ fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
     Some(*attempt)
 }
 
-/// Returns the inputs that a task takes from a predecessor's result. Returns `None` if an output is
-/// missing or the inputs would make the task too large.
-fn made_inputs(
-    task: &AssignedTask,
-    predecessor_task: TaskId,
+/// Replaces a task's dependencies on `predecessor` with the outputs of its successful run. Returns
+/// whether the task has got inputs, or `None` if one is missing or they would make it too large.
+pub(crate) fn follow_predecessor(
+    template: &Template,
+    body: &mut TaskBody,
+    predecessor: AttemptId,
     run_result: &RunResult,
-) -> Option<Vec<MadeInput>> {
-    let is_satisfied = |dependency: &&Dependency| dependency.last == predecessor_task;
-    let satisfied = task.body.dependencies.iter().filter(is_satisfied);
-    let mut new_inputs = Vec::new();
-    for dependency in satisfied {
-        new_inputs.extend(
-            MadeInput::from_outputs(predecessor_task, &run_result.outputs, dependency).ok()?,
-        );
+) -> Option<bool> {
+    let (task, mut new_inputs) = (predecessor.key.task, Vec::new());
+    for dependency in body.dependencies.iter().filter(|dependency| dependency.last == task) {
+        new_inputs.extend(MadeInput::from_outputs(task, &run_result.outputs, dependency).ok()?);
     }
     let encoded_bytes: usize = new_inputs.iter().map(MadeInput::weight).sum();
-    (task.template.weight() + task.body.weight() + encoded_bytes < BODY_BYTES_MAX / 2)
-        .then_some(new_inputs)
+    if template.weight() + body.weight() + encoded_bytes >= BODY_BYTES_MAX / 2 {
+        return None;
+    }
+    body.dependencies.retain(|dependency| dependency.last != task);
+    let (has_new_inputs, progress) =
+        (!new_inputs.is_empty(), body.progress.get_or_insert_default());
+    progress.made_inputs.extend(new_inputs);
+    if let Some(lease_ahead) = &mut progress.lease_ahead {
+        lease_ahead.follow(task, Some((predecessor.attempt_no, run_result)));
+    }
+    Some(has_new_inputs)
 }

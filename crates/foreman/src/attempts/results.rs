@@ -343,7 +343,12 @@ impl Foreman {
                 let end = AttemptEnd::Ran(Arc::clone(run_result));
                 self.links.report(attempt.key, attempt.attempt_no, end);
             }
+            let has_entries = !self.reserves.is_empty();
+            let keys = Vec::from_iter(
+                batch.iter().filter(|_| has_entries).map(|result| result.attempt.key),
+            );
             self.journal.record(SpoolEvent::Spooled(batch), out);
+            self.pass_results_to_entries(&keys, out);
         }
     }
 

@@ -6,7 +6,7 @@
 //! so one attempt can have several *runs*. Lost and interrupted runs are also stored here, until
 //! the master has been told of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::outcome::{Loss, RunResult};
@@ -73,6 +73,22 @@ pub(crate) struct StoredReserve {
     /// `FailureLimit` contains the command's ID as well as its limit.
     pub failures: BTreeMap<FailureLimit, u64>,
     pub entries: BTreeMap<TaskId, ReserveEntry>,
+    /// The dependencies of the entries, as `(predecessor, successor)`.
+    waiting: BTreeSet<(TaskId, TaskId)>,
+}
+
+impl StoredReserve {
+    fn insert(&mut self, entry: ReserveEntry) {
+        self.remove(entry.assigned.task);
+        self.waiting.extend(entry.waits());
+        self.entries.insert(entry.assigned.task, entry);
+    }
+
+    fn remove(&mut self, task: TaskId) {
+        for wait in self.entries.remove(&task).iter().flat_map(ReserveEntry::waits) {
+            self.waiting.remove(&wait);
+        }
+    }
 }
 
 /// A task that the site may start. The entry is kept while the task runs, in case the foreman
@@ -83,7 +99,21 @@ pub(crate) struct ReserveEntry {
     pub template: Arc<Template>,
 }
 
+impl ReserveEntry {
+    fn waits(&self) -> impl Iterator<Item = (TaskId, TaskId)> {
+        let Assigned { task, body, .. } = &self.assigned;
+        body.dependencies.iter().map(|dependency| (dependency.last, *task))
+    }
+}
+
 impl StoredReserves {
+    /// Returns the tasks whose entries wait for `key`.
+    pub fn successors_of(&self, key: TaskKey) -> impl Iterator<Item = TaskId> {
+        let range = (key.task, TaskId(0))..=(key.task, TaskId(u64::MAX));
+        let reserve = self.by_master.get(&key.master).into_iter();
+        reserve.flat_map(move |reserve| reserve.waiting.range(range.clone())).map(|(_, task)| *task)
+    }
+
     pub fn entry(&self, key: TaskKey) -> Option<&ReserveEntry> {
         self.by_master.get(&key.master)?.entries.get(&key.task)
     }
@@ -113,13 +143,17 @@ impl StoredReserves {
             }
             (ReserveEvent::Dropped, _) => drop(self.by_master.remove(&master)),
             (ReserveEvent::Added(batch), Some(reserve)) => {
-                reserve.entries.extend(batch.tasks.iter().filter_map(|assigned| {
-                    let template = Arc::clone(batch.templates.get(&assigned.template)?);
-                    Some((assigned.task, ReserveEntry { assigned: assigned.clone(), template }))
-                }));
+                for assigned in &batch.tasks {
+                    if let Some(template) = batch.templates.get(&assigned.template) {
+                        reserve.insert(ReserveEntry {
+                            assigned: assigned.clone(),
+                            template: Arc::clone(template),
+                        });
+                    }
+                }
             }
             (ReserveEvent::Removed(tasks), Some(reserve)) => {
-                tasks.iter().for_each(|task| drop(reserve.entries.remove(task)))
+                tasks.iter().for_each(|task| reserve.remove(*task))
             }
             (ReserveEvent::Failures(counts), Some(reserve)) => {
                 reserve.failures = counts.iter().copied().collect()
@@ -142,7 +176,10 @@ impl StoredReserves {
                 self.losses.retain(|attempt, _| attempt.key.master != master)
             }
             (ReserveEvent::Saved(task, attempt_no, saved), _) => {
-                self.saved.insert(AttemptId::new(master, *task, *attempt_no), saved.clone());
+                let attempt = AttemptId::new(master, *task, *attempt_no);
+                // Only losses without progress in between count against the limit of restarts.
+                self.losses.remove(&attempt);
+                self.saved.insert(attempt, saved.clone());
             }
         }
     }
@@ -160,13 +197,13 @@ impl StoredReserves {
                 add(*master, ReserveEvent::Added(batch));
             }
         }
+        for (AttemptId { key, attempt_no }, saved) in &self.saved {
+            add(key.master, ReserveEvent::Saved(key.task, *attempt_no, saved.clone()));
+        }
         for (AttemptId { key, attempt_no }, losses) in &self.losses {
             for loss in losses {
                 add(key.master, ReserveEvent::Lost(key.task, *attempt_no, *loss));
             }
-        }
-        for (AttemptId { key, attempt_no }, saved) in &self.saved {
-            add(key.master, ReserveEvent::Saved(key.task, *attempt_no, saved.clone()));
         }
         records
     }

@@ -12,7 +12,7 @@ use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::wire::{Offer, ReserveOffer};
-use muster_proto::{Capabilities, LinkId, Resources, Time};
+use muster_proto::{Capabilities, LinkId, Peer, Resources, Role, Time};
 use muster_sched::{Cache, ChildId, Scheduler};
 
 use crate::Effect;
@@ -186,17 +186,21 @@ impl ChildOffers {
     fn capabilities(&self) -> Capabilities {
         let offering =
             self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());
-        let mut child_capabilities = offering.map(|child| child.capabilities);
-        let supported = Capabilities::ALL.within(child_capabilities.clone().collect());
-        // `LEASES_AHEAD` lets a parent lease a task before its predecessors finish. Advertise it
-        // only if every child supports it, because any child may get such a task, and a run on a
-        // child without that support would be wasted.
-        let ahead = Capabilities::LEASES_AHEAD;
-        if child_capabilities.all(|capabilities| capabilities.contains(ahead)) {
+        let supported =
+            Capabilities::ALL.within(offering.map(|child| child.capabilities).collect());
+        if self.have_all_children_leases_ahead() {
             supported
         } else {
-            supported.without(ahead)
+            supported.without(Capabilities::LEASES_AHEAD)
         }
+    }
+
+    /// Returns whether a parent may send a task before its predecessors have finished. Any child may
+    /// get such a task, and a run on a child without that capability would be wasted.
+    fn have_all_children_leases_ahead(&self) -> bool {
+        let mut offering =
+            self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());
+        offering.all(|child| child.capabilities.contains(Capabilities::LEASES_AHEAD))
     }
 
     pub fn set_connected(&mut self, child: ChildId, is_connected: bool) {
@@ -297,8 +301,18 @@ impl ChildOffers {
             is_stalled: self.is_stalled,
             search_paths: 0,
             reserve: self.reserve.clone().map(Box::new),
+            reserves_successors: self.reserve.is_some() && self.have_all_children_leases_ahead(),
         };
-        links.parents.send_offer(&offer, out);
+        let offer_to = |parent: &Peer| {
+            let mut offer = offer.clone();
+            if let Some(reserve) = &mut offer.reserve {
+                // A master is named after its project.
+                reserve.people = policy
+                    .people_who_may_start((parent.role == Role::Master).then_some(&parent.name));
+            }
+            offer
+        };
+        links.parents.send_offer(offer_to, out);
     }
 }
 

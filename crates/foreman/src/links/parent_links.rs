@@ -169,12 +169,13 @@ impl ParentLinks {
     }
 
     /// Sends the site's offer to the parents that do not have it.
-    pub fn send_offer(&mut self, offer: &Offer, out: &mut Vec<Effect>) {
+    pub fn send_offer(&mut self, offer_to: impl Fn(&Peer) -> Offer, out: &mut Vec<Effect>) {
         self.needs_offer_update = false;
-        for parent in self.connected.values_mut() {
-            if parent.last_offer.as_ref() != Some(offer) {
+        for (peer, parent) in &mut self.connected {
+            let offer = offer_to(peer);
+            if parent.last_offer.as_ref() != Some(&offer) {
                 parent.last_offer = Some(offer.clone());
-                out.push(send_after(self.refusal_gate, parent.link, offer.clone()));
+                out.push(send_after(self.refusal_gate, parent.link, offer));
             }
         }
     }

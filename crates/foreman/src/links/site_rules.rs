@@ -161,6 +161,20 @@ impl SitePolicy {
         })
     }
 
+    /// Returns the people for whom [`SitePolicy::may_start`] holds in a project, or in an unknown one.
+    pub fn people_who_may_start(&self, project: Option<&str>) -> ServedPeople {
+        let rule = self.rules.projects.as_ref().zip(project);
+        let (mut people, mut is_served) =
+            (self.rules.people.clone(), rule.is_none_or(|(rule, name)| (rule.allows)(name)));
+        for budget in &self.spent_budgets {
+            if budget.project.as_deref().is_none_or(|name| Some(name) == project) {
+                people.banned.extend(budget.person.clone());
+                is_served &= budget.person.is_some();
+            }
+        }
+        if is_served { people } else { ServedPeople::nobody() }
+    }
+
     /// Returns whether a site-wide budget is used up.
     pub fn is_site_budget_spent(&self) -> bool {
         self.spent_budgets.iter().any(|budget| budget.project.is_none() && budget.person.is_none())
@@ -206,7 +220,8 @@ pub(crate) fn vacate_forbidden(
         _ if { lease.assigned() }
             .is_some_and(|task| !policy.serves(spool, key.master, &task.template)) =>
         {
-            Some(Loss::NotServed)
+            // A refusal means that the task has not started.
+            Some(if lease.holder().is_some() { Loss::Evicted } else { Loss::NotServed })
         }
         SiteState::Open => None,
         SiteState::Closed | SiteState::Leaving

@@ -118,7 +118,11 @@ impl Foreman {
             });
             reserve.pending =
                 BTreeSet::from_iter(sort_keys).into_iter().rev().map(|(.., task)| task).collect();
+            // A crash may have come between the record of a result and those of its successors.
+            let tasks = reserve.pending.clone();
+            self.advance_entries(master, &tasks, out);
         }
+        let reserve = self.reserves.by_master.entry(master).or_default();
         // `pending` is in reverse order, so the next tasks are at its end.
         let batch = reserve
             .pending
@@ -138,6 +142,7 @@ impl Foreman {
         let attempt = AttemptId { key, attempt_no: entry.assigned.attempt_no };
         let loss_count = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
         if loss_count > SITE_RESTARTS_MAX
+            || !entry.assigned.body.dependencies.is_empty()
             || self.is_under_way(attempt)
             || !self.policy.may_start(spool, master, &entry.template)
             || self.exceeds_failure_limit(master, &entry.template)
@@ -150,6 +155,10 @@ impl Foreman {
             body: entry.assigned.body.clone(),
             is_scarce: false,
         };
+        if assigned_task.body.lease_ahead().is_some() {
+            // The task may start only once its predecessors' results are durable.
+            self.journal.hold_assignments();
+        }
         self.leases.by_task.insert(key, Lease::new(attempt.attempt_no, assigned_task));
         staging::stage(&mut self.leases, &mut self.cache, &self.links.parents, key, out);
     }
@@ -183,6 +192,7 @@ impl Foreman {
             let is_waiting = leases.by_task.get(&attempt.key).is_some_and(|lease| {
                 lease.attempt_no == attempt.attempt_no
                     && lease.holder().is_none()
+                    && lease.dependencies().is_empty()
                     && lease.stage != LeaseStage::Arriving
             });
             if is_waiting && !(is_connected && stored.has_run(attempt)) {

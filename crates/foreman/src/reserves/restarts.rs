@@ -13,8 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_proto::outcome::{Failure, Loss, RunResult};
-use muster_proto::task::EXIT_CODE_RESTART;
+use muster_proto::outcome::{Loss, RunResult};
 use muster_proto::wire::{Assigned, ReserveBatch};
 use muster_proto::{AttemptId, MasterId, Span, TaskKey};
 
@@ -28,8 +27,7 @@ use crate::{Effect, Foreman, Spool, SpooledResult};
 ///
 /// The master must be disconnected and have a reserve here, and the task must be safe to run
 /// without the master. That rules out a task that uses a project-wide resource (`is_counted`),
-/// which only the master tracks, and a task that was leased before its predecessors finished
-/// (`is_ahead`).
+/// which only the master tracks.
 pub(crate) fn is_kept_at_site(
     spool: &Spool,
     parents: &ParentLinks,
@@ -45,7 +43,6 @@ pub(crate) fn is_kept_at_site(
     spool.reserves.by_master.contains_key(&key.master)
         && parents.link_to(key.master).is_none()
         && !lease.is_revoked
-        && !lease.is_ahead()
         && is_suitable()
 }
 
@@ -150,7 +147,7 @@ impl Foreman {
             return false;
         }
         let saved = stored.saved.get(&attempt).map(|saved| &*saved.ran);
-        if self.leases.is_leased(attempt, child) {
+        if self.leases.is_leased(attempt, child) || self.leases.is_forwarded(attempt, child) {
             saved.is_some_and(|saved| {
                 saved.worker == run_result.worker && saved.checkpoint() == run_result.checkpoint()
             })
@@ -197,11 +194,9 @@ impl Foreman {
             saved_time(run_result) - entry_checkpoint.run_time,
             entry.template.checkpoint_interval,
         );
-        // A planned stop does not count as a loss. It is either a periodic checkpoint, or the task
-        // made progress and asked to be restarted.
-        let is_planned = entry_checkpoint.is_periodic_stop(interval, run_result)
-            || gained_time > Span::ZERO
-                && run_result.result == Err(Failure::Exit(EXIT_CODE_RESTART));
+        // A stop is no loss if the task has saved progress, or was due for a periodic checkpoint.
+        let is_planned =
+            gained_time > Span::ZERO || entry_checkpoint.is_periodic_stop(interval, run_result);
         entry.assigned.body.progress.get_or_insert_default().checkpoint =
             Some(entry_checkpoint.after_interruption(interval, run_result));
         self.end_finished_lease(attempt, run_result, out);
@@ -270,7 +265,9 @@ impl Foreman {
             },
             template: Arc::clone(&task.template),
         });
-        self.entry_of(attempt).cloned().or(entry_from_lease)
+        let entry =
+            self.entry_of(attempt).filter(|entry| entry.assigned.body.dependencies.is_empty());
+        entry.cloned().or(entry_from_lease)
     }
 
     fn entry_of(&self, attempt: AttemptId) -> Option<&ReserveEntry> {

@@ -16,7 +16,7 @@ use muster_testkit::samples::offer;
 use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports};
 
 /// Returns a task that reads the output `out9` of the task before it.
-fn successor(task: u64) -> Assigned {
+pub fn successor(task: u64) -> Assigned {
     let path = |name| RelPath::new(name).expect("a good path");
     let predecessor = TaskId(task - 1);
     let mut body = TaskBody {

@@ -166,6 +166,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         },
     );
     harness.list_held(child, &[]);

@@ -114,8 +114,11 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
             };
             assert_eq!(next.tasks[0].body.saved_time(), Span::secs(seconds));
         }
-        harness.receive(worker, reports(first(1), last_end));
-        harness.tick();
+        // Saved progress is no loss, so the site gives up only after three lost runs.
+        for _ in 0..if checkpoint_s.is_some() { 3 } else { 1 } {
+            harness.receive(worker, reports(first(1), last_end.clone()));
+            harness.tick();
+        }
         let master = harness.connect_parent("m1");
         harness.tick();
 
@@ -127,6 +130,32 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
         );
         assert_eq!(result.measured.wall, Span::secs(wall_s));
     }
+}
+
+#[test]
+fn a_reserved_successor_starts_again_after_a_loss_and_a_restart() {
+    let (mut harness, master, worker) = site();
+    let mut added = batch(&harness, &[1], &[]);
+    added.tasks.push(crate::leases_ahead::successor(2));
+    harness.receive(master, Reserve { added, ..empty_reserve_frame() });
+    harness.disconnect(master);
+    assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
+
+    harness.receive(worker, reports(first(1), AttemptEnd::Ran(ran(Ok(()), &[9]))));
+    harness.input(Input::Fetched {
+        link: worker,
+        digest: crate::harness::digest(9),
+        end: muster_proto::machine::FetchResult::Stored,
+    });
+    harness.advance(Span::secs(1));
+    assert_eq!(harness.take_summary(worker).assigned, [first(2)]);
+    harness.lose(worker, first(2), Loss::Evicted);
+    assert_eq!(harness.take_summary(worker).assigned, [first(2)]);
+
+    let mut harness = restart(harness);
+    let worker = harness.add_worker("w1", 1);
+    harness.advance(SETTLE);
+    assert_eq!(harness.take_summary(worker).assigned, [first(2)]);
 }
 
 #[test]

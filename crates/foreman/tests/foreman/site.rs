@@ -69,6 +69,7 @@ fn excess_shapes_are_merged_without_losing_workers() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         },
     );
     harness.list_held(child_foreman, &[]);

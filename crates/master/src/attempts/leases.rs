@@ -313,6 +313,7 @@ impl Leases {
             TaskStage::Ready | TaskStage::Leased { .. } => {}
             TaskStage::Ahead { attempt_no, child } => {
                 self.ahead.remove(task, *child);
+                self.reserves.withdraw(state, task);
                 self.children.release_without_slot(*child, state.key(task));
                 if let Some(live) = self.tasks.get_mut(task) {
                     // The attempt never started, so count it as returned. Skip an attempt from

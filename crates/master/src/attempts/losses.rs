@@ -113,11 +113,8 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
-            // A child refuses a task that runs in place (in the user's directory) if it cannot see
-            // that directory. The program never started, so count the attempt as returned.
-            let was_refused =
-                attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
-            leases.tasks.or_default(task).returned += u32::from(was_refused);
+            // The program never started, so count the attempt as returned.
+            leases.tasks.or_default(task).returned += u32::from(attempt_no.epoch == state.epoch);
         }
         leases.sched.note_loss(now, key, loss);
         // Use `remove` instead of `forget`, so that the scheduler keeps the task's abort count.

@@ -35,7 +35,7 @@ pub(crate) struct Queues {
     pub classes: TemplateClasses,
     /// Tasks that were interrupted because their worker's batch job ended.
     pub job_ends: JobEndTracker,
-    /// Tasks that are ready to run but are withheld; see [`Leases::is_withheld`].
+    /// Tasks that are ready to run but are withheld, or are kept for a late site.
     pub withheld: TaskSet,
     /// Tasks that are rerun with more of a resource that they exhausted.
     pub(super) second_tries: SecondTries,
@@ -132,6 +132,7 @@ impl Queues {
         }
         // Tasks that depend on this one may already be leased. Take those leases back.
         leases.withdraw_successors(state, task);
+        leases.withdraw_reserved_successors(state, task, None);
         // Skip a task with unfinished predecessors. It is queued when they finish.
         if state.is_dependent(task) {
             return;
@@ -152,15 +153,17 @@ impl Queues {
         task: TaskId,
         avoid: Option<ChildId>,
     ) {
-        if leases.is_withheld(state, task) {
+        if leases.is_withheld(state, task) || leases.late_site_of(state, task).is_some() {
             self.withheld.insert(task);
         } else if let Some(class) = self.class_for(state, leases, task) {
             leases.sched.enqueue(state.key(task), class, avoid);
+            leases.reserves.set_placement_hint(state, &mut leases.sched, task);
         }
     }
 
-    /// Returns the scheduler class for an open task's next attempt.
-    pub(super) fn class_for(
+    /// Returns the scheduler class for an open task's next attempt, and creates it if necessary. A
+    /// task that waits for others can be in a reserve only once its class exists.
+    pub fn class_for(
         &mut self,
         state: &DurableState,
         leases: &mut Leases,
@@ -265,11 +268,11 @@ impl Queues {
             if state.is_dependent(task) {
                 // The task may be leased ahead, that is, before its predecessors finish.
                 leases.ahead.add_candidate(task);
+                self.class_for(state, leases, task);
             } else if leases.tasks.holder_of(task).is_none()
                 && awaited_outputs.awaited_input_of(state, task).is_none()
             {
                 self.enqueue(state, leases, task, avoid);
-                leases.reserves.set_placement_hint(state, &mut leases.sched, task);
             } else {
                 leases.reserves.withdraw(state, task);
             }

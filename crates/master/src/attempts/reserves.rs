@@ -9,19 +9,22 @@
 //! result that arrives without a current lease, so a master that has forgotten an entry still
 //! records exactly one outcome.
 //!
-//! There are three submodules. `plan` decides which site should hold which task. `deal` records and
+//! `plan` decides which site should hold which task. `deal` records and
 //! sends the changes. `started` turns an entry into an ordinary attempt once its site has run it.
+//! `late_sites` waits for the sites that have not reported since the master was away.
 
 mod deal;
+mod late_sites;
 mod plan;
 mod started;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::limits::{FOREMAN_GRACE, RESERVE_LIFETIME, RESERVED_TASKS_MAX};
+use late_sites::{Absence, LateSites};
+use muster_proto::limits::{RESERVE_LIFETIME, RESERVED_TASKS_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::task::FailureLimit;
-use muster_proto::wire::{Inventory, ReserveOffer, ReserveState, ReserveStatus};
+use muster_proto::wire::{Inventory, Offer, ReserveOffer, ReserveState, ReserveStatus};
 use muster_proto::{AttemptNo, LinkId, Peer, Span, TaskId, Time};
 use muster_sched::{ChildId, ReserveHint, Scheduler};
 use plan::{PlanTimer, SiteSummary};
@@ -53,8 +56,7 @@ pub(crate) struct Reserves {
     entries_to_remove: BTreeSet<TaskId>,
     /// Decides when the reserves are recomputed.
     timer: PlanTimer,
-    /// When a site last reported a result from its reserve.
-    last_result_at: Option<Time>,
+    late: LateSites,
 }
 
 #[derive(Debug, Default)]
@@ -63,8 +65,21 @@ struct ReserveSite {
     /// When the site last disconnected or connected. A connected site still counts as absent until
     /// its inventory is reconciled, which sets this to `None`.
     absent_since: Option<Time>,
+    /// The master's absence, if the site has not reported since.
+    missed: Option<Absence>,
+    /// Whether the site has reconnected, and has not sent all its results yet.
+    is_reporting: bool,
+    /// Whether the site's previous link seemed to work until the site reconnected.
+    had_dead_link: bool,
+    /// The reserved tasks that were leased elsewhere while the site was disconnected.
+    repeated_elsewhere: BTreeSet<TaskId>,
     /// The reserve size and limits that the site requests.
     requested: Option<ReserveOffer>,
+    takes_successors: bool,
+    /// The most millicores that the site's workers have had lately.
+    recent_cores_milli: u64,
+    /// Since when the workers have had fewer, for example because their jobs are being replaced.
+    shrunk_since: Option<Time>,
     /// The entries that the site's inventory has listed so far.
     inventory_entries: BTreeSet<(TaskId, AttemptNo)>,
     /// Whether the site was last told that it may hold a reserve. `None` until it is told on this
@@ -93,6 +108,11 @@ impl ReserveSite {
     fn reconciled(&self) -> Option<(ChildId, LinkId)> {
         self.connection.filter(|_| self.absent_since.is_none())
     }
+
+    fn recent_cores_milli(&self, now: Time) -> u64 {
+        let is_recent = self.shrunk_since.is_none_or(|since| now < since + REPLACEMENT_TIME);
+        if is_recent { self.recent_cores_milli } else { 0 }
+    }
 }
 
 impl Reserves {
@@ -100,19 +120,30 @@ impl Reserves {
     pub fn of(now: Time, state: &DurableState) -> Reserves {
         let holders = BTreeSet::from_iter(state.reserves.iter().map(|(_, entry)| &*entry.holder));
         let absent_site = || ReserveSite { absent_since: Some(now), ..ReserveSite::default() };
-        Reserves {
+        let mut reserves = Reserves {
             sites: holders.into_iter().map(|holder| (holder.clone(), absent_site())).collect(),
             ..Reserves::default()
-        }
+        };
+        reserves.note_absence(now, Span::ZERO);
+        reserves
     }
 
     /// Registers a foreman's new link.
     pub fn connect(&mut self, now: Time, foreman: &Peer, child: ChildId, link: LinkId) {
-        let site = ReserveSite {
+        let mut site = ReserveSite {
             connection: Some((child, link)),
             absent_since: Some(now),
             ..ReserveSite::default()
         };
+        if self.sites.contains_key(foreman) {
+            self.note_first_return(now);
+        }
+        if let Some(earlier) = self.sites.remove(foreman) {
+            site.had_dead_link =
+                earlier.absent_since.is_none_or(|since| now < since + Span::secs(1));
+            (site.missed, site.repeated_elsewhere) = (earlier.missed, earlier.repeated_elsewhere);
+            (site.is_reporting, self.late.is_stale) = (true, true);
+        }
         self.sites.insert(foreman.clone(), site);
     }
 
@@ -128,7 +159,8 @@ impl Reserves {
         let Some((foreman, site)) = self.site_at(link) else {
             return;
         };
-        (site.connection, site.absent_since) = (None, Some(now));
+        site.forget_survived_absence(now);
+        (site.connection, site.absent_since, site.is_reporting) = (None, Some(now), false);
         // Keep tracking a site that was allowed a reserve, even if the table lists no entries for
         // it. The last withdrawals may not have reached the site, so it may still hold tasks.
         let mut may_hold = site.sent_enabled == Some(true);
@@ -140,17 +172,32 @@ impl Reserves {
         if !may_hold {
             self.sites.remove(&foreman);
         }
+        self.late.is_stale = true;
     }
 
     /// Gives up the reserve of a disconnected site that will not return.
     pub fn forget_site(&mut self, state: &DurableState, name: &str) {
+        for (_, site) in self.sites.iter_mut().filter(|(foreman, _)| foreman.site == name) {
+            self.late.is_stale |= site.missed.take().is_some();
+        }
         self.forget_absent(state, |foreman, _| foreman.site == name);
     }
 
-    /// Stores the offer of the foreman at `link`, which says what reserve its site requests.
-    pub fn set_offer(&mut self, link: LinkId, offer: Option<&ReserveOffer>) {
+    /// Stores what reserve the foreman at `link` requests, and how many cores its site has.
+    pub fn set_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
         if let Some((_, site)) = self.site_at(link) {
-            site.requested = offer.cloned();
+            site.requested = offer.reserve.as_deref().cloned();
+            site.takes_successors = offer.reserves_successors;
+            let cores = offer
+                .shapes
+                .iter()
+                .map(|(shape, count)| u64::from(shape.cores_milli) * u64::from(*count));
+            let cores_milli = cores.fold(0, u64::saturating_add);
+            if cores_milli >= site.recent_cores_milli(now) {
+                (site.recent_cores_milli, site.shrunk_since) = (cores_milli, None);
+            } else {
+                site.shrunk_since.get_or_insert(now);
+            }
             self.request_plan();
         }
     }
@@ -163,11 +210,15 @@ impl Reserves {
         link: LinkId,
         inventory: &Inventory,
     ) {
+        self.late.is_stale |= inventory.last && !self.late.until.is_empty();
         let Some((foreman, site)) =
             self.site_at(link).filter(|(_, site)| site.absent_since.is_some())
         else {
             return;
         };
+        if inventory.last {
+            (site.missed, site.is_reporting) = (None, false);
+        }
         let our_entries =
             inventory.reserved.iter().filter(|attempt| attempt.key.master == state.master);
         // Bound the memory that a site's inventory can take.
@@ -184,6 +235,7 @@ impl Reserves {
         site.pending_withdrawals =
             std::mem::take(&mut site.inventory_entries).into_iter().map(|(task, _)| task).collect();
         site.absent_since = None;
+        site.repeated_elsewhere.clear();
         self.entries_to_remove.extend(missing.into_iter().map(|(task, _)| task));
         for (task, _) in kept {
             self.set_placement_hint(state, sched, task);
@@ -196,8 +248,10 @@ impl Reserves {
         let Some(entry) = state.reserves.get(task) else {
             return;
         };
+        // Moving the first task of a chain means sending its successors again.
         let has_inputs =
-            state.open.get(&task).is_some_and(|open_task| open_task.body.files().next().is_some());
+            state.open.get(&task).is_some_and(|open_task| open_task.body.files().next().is_some())
+                || state.successors_of(task).next().is_some();
         let hint = match self.sites.get(&*entry.holder).and_then(ReserveSite::reconciled) {
             Some((child, _)) if has_inputs => ReserveHint::InputsAt(child),
             Some(_) => ReserveHint::Anywhere,
@@ -213,24 +267,16 @@ impl Reserves {
         self.sites.get(holder)?.reconciled().is_none().then(|| holder.site.clone())
     }
 
-    /// Returns until when reconnecting sites may still report results from their reserves.
-    pub fn results_expected_until(&self) -> Time {
-        let absences = self.sites.values().filter_map(|site| site.absent_since);
-        absences
-            .map(|since| since + FOREMAN_GRACE)
-            .chain(self.last_result_at.map(|at| at + DEAD_LINK_DELAY))
-            .max()
-            .unwrap_or_default()
-    }
-
-    /// Takes a task out of its reserve, if it is in one.
-    pub fn withdraw(&mut self, state: &DurableState, task: TaskId) {
-        if let Some(entry) = state.reserves.get(task)
-            && self.entries_to_remove.insert(task)
-            && let Some(site) = self.sites.get_mut(&*entry.holder)
-        {
+    /// Takes a task out of its reserve. Returns whether it was in one.
+    pub fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
+        let Some(entry) = state.reserves.get(task).filter(|_| self.entries_to_remove.insert(task))
+        else {
+            return false;
+        };
+        if let Some(site) = self.sites.get_mut(&*entry.holder) {
             site.pending_withdrawals.push(task);
         }
+        true
     }
 
     /// Schedules a message that tells a site that its report of a lost attempt has arrived. Until
@@ -274,6 +320,7 @@ impl Reserves {
             let ready_tasks = site.ready_tasks.min(tasks);
             let reserve_state = match self.disabled_reason(foreman, site, &drained) {
                 Some(obstacle) => obstacle,
+                None if tasks > 0 && site.last_plan.awaits_jobs => ReserveState::NoWorkers,
                 None if tasks > 0 => ReserveState::Held,
                 None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
                 None if self.timer.is_plan_pending() => ReserveState::Planning,
@@ -295,8 +342,9 @@ impl Reserves {
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let at = self.timer.due().into_iter().chain(self.suspended_until).min()?;
-        Some(Deadline { at, why: "the reserves of sites are refilled" })
+        let times = self.timer.due().into_iter().chain(self.suspended_until);
+        let at = times.chain(self.late.until.values().copied()).min()?;
+        Some(Deadline { at, why: "the reserves of sites are refilled, or a late site is given up" })
     }
 
     /// Returns the reason why a site cannot have a reserve at all, or `None` if it can.
@@ -332,6 +380,7 @@ impl Reserves {
             let should_forget = site.connection.is_none()
                 && site.absent_since.is_some_and(|since| is_gone(foreman, since));
             if should_forget {
+                self.late.is_stale = true;
                 self.entries_to_remove
                     .extend(state.reserves.held_by(foreman).map(|(task, _)| task));
             }
@@ -348,7 +397,6 @@ impl Reserves {
 
 /// How long reserves stay withdrawn if the command that stops the master is interrupted.
 const SUSPENSION: Span = Span::secs(10 * 60);
-/// How long a dead link can appear to work. A result from a reserve shows that one site could not
-/// reach the master. The other sites may be cut off too, so the master expects results from their
-/// reserves for this long, even if their links look healthy.
-const DEAD_LINK_DELAY: Span = Span::secs(15);
+/// For this long after a site has lost workers, their slots still count as running. Its reserve
+/// would otherwise move, with all its inputs, whenever batch jobs are replaced.
+const REPLACEMENT_TIME: Span = Span::secs(30 * 60);

@@ -51,6 +51,7 @@ impl Leases {
         task: TaskId,
         child: ChildId,
     ) {
+        self.withdraw_reserved_successors(state, task, Some(child));
         for successor in Vec::from_iter(state.successors_of(task)) {
             if self.tasks.holder_of(successor) == Some(child) {
                 self.ahead.add_starting(successor);
@@ -141,6 +142,7 @@ impl Attempts {
         task_state.stage = TaskStage::Leased { attempt_no, child };
         task_state.clock = RunClock::start(now, Span::ZERO);
         leases.ahead.remove(task, child);
+        leases.reserves.withdraw(state, task);
         leases.ahead.check_successors_of(task);
         leases.children.release_without_slot(child, key);
         leases.sched.adopt(key, class, child);

@@ -60,10 +60,11 @@ impl Attempts {
         if queues.withheld.remove(task) || leases.sched.is_queued(key) {
             leases.sched.remove(key);
             queues.enqueue(state, leases, task, None);
+        } else {
+            queues.class_for(state, leases, task);
         }
-        match disconnected_site {
-            Some(_) => leases.reserves.set_placement_hint(state, &mut leases.sched, task),
-            None => leases.reserves.withdraw(state, task),
+        if disconnected_site.is_none() {
+            leases.reserves.withdraw(state, task);
         }
         disconnected_site
     }

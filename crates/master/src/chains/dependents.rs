@@ -326,7 +326,9 @@ pub(crate) fn await_or_enqueue(
     dependents: &mut Dependents,
     task: TaskId,
 ) {
-    if !dependents.add(task, state.dependencies(task)) {
+    if dependents.add(task, state.dependencies(task)) {
+        attempts.queues.class_for(state, &mut attempts.leases, task);
+    } else {
         attempts.queues.enqueue(state, &mut attempts.leases, task, None);
     }
 }

@@ -22,7 +22,7 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::limits::{BATCH_MAX, PLACEMENTS_PER_CALL_MAX};
 use muster_proto::task::Dependency;
 use muster_proto::wire::Assigned;
-use muster_proto::{TaskId, Time};
+use muster_proto::{AttemptNo, TaskId, TemplateId, Time};
 use muster_sched::ChildId;
 
 use crate::attempts::leases::Leases;
@@ -39,10 +39,57 @@ struct Successor {
     task: TaskId,
     /// The foreman of the site that holds the predecessors.
     child: ChildId,
+    waits: SiteDependencies,
+}
+
+/// What a task waits for at a site, as a lease ahead or in a reserve.
+pub(crate) struct SiteDependencies {
     /// The unmet dependencies, each on a single task.
     dependencies: Vec<Dependency>,
     /// The open predecessors, without duplicates.
-    predecessors: Vec<TaskId>,
+    pub predecessors: Vec<TaskId>,
+}
+
+impl SiteDependencies {
+    /// Returns `None` if only the master may start the task.
+    pub fn of(state: &DurableState, dependents: &Dependents, task: TaskId) -> Option<Self> {
+        let dependencies = dependents.open_dependencies(state, task)?;
+        let predecessors =
+            BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
+        // Exclude tasks with side effects. If the master rejects a predecessor's result, it discards
+        // the runs that used that result, but it cannot undo their side effects.
+        let has_no_side_effects = |task: &TaskId| {
+            let with_template = state.task_with_template(*task);
+            with_template.is_some_and(|(template, _)| !template.has_side_effects())
+        };
+        // Each predecessor must have a lower number, so that it comes first in a sorted batch.
+        let is_eligible = *predecessors.last()? < task
+            && predecessors.iter().chain([&task]).all(has_no_side_effects)
+            // An automatic choice of resources may change before the task starts.
+            && state.task_with_template(task)?.0.allocation == AllocationMode::Fixed;
+        is_eligible.then(|| SiteDependencies {
+            dependencies,
+            predecessors: predecessors.into_iter().collect(),
+        })
+    }
+
+    /// Journals the predecessors of an attempt, and returns what its site must be sent. A restarted
+    /// master needs the record to check that the attempt used their accepted results.
+    pub fn record(
+        self,
+        journal: &mut MasterJournal,
+        task: TaskId,
+        attempt_no: AttemptNo,
+        template: TemplateId,
+        out: &mut Vec<Effect>,
+    ) -> Option<Assigned> {
+        let leased = LeasedAhead { task, attempt_no, awaited: self.predecessors };
+        journal.record_before_assignments(MasterEvent::LeasedAhead(leased), out);
+        let mut body = journal.state().open.get(&task)?.body.clone();
+        // Send only the open dependencies, because the site knows nothing about tasks that have ended.
+        body.dependencies = self.dependencies.into();
+        Some(Assigned { task, attempt_no, template, body })
+    }
 }
 
 /// Leases a bounded number of tasks ahead. In a chain A, B, C, it leases B before C.
@@ -73,7 +120,7 @@ pub(crate) fn lease_ahead(
                     &leases.sched,
                     task,
                     successor.child,
-                    &successor.predecessors,
+                    &successor.waits.predecessors,
                 )
             {
                 let batch = batches.entry(successor.child).or_default();
@@ -117,38 +164,16 @@ fn check_candidate(
     if tasks.holder_of(task).is_some() || queues.is_recovering(task) {
         return None;
     }
-    let dependencies = dependents.open_dependencies(state, task)?;
-    let predecessors = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
-    let child = tasks.holder_of(*predecessors.first()?)?;
-    // Exclude tasks with side effects. If the master rejects a predecessor's result, it discards
-    // the runs that used that result, but it cannot undo their side effects.
-    let has_no_side_effects = |task: TaskId| {
-        let with_template = state.task_with_template(task);
-        with_template.is_some_and(|(template, _)| !template.has_side_effects())
-    };
-    // Each predecessor must have a lower number, so that it comes first in the sorted batch.
+    let waits = SiteDependencies::of(state, dependents, task)?;
+    let child = tasks.holder_of(*waits.predecessors.first()?)?;
     let is_held_by_child = |predecessor: &TaskId| {
-        *predecessor < task
-            && tasks.holder_of(*predecessor) == Some(child)
-            && !tasks.has_failed(*predecessor)
-            && has_no_side_effects(*predecessor)
+        tasks.holder_of(*predecessor) == Some(child) && !tasks.has_failed(*predecessor)
     };
-    // Exclude tasks whose resources the master chooses automatically, because the choice may change
-    // before the task starts.
-    let has_fixed_allocation =
-        state.task_with_template(task)?.0.allocation == AllocationMode::Fixed;
-    let is_eligible = leases.sched.takes_leases_ahead(child)
-        && has_no_side_effects(task)
-        && has_fixed_allocation
-        && predecessors.iter().all(is_held_by_child);
+    let is_eligible =
+        leases.sched.takes_leases_ahead(child) && waits.predecessors.iter().all(is_held_by_child);
     let template = queues.variant_for(state, leases, task).filter(|_| is_eligible)?;
     let class = queues.class_of(state, &mut leases.sched, template)?;
-    leases.sched.may_start_without_master(class, child).then(|| Successor {
-        task,
-        child,
-        dependencies,
-        predecessors: predecessors.into_iter().collect(),
-    })
+    leases.sched.may_start_without_master(class, child).then_some(Successor { task, child, waits })
 }
 
 /// Journals that a task is leased ahead. Returns the assignment to send to the site.
@@ -160,20 +185,14 @@ fn grant(
     successor: Successor,
     out: &mut Vec<Effect>,
 ) -> Option<Assigned> {
-    let Successor { task, child, .. } = successor;
+    let Successor { task, child, waits } = successor;
     update_inputs(journal, leases.tasks(), task, out);
     let template = queues.variant_for(journal.state(), leases, task)?;
-    let attempt_no = leases.number_attempt(journal.state(), task);
-    let leased = LeasedAhead { task, attempt_no, awaited: successor.predecessors };
-    // Journal the lease before sending it. A restarted master needs the record to check that the
-    // attempt used the accepted results of its predecessors.
-    journal.record_before_assignments(MasterEvent::LeasedAhead(leased), out);
+    let attempt_no = leases.number_lease_ahead(journal.state(), task, child);
+    let assigned = waits.record(journal, task, attempt_no, template, out);
     leases.hold_ahead(journal.state(), task, attempt_no, child);
     leases.history.add(now, task, TaskEvent::LeasedAhead(attempt_no, child));
-    let mut body = journal.state().open.get(&task)?.body.clone();
-    // Send only the open dependencies, because the site knows nothing about tasks that have ended.
-    body.dependencies = successor.dependencies.into();
-    Some(Assigned { task, attempt_no, template, body })
+    assigned
 }
 
 /// Even a site with few slots may get this many successors of one task.

@@ -45,6 +45,7 @@ impl Machine for Master {
             Input::LinkDown { link } => self.disconnect(now, link, out),
             Input::Frame { link, frame } => {
                 self.meter_frame(now, link, &frame);
+                self.attempts.leases.reserves.note_frame(now, link);
                 self.handle_frame(now, link, frame, out)
             }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
@@ -127,7 +128,13 @@ impl Master {
                 leases.reserves.suspend(now);
                 // Reserves are the tasks that sites hold in case of a master outage. Withdraw them
                 // immediately, so that the next status request on this link shows the result.
-                self.attempts.update_reserves(now, journal, &views.pools, out);
+                self.attempts.update_reserves(
+                    now,
+                    journal,
+                    &self.chains.dependents,
+                    &views.pools,
+                    out,
+                );
             }
             Frame::Activity(report) => {
                 if views.activity.is_some() {

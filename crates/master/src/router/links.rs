@@ -76,7 +76,7 @@ impl Master {
 
     /// Handles a child's new offer.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
-        self.attempts.leases.reserves.set_offer(link, offer.reserve.as_deref());
+        self.attempts.leases.reserves.set_offer(now, link, offer);
         let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.job_ends);
         (job_ends.workers).note_offer(now, link, offer, &leases.children);
         // An offer without resources announces that the child is leaving.

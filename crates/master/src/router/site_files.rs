@@ -95,10 +95,19 @@ impl Master {
         while let Some(digest) = self.chains.awaited_outputs.pop_timed_out(now) {
             let (state, children) = (self.journal.state(), &self.attempts.leases.children);
             let requests = &mut self.files.data_requests;
-            if !requests.read_again(state, children, digest, out)
-                && is_site_disconnected(state, children, digest)
+            if requests.read_again(state, children, digest, out)
+                || !is_site_disconnected(state, children, digest)
             {
-                self.recompute(now, digest, out);
+                continue;
+            }
+            let holder = state.site_outputs.get(&digest).map(|output| &output.holder);
+            match holder.and_then(|holder| self.attempts.leases.reserves.late_until(holder)) {
+                // Check again soon, because the user may give the site up.
+                Some(until) => {
+                    let due = until.min(now + muster_proto::limits::FOREMAN_GRACE);
+                    self.chains.awaited_outputs.start_timeout(due, digest);
+                }
+                None => drop(self.recompute(now, digest, out)),
             }
         }
     }

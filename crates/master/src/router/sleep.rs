@@ -19,14 +19,16 @@ impl Master {
         let slept = now.since(due);
         if slept > HEARTBEAT_INTERVAL {
             self.attempts.leases.children.extend_graces(slept);
+            self.attempts.leases.reserves.note_absence(now, slept);
             self.attempts.queues.extend_recovery(slept);
             self.chains.awaited_outputs.extend_waits(slept);
         }
     }
 
-    /// Schedules the next heartbeat, but only while a timeout for a site is running.
+    /// Schedules the next heartbeat, but only while a site has a reserve, or its timeout is running.
     pub(super) fn schedule_heartbeat(&mut self, now: Time) {
         let is_waiting = self.attempts.leases.children.deadline().is_some()
+            || self.state().reserves.len() > 0
             || self.attempts.queues.recovery().is_some()
             || self.chains.awaited_outputs.deadline().is_some();
         self.next_heartbeat = is_waiting.then_some(now + HEARTBEAT_INTERVAL);

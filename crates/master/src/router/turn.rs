@@ -27,6 +27,9 @@ impl Master {
         self.log_capacity(out);
 
         // 1. Run the timers that return tasks to their queues.
+        if self.attempts.update_late_sites(now, self.journal.state()) {
+            self.users.cancellations.spared.note_end_of_wait();
+        }
         self.expire_children(now, out);
         self.release_delayed_tasks(now, out);
 
@@ -63,7 +66,13 @@ impl Master {
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }
-        self.attempts.update_reserves(now, &mut self.journal, &self.views.pools, out);
+        self.attempts.update_reserves(
+            now,
+            &mut self.journal,
+            &self.chains.dependents,
+            &self.views.pools,
+            out,
+        );
 
         // 6. Send frames, after the records above. Move the stdout and stderr of unsent outcomes to
         //    disk.

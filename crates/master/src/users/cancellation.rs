@@ -86,7 +86,7 @@ impl Cancellations {
 
     /// Returns whether a cancellation caused by `--max-fails` is still in progress.
     pub fn is_enforcing_limit(&self) -> bool {
-        self.spared.awaits_sites() || self.queue.iter().any(|request| request.link.is_none())
+        self.queue.iter().any(|request| request.link.is_none())
     }
 
     /// Processes the next batch of the oldest request, if there is one. Returns the tasks that the
@@ -98,7 +98,7 @@ impl Cancellations {
         leases: &mut Leases,
     ) -> Option<Vec<TaskId>> {
         // First queue the spared tasks that must be cancelled after all.
-        let due = self.spared.take_due(now, state, leases);
+        let due = self.spared.take_due(state, leases);
         for tasks in due.chunk_by(|(_, limit), (_, next_limit)| limit == next_limit) {
             let (_, limit) = tasks[0];
             self.push_for_limit(limit, tasks.iter().map(|&(task, _)| (task, task)).collect());
@@ -121,7 +121,7 @@ impl Cancellations {
             cancellation.ranges.pop();
         }
         if cancellation.running_tasks != RunningTasks::Dropped {
-            self.spared.spare(now, state, leases, &mut tasks);
+            self.spared.spare(state, leases, &mut tasks);
         }
         if cancellation.running_tasks == RunningTasks::Kept {
             // Cancel only the waiting tasks. They are either queued (`Ready`), or were sent ahead

@@ -196,6 +196,9 @@ impl Explainer<'_> {
         if let Some(predecessor) = self.state.awaited_task(task) {
             return Some(WaitCause::Predecessor { task: predecessor });
         }
+        if let Some(foreman) = self.leases.late_site_of(self.state, task) {
+            return Some(WaitCause::SiteLate { site: foreman.site.clone() });
+        }
         if let Some(recovery) = self.queues.recovery().filter(|recovery| recovery.holds(task)) {
             return Some(WaitCause::Restart(recovery.restart_status(now)));
         }

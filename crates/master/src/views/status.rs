@@ -79,6 +79,7 @@ impl StatusView<'_> {
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.restart_status(now)))
             .chain(self.task_notes(now))
+            .chain(leases.reserves.late_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
             .chain(lost_sites.map(|site| NoteKind::SiteLost { site: site.site.clone() }))
             .chain(host_notes(now, &leases.sched, |_| true))

@@ -9,7 +9,7 @@ use muster_master::ReservePolicy;
 use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss};
-use muster_proto::task::{FailureLimit, TaskBody, Template};
+use muster_proto::task::{Dependency, DependencyKind, FailureLimit, TaskBody, Template};
 use muster_proto::wire::{
     Frame, Inventory, Offer, ReserveOffer, ReserveState, Submit, WithdrawReserves,
 };
@@ -44,7 +44,7 @@ fn lost_sites_reserved_tasks_run_last_in_reverse_order() {
             harness = harness.restart();
             north.connect(&mut harness, "north");
         }
-        harness.advance(FOREMAN_GRACE);
+        harness.advance(if restarts { LATE_GRACE } else { FOREMAN_GRACE });
 
         let order = Vec::from_iter((0..9).map(|_| north.finish_task(&mut harness)));
 
@@ -194,18 +194,110 @@ fn reserves_can_be_disabled() {
 }
 
 #[test]
-fn suspending_the_master_does_not_use_up_a_sites_grace_period() {
-    let (mut harness, _, south) = two_sites();
-    harness.disconnect(south.link);
+fn f5_a_late_site_keeps_its_tasks_for_as_long_as_the_master_was_away() {
+    let hours = |count: u64| Span::secs(count * 3_600);
+    for (absence, wait) in
+        [(Span::secs(60), LATE_GRACE), (hours(8), hours(8)), (hours(20), hours(4))]
+    {
+        let (mut harness, mut north) = morning_without_south(absence);
 
-    // Jump 8 hours without any ticks, as if the process was suspended.
-    harness.now = harness.now + Span::secs(8 * 3_600);
-    harness.tick();
-    assert_eq!(harness.counts().leased, 2);
+        harness.advance(Span(wait.0 - Span::secs(20).0));
+        north.read_frames(&mut harness);
+        assert_eq!((harness.counts().leased, &north.leases[..]), (1, &[][..]));
+        assert!(
+            harness
+                .status()
+                .notes
+                .iter()
+                .any(|note| note.to_string().contains("muster site forget campus"))
+        );
 
-    harness.advance(FOREMAN_GRACE);
-    assert_eq!(harness.counts().leased, 1);
+        harness.advance(Span::secs(40));
+        north.read_frames(&mut harness);
+        assert_ne!(north.leases, []);
+    }
 }
+
+#[test]
+fn a_forgotten_site_is_not_waited_for() {
+    let (mut harness, mut north) = morning_without_south(Span::secs(3_600));
+    let user = harness.add_user();
+
+    harness.receive(user, muster_proto::wire::ForgetSite { site: "campus".to_owned() });
+
+    north.update(&mut harness);
+    assert_eq!(north.leases[0].0, TaskId(10));
+}
+
+#[test]
+fn a_reserved_task_that_ran_at_two_sites_counts_twice() {
+    let (mut harness, mut north, south) = two_sites();
+    harness.disconnect(south.link);
+    while north.finish_task(&mut harness) != 8 {}
+    let attempts = harness.counts().attempts;
+
+    let link = harness.connect(&peer(Role::Foreman, "south"));
+    harness.succeed(link, first(10));
+
+    assert_eq!(harness.counts().attempts, attempts + 1);
+}
+
+#[test]
+fn a_chain_is_reserved_at_one_site_and_moves_with_its_first_task() {
+    let (mut harness, mut north, mut south) = two_sites();
+    // Tasks 11 and 12 follow south's task 4. Task 13 needs a task of each site.
+    let user = harness.add_user();
+    let tasks = [(4, 4), (11, 11), (5, 6)].map(|(first, last)| TaskBody {
+        dependencies: [Dependency {
+            first: TaskId(first),
+            last: TaskId(last),
+            kind: DependencyKind::Succeeded,
+        }]
+        .into(),
+        ..TaskBody::default()
+    });
+    for (sequence, task) in (1..).zip(tasks) {
+        let template = Arc::new(template(0));
+        harness.receive(
+            user,
+            Submit { session: 2, sequence, template, tasks: vec![task], ..Submit::default() },
+        );
+    }
+    assert_eq!(harness.counts().submitted, 13);
+    north.update(&mut harness);
+    south.update(&mut harness);
+    assert_eq!(
+        (north.reserved_tasks(), south.reserved_tasks()),
+        (vec![3, 5, 7, 9], vec![4, 6, 8, 10, 11, 12])
+    );
+
+    while north.finish_task(&mut harness) != 4 {}
+
+    south.read_frames(&mut harness);
+    assert_eq!(south.reserved_tasks(), [6, 8, 10]);
+}
+
+#[test]
+fn a_site_gets_no_task_whose_feature_it_lacks() {
+    let (_, north, south) =
+        two_sites_with(Template { features: vec!["matlab".to_owned()], ..template(0) });
+
+    assert!([north, south].iter().all(|site| site.leases.is_empty() && site.reserve.is_empty()));
+}
+
+/// Suspends the master of [`two_sites`]. Only north returns, and finishes all its tasks.
+fn morning_without_south(absence: Span) -> (Harness, Site) {
+    let (mut harness, mut north, south) = two_sites();
+    harness.now = harness.now + absence;
+    harness.disconnect(north.link);
+    harness.disconnect(south.link);
+    north.connect(&mut harness, "north");
+    assert_eq!(Vec::from_iter((0..4).map(|_| north.finish_task(&mut harness))), [3, 5, 7, 9]);
+    harness.succeed(north.link, north.leases.remove(0));
+    (harness, north)
+}
+
+const LATE_GRACE: Span = Span::secs(5 * 60);
 
 #[test]
 fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
@@ -228,6 +320,10 @@ fn failure_limit_keeps_the_results_that_sites_computed_without_the_master() {
         harness.receive(north_link, samples::offer(1));
         harness.receive(north_link, samples::inventory(&[], true));
         harness.advance(Span::secs(5));
+        if !notices_lost_link {
+            harness.disconnect(south.link);
+        }
+        harness.advance(Span::secs(120));
         // South brings another success, but never completes its inventory.
         let south_link = harness.connect(&peer(Role::Foreman, "south"));
         harness.succeed(south_link, first(4));
@@ -268,7 +364,14 @@ impl Site {
             input_bytes_max: 1_000,
             ..ReserveOffer::default()
         };
-        harness.receive(self.link, Offer { reserve: Some(Box::new(reserve)), ..samples::offer(1) });
+        harness.receive(
+            self.link,
+            Offer {
+                reserve: Some(Box::new(reserve)),
+                reserves_successors: true,
+                ..samples::offer(1)
+            },
+        );
         let reserved = self.reserve.clone().into_iter().map(attempt).collect();
         harness
             .receive(self.link, Inventory { reserved, ..samples::inventory(&self.leases, true) });

@@ -43,6 +43,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             is_disk_full: false,
             is_stalled: false,
             reserve: None,
+            reserves_successors: false,
         },
     );
 }
@@ -207,16 +208,14 @@ fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
     let mut illegal = result_with_memory(Err(Failure::Signal(4)), 1);
     Arc::make_mut(&mut illegal).measured.processor_level = 2;
     harness.end(old, attempt, AttemptEnd::Ran(illegal));
-    // The second try needs level 3. It first goes to `old`, which refuses it, and then to `new`.
-    let refused = harness.take_assigned(old)[0];
-    harness.lose(old, refused, muster_proto::outcome::Loss::NotServed);
+    // The second try needs level 3. So it is never sent to `old`.
+    assert_eq!(harness.take_assigned(old), []);
     let attempt = harness.take_assigned(new)[0];
 
     harness.end(new, attempt, out_of_memory_at(1_000));
 
-    // Doubling would give 2,000 MiB, but the only level 3 worker has 1,500 MiB. The new
-    // template is again sent to `old` first.
-    assert_eq!(last_assigned_memory(&mut harness, old), Some(1_500));
+    // Doubling would give 2,000 MiB, but the only level 3 worker has 1,500 MiB.
+    assert_eq!(last_assigned_memory(&mut harness, new), Some(1_500));
 }
 
 #[test]

@@ -173,6 +173,7 @@ pub(super) async fn run_primary(
 ) -> Result<PrimaryEnd, DaemonError> {
     let (options, common) = (context.options, &context.options.common);
     let clock = Clock::start();
+    let absence = state::time_since_last_record(&common.state_dir);
     let mut recovered = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
     let role = open_role(options, start, &recovered.events)?;
     let credentials = Arc::new(load_identity(options)?);
@@ -190,7 +191,8 @@ pub(super) async fn run_primary(
         master_config(options, start, catalog.as_ref(), clock, event_log.as_ref(), &recovered)
             .await?;
     let events = std::mem::take(&mut recovered.events);
-    let mut master = Master::new(clock.now(), config, files.iter().copied(), events);
+    let mut master = Master::new(clock.now(), config, files.iter().copied(), events)
+        .with_absence(clock.now(), absence);
     if !store.is_fully_listed() {
         master = master.with_unlisted_files(clock.now());
     }

@@ -127,6 +127,17 @@ pub(super) struct OpenedJournal<E> {
     pub(super) events: Vec<E>,
 }
 
+/// Returns how long ago the journal was last written, or zero if that is unknown.
+pub(super) fn time_since_last_record(dir: &Path) -> muster_proto::Span {
+    let files = std::fs::read_dir(dir.join(JOURNAL_DIR)).into_iter().flatten().flatten();
+    let written = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+    let written_ms = written.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let now_ms = muster_transport::clock::wall_ms();
+    muster_proto::Span::millis(
+        written_ms.map_or(0, |time| now_ms.saturating_sub(time.as_millis() as u64)),
+    )
+}
+
 /// Opens the journal of a daemon.
 pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, DaemonError> {
     let path = dir.join(JOURNAL_DIR);

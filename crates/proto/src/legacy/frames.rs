@@ -290,6 +290,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     }
     .into())
 }

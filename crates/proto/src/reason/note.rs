@@ -136,6 +136,8 @@ pub enum NoteKind {
     StoreUnreadable { path: String, error: String, others: u64 },
     /// The directory of the master's store does not exist.
     StoreAbsent { dir: String },
+    /// The master has been away, and keeps this site's tasks for it during `wait`.
+    SiteLate { site: String, wait: Span },
 }
 
 /// The failures of one program at a host or site.
@@ -298,6 +300,7 @@ impl NoteKind {
                 | NoteKind::MasterDiskFull
                 | NoteKind::StoreUnreadable { .. }
                 | NoteKind::StoreAbsent { .. }
+                | NoteKind::SiteLate { .. }
                 | NoteKind::ExcludedBySites { has_other_sites: false, .. }
                 | NoteKind::OutlastsJob { .. }
         )
@@ -309,6 +312,7 @@ impl NoteKind {
             NoteKind::HostFails(HostFailure { site, .. })
             | NoteKind::PoolsIdle { site, .. }
             | NoteKind::SiteLost { site }
+            | NoteKind::SiteLate { site, .. }
             | NoteKind::TunnelDown { site, .. } => Some(site),
             NoteKind::NotReached { sites, .. } if sites.len() == 1 => Some(&sites[0]),
             _ => self.peer().filter(|peer| peer.role == Role::Foreman).map(|peer| &*peer.site),
@@ -350,6 +354,9 @@ impl NoteKind {
             ) => path == other,
             (NoteKind::TunnelDown { .. }, NoteKind::TunnelDown { .. }) => {
                 self.site() == other.site() && self.problem() == other.problem()
+            }
+            (NoteKind::SiteLate { site, .. }, NoteKind::SiteLate { site: other, .. }) => {
+                site == other
             }
             (NoteKind::JobsPending(this), NoteKind::JobsPending(other)) => this.pool == other.pool,
             (

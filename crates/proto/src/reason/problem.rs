@@ -164,6 +164,7 @@ impl NoteKind {
             NoteKind::RulesInvalid => warning("rules_invalid")
                 .remedy("`muster site rules` there shows the error"),
             NoteKind::SiteLost { .. } => fault("site_lost").remedy("otherwise start its foreman"),
+            NoteKind::SiteLate { .. } => warning("site_late"),
             NoteKind::SiteStopped { .. } => warning("site_stopped")
                 .remedy("`muster site start` there ends the stop"),
             NoteKind::ExcludedBySites { .. } => warning("site_excludes"),

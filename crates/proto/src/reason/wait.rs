@@ -100,6 +100,8 @@ pub enum WaitCause {
     PoolStarting,
     /// The master cannot read its copy of this `input` for now.
     InputUnreadable { input: RelPath },
+    /// This site has not reported since the master was away, and may have run the task.
+    SiteLate { site: String },
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

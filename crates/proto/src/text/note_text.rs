@@ -127,6 +127,12 @@ impl Display for NoteKind {
                 f,
                 "the directory {dir} with the project's files does not exist; tasks and results wait for it"
             ),
+            NoteKind::SiteLate { site, wait } => write!(
+                f,
+                "{site} has not reported since the master was away, and may have finished its \
+                 tasks; they wait for it for another {} min, unless `muster site forget {site}` gives it up",
+                wait.0.div_ceil(Span::secs(60).0)
+            ),
             NoteKind::JournalFailed { error } => {
                 write!(f, "the journal cannot be written: {error}")
             }
@@ -180,8 +186,8 @@ impl Display for NoteKind {
             ),
             NoteKind::TunnelDown { site, reason, needs_login: true } => write!(
                 f,
-                "the ssh tunnel to {site} needs you to log in again ({reason}); run `muster up` or \
-                 `muster site add {site}`"
+                "the ssh tunnel to {site} needs you to log in again ({reason}); on the host that \
+                 added the site, run `muster site add {site}`"
             ),
             NoteKind::TunnelDown { site, reason, .. } => {
                 write!(f, "the ssh tunnel to {site} is down: {reason}")

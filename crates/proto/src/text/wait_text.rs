@@ -130,6 +130,10 @@ impl Display for WaitCause {
                 f,
                 "the master cannot read its copy of the input {input}; `muster status` names the file"
             ),
+            WaitCause::SiteLate { site } => write!(
+                f,
+                "{site} may have run the task while the master was away; `muster site forget {site}` stops waiting for it"
+            ),
             WaitCause::Next => f.write_str("all suitable workers are busy"),
             WaitCause::NoDiskSpace { bytes } => write!(
                 f,

@@ -319,6 +319,8 @@ pub struct Offer {
     pub reserve: Option<Box<ReserveOffer>>,
     /// Whether the child's disk has stalled. The child then gets no new task, and keeps its leases.
     pub is_stalled: bool,
+    /// Whether the reserve may hold tasks that wait for other tasks.
+    pub reserves_successors: bool,
 }
 
 tagged_fields!(Offer {
@@ -332,7 +334,8 @@ tagged_fields!(Offer {
         is_disk_full,
         search_paths,
         reserve,
-        is_stalled
+        is_stalled,
+        reserves_successors
     ],
 });
 

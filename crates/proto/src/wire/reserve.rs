@@ -118,7 +118,7 @@ pub enum ReserveState {
     NotDurable,
     /// A user has closed the site to the project's tasks with `muster drain`.
     Drained,
-    /// The site has neither workers nor a running pool.
+    /// The site has no workers. If its reserve has tasks, they wait for the jobs of its pools.
     NoWorkers,
     /// The inputs of the waiting tasks exceed the site's cache.
     NoSpace,
@@ -182,6 +182,10 @@ impl fmt::Display for ReserveStatus {
                     counted(self.tasks, "task")
                 );
             }
+            ReserveState::NoWorkers if self.tasks > 0 => {
+                let tasks = counted(self.tasks, "task");
+                return write!(f, "holds {tasks}, but can run them only once its batch jobs start");
+            }
             ReserveState::Nested => return f.write_str("shares the reserve of the site above it"),
             ReserveState::EmptyQueue => {
                 return f.write_str("empty, because no task is waiting for a slot");
@@ -196,7 +200,7 @@ impl fmt::Display for ReserveStatus {
             }
             ReserveState::NoSpace => "the inputs of the waiting tasks do not fit the site's cache",
             ReserveState::NoTasks => {
-                "the waiting tasks are in other reserves, cannot run there, or may not be in a reserve (in place, side effects, -j, --delay, a project's resource)"
+                "the waiting tasks are in other reserves, cannot run there, have no budget there, or may not be in a reserve (in place, side effects, -j, --delay, a project's resource)"
             }
         };
         write!(f, "needs the master, because {reason}")
@@ -238,11 +242,7 @@ impl Bounded for Reserve {
         let ReserveBatch { templates, tasks } = &self.added;
         self.withdrawn.len().max(tasks.len()).max(templates.len()) <= BATCH_MAX
             && templates.values().all(|template| template.within())
-            && tasks.iter().all(|task| {
-                task.body.within()
-                    && task.body.dependencies.is_empty()
-                    && templates.contains_key(&task.template)
-            })
+            && tasks.iter().all(|task| task.body.within() && templates.contains_key(&task.template))
     }
 }
 

@@ -289,6 +289,7 @@ fn invalid_offers_are_refused() {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(round_trip(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -316,6 +317,7 @@ fn invalid_offers_are_refused() {
                 is_stalled: false,
                 search_paths: 0,
                 reserve: None,
+                reserves_successors: false,
             },
             host,
         );

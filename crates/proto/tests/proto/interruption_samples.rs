@@ -42,6 +42,7 @@ pub fn samples() -> Vec<Frame> {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     };
     let held_attempt = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),

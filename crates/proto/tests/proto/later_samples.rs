@@ -86,6 +86,7 @@ pub fn schema_7_samples() -> Vec<Frame> {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }

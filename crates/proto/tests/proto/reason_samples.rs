@@ -77,6 +77,7 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::RulesInvalid,
         NoteKind::StoreUnreadable { path: text("/scratch/segment-1"), error: text("I/O error"), others: 2 },
         NoteKind::StoreAbsent { dir: text("/scratch/files") },
+        NoteKind::SiteLate { site: text("b"), wait: Span::secs(290) },
     ]
 }
 

@@ -63,6 +63,7 @@ fn newest_wait_causes_format_and_round_trip() {
             WaitCause::Held,
             WaitCause::PoolStarting,
             WaitCause::InputUnreadable { input: muster_proto::RelPath::new("a").unwrap() },
+            WaitCause::SiteLate { site: "b".to_owned() },
         ]
         .map(line)
         .into(),

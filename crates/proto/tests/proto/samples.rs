@@ -336,6 +336,7 @@ fn empty_offer() -> Offer {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
+        reserves_successors: false,
     }
 }
 

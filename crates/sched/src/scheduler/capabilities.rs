@@ -1,12 +1,31 @@
-//! Keeps a task off a child (worker or foreman) in two cases: the child's Muster release lacks a
-//! capability that the task needs, or the task's `--exclude` list names the child.
+//! Keeps a task off a child (worker or foreman) whose release lacks a capability that the task needs,
+//! whose workers lack its features, or that the task's `--exclude` list names.
 //!
 //! A class is a group of tasks with equal requirements. Each child's `excluded` set holds the
 //! classes that the child must not run. A `u32` for a child or class is its table index.
 
 use muster_proto::Capabilities;
+use muster_proto::limits::SHAPES_MAX;
+use muster_proto::wire::Offer;
 
-use super::{ChildId, Scheduler};
+use super::child::Child;
+use super::{ChildId, ClassSpec, Scheduler};
+
+impl Child {
+    /// Whether the child's offer shows that none of its workers can take a class for its features.
+    pub fn lacks_features(&self, spec: &ClassSpec) -> bool {
+        let suffices = |worker: &muster_proto::features::FeaturedWorker| {
+            spec.request.resources.fits(&worker.shape)
+                && spec.features.split_ascii_whitespace().all(|name| worker.features.contains(name))
+        };
+        !spec.features.is_empty()
+            && self.featured.as_ref().is_some_and(|workers| !workers.iter().any(suffices))
+    }
+
+    fn is_ruled_out(&self, spec: &ClassSpec) -> bool {
+        self.has_name_among(&spec.excluded) || self.lacks_features(spec)
+    }
+}
 
 impl Scheduler {
     /// Sets the capabilities of a child's release. They take effect when the child next offers its
@@ -14,6 +33,17 @@ impl Scheduler {
     pub fn set_capabilities(&mut self, child: ChildId, capabilities: Capabilities) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).capabilities = capabilities;
+        }
+    }
+
+    /// Sets the features of a child's workers. They take effect like its capabilities.
+    pub fn set_features(&mut self, child: ChildId, offer: &Offer) {
+        // Releases without leases ahead list no features, and a full list may have been cut. Such a
+        // child gets the task, and returns it if necessary.
+        let is_complete = offer.capabilities.contains(Capabilities::LEASES_AHEAD)
+            && offer.featured.len() < SHAPES_MAX;
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).featured = is_complete.then(|| offer.featured.clone());
         }
     }
 
@@ -35,27 +65,27 @@ impl Scheduler {
         }
     }
 
-    /// Excludes a child from the classes whose `--exclude` list names it.
-    pub(super) fn exclude_by_name(&mut self, child: u32) {
+    /// Excludes a child from the classes that name it with `--exclude`, or whose features it lacks.
+    pub(super) fn exclude_unsuited(&mut self, child: u32) {
         let child = self.children.get_mut(child);
         for class in &self.classes_with_exclusions {
-            if child.has_name_among(&self.classes.get(*class).spec.excluded) {
+            if child.is_ruled_out(&self.classes.get(*class).spec) {
                 child.excluded.insert(*class);
             }
         }
     }
 
-    /// Excludes the children on a new class's `--exclude` list. O(children) unless the list is
-    /// empty.
-    pub(super) fn apply_excluded_names(&mut self, class: u32) {
-        let names = &self.classes.get(class).spec.excluded;
-        if names.is_empty() {
+    /// Excludes the children that a new class names with `--exclude`, or that lack its features.
+    /// O(children) if the class has either.
+    pub(super) fn apply_exclusions(&mut self, class: u32) {
+        let spec = &self.classes.get(class).spec;
+        if spec.excluded.is_empty() && spec.features.is_empty() {
             return;
         }
         self.classes_with_exclusions.insert(class);
         for number in self.children.numbers() {
             let child = self.children.get_mut(number);
-            if child.has_name_among(names) {
+            if child.is_ruled_out(spec) {
                 child.excluded.insert(class);
             }
         }

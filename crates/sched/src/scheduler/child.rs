@@ -193,6 +193,8 @@ pub(super) struct Child {
     pub excluded: BTreeSet<u32>,
     /// The task features that the child's release supports.
     pub capabilities: Capabilities,
+    /// The child's workers that have features, or `None` if they are not all known.
+    pub featured: Option<Vec<muster_proto::features::FeaturedWorker>>,
     pub health: Health,
     /// When the child will exit, and how much time it had left when it announced that.
     pub ends: Option<(Time, Span)>,
@@ -234,6 +236,7 @@ impl Child {
             ended_task_inputs: VecDeque::new(),
             excluded: BTreeSet::new(),
             capabilities: Capabilities::ALL,
+            featured: None,
             health: Health::default(),
             ends: None,
         }

@@ -87,7 +87,7 @@ impl Scheduler {
             self.census.add(&self.children.get(number).shapes);
             self.prefetched_count += self.children.get(number).prefetched_leases();
             self.exclude_unsupported(number);
-            self.exclude_by_name(number);
+            self.exclude_unsuited(number);
         }
     }
 

@@ -165,7 +165,8 @@ impl Scheduler {
             .fold(0, u64::saturating_add);
         let slots_max = offer.cores_milli_max.unwrap_or(u64::MAX)
             / u64::from(request.resources.cores_milli.max(1));
-        ReserveSlots { workers: current_slots.into(), pools: pool_slots.min(slots_max) }
+        let workers = if child.lacks_features(&entry.spec) { 0 } else { current_slots };
+        ReserveSlots { workers: workers.into(), pools: pool_slots.min(slots_max) }
     }
 
     /// Returns the expected run time of a class at a site: the recent run time across all sites,

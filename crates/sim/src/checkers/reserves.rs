@@ -4,14 +4,14 @@
 //! A site must not use its reserve while the master is connected. A reserve must not hold a task
 //! that:
 //!
-//! - has side effects,
+//! - has side effects, or waits for a task that has,
 //! - excludes this site, or
 //! - falls under a limit on concurrency, on start rate, or on the project-wide resource `SEATS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::wire::{Frame, Reserve};
-use muster_proto::{AttemptId, Time};
+use muster_proto::{AttemptId, TaskKey, Time};
 
 use super::{Facts, Findings};
 use crate::actor::{ActorId, Observation};
@@ -21,6 +21,8 @@ use crate::chaos_task::SEATS;
 pub struct ReserveChecker {
     /// The unused reserve entries of each foreman, with the master that sent them.
     unused_entries: BTreeMap<(ActorId, AttemptId), ActorId>,
+    /// The attempts that were leased ahead to each foreman. They may also be in its reserve.
+    leases_ahead: BTreeSet<(ActorId, AttemptId)>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     /// Foremen that have lost the link to a child. They are exempt from the rule against using a
@@ -57,8 +59,9 @@ impl ReserveChecker {
             }
             Observation::FrameReceived { to, frame: Frame::Assign(assign), .. } => {
                 for task in &assign.tasks {
-                    self.unused_entries
-                        .remove(&(to, AttemptId::new(assign.master, task.task, task.attempt_no)));
+                    let lease = (to, AttemptId::new(assign.master, task.task, task.attempt_no));
+                    self.unused_entries.remove(&lease);
+                    self.leases_ahead.extend((!task.body.dependencies.is_empty()).then_some(lease));
                 }
             }
             Observation::FrameSent { from, frame: Frame::Assign(assign), queued_at, .. } => {
@@ -95,7 +98,9 @@ impl ReserveChecker {
     ) {
         for task in &change.added.tasks {
             let attempt = AttemptId::new(change.master, task.task, task.attempt_no);
-            self.unused_entries.insert((foreman, attempt), master);
+            if !self.leases_ahead.contains(&(foreman, attempt)) {
+                self.unused_entries.insert((foreman, attempt), master);
+            }
             let Some(entry) = facts.book.get(attempt.key) else {
                 continue;
             };
@@ -103,7 +108,19 @@ impl ReserveChecker {
             let is_limited = template.running_max.is_some()
                 || template.start_interval.is_some()
                 || template.counted.get(SEATS.0) > 0;
+            let mut predecessors = task
+                .body
+                .dependencies
+                .iter()
+                .map(|dependency| TaskKey { task: dependency.last, ..attempt.key });
+            let follows_side_effects = predecessors.any(|key| {
+                facts
+                    .book
+                    .get(key)
+                    .is_some_and(|entry| entry.description.template.has_side_effects())
+            });
             if is_limited
+                || follows_side_effects
                 || template.has_side_effects()
                 || template.excluded.contains(&facts.actors.peers[foreman.0].site)
             {

@@ -23,9 +23,10 @@ fn each_lost_attempt_has_a_cause_that_the_scenario_contains() {
     let remove = r#"do = "remove", pool = "nodes", workers = 2"#;
     // Each case has an event, settings, and the possible causes. The first cause must occur.
     let cases: [(&str, &str, &[&str]); 5] = [
-        (suspend, "", &["superseded", "link"]),
+        // The master waits for its sites in the morning, so nothing runs twice.
+        (suspend, "", &[]),
         // No task takes a hundred times the mean.
-        (suspend, "fast_abort=100", &["superseded", "link"]),
+        (cut, "fast_abort=100", &["link", "superseded"]),
         (cut, "reserve_hours=0", &["link", "superseded"]),
         (remove, "speculate=1.5", &["removed"]),
         (remove, "hangs=0.03 fast_abort=3 total_workers=12", &["fast_abort", "removed"]),
@@ -41,7 +42,8 @@ fn each_lost_attempt_has_a_cause_that_the_scenario_contains() {
         }
         let is_possible = |cause: &&str| causes.contains(cause);
         assert!(
-            found.contains(causes[0]) && found.iter().all(is_possible),
+            causes.first().is_none_or(|cause| found.contains(cause))
+                && found.iter().all(is_possible),
             "{event} {settings}: {found:?}"
         );
     }

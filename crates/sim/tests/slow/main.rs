@@ -12,6 +12,7 @@ mod control;
 mod costs;
 mod description;
 mod mutants;
+mod nights;
 mod sharing;
 mod shipped;
 mod standby;

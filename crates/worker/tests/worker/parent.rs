@@ -51,6 +51,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         })
     );
     assert!(
@@ -183,6 +184,7 @@ fn only_the_parent_can_assign_and_cancel() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

@@ -10,15 +10,17 @@ use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::FailureLimit;
 use muster_proto::wire::{Reserve, ReserveBatch};
 use muster_proto::{LinkId, Peer, TaskId, Time};
-use muster_sched::{PoolTracker, send_after};
+use muster_sched::{ChildId, PoolTracker, send_after};
 
 use super::plan::Planner;
 use super::{ReserveSite, Reserves};
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
+use crate::chains::dependents::Dependents;
+use crate::chains::leases_ahead::SiteDependencies;
 use crate::journal::MasterJournal;
 use crate::users::drains::all_drains;
-use crate::{Effect, MasterEvent};
+use crate::{DurableState, Effect, MasterEvent};
 
 impl Attempts {
     /// Withdraws the entries of tasks that no longer wait, and refills the reserves if that is due.
@@ -26,6 +28,7 @@ impl Attempts {
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
+        dependents: &Dependents,
         pools: &PoolTracker,
         out: &mut Vec<Effect>,
     ) {
@@ -41,7 +44,8 @@ impl Attempts {
         {
             reserves.update_enabled_sites(journal, &sched.drained_names(), out);
         }
-        reserves.timer.note_changes(reserves.entries_to_remove.len(), sched.counts().ready);
+        let waiting = sched.counts().ready + dependents.count();
+        reserves.timer.note_changes(reserves.entries_to_remove.len(), waiting);
         self.leases.send_withdrawals(journal, out);
 
         // Do not plan while recovering from a restart. The queue is incomplete then, so the plan
@@ -50,10 +54,11 @@ impl Attempts {
         if self.queues.recovery().is_some() || !sites.values().any(ReserveSite::takes_tasks) {
             return timer.stop();
         }
-        if !timer.take_due(now, journal.state().reserves.len()) {
+        // While dependencies are unchecked, it is unknown which successors may be reserved.
+        if dependents.needs_check() || !timer.take_due(now, journal.state().reserves.len()) {
             return;
         }
-        let plan = Planner::new(journal.state(), &self.leases, pools).plan();
+        let plan = Planner::new(now, journal.state(), self, dependents, pools).plan();
         self.leases.reserves.timer.note_plan(now, &plan);
         for task in plan.withdrawn {
             self.leases.reserves.withdraw(journal.state(), task);
@@ -63,7 +68,7 @@ impl Attempts {
             if let Some(site) = self.leases.reserves.sites.get_mut(&additions.foreman) {
                 site.last_plan = additions.summary;
             }
-            self.add_to_reserve(journal, &additions.foreman, &additions.tasks, out);
+            self.add_to_reserve(journal, dependents, &additions.foreman, &additions.tasks, out);
         }
     }
 
@@ -71,6 +76,7 @@ impl Attempts {
     fn add_to_reserve(
         &mut self,
         journal: &mut MasterJournal,
+        dependents: &Dependents,
         foreman: &Peer,
         tasks: &[TaskId],
         out: &mut Vec<Effect>,
@@ -84,13 +90,18 @@ impl Attempts {
         // before leasing these tasks elsewhere.
         leases.record_lessee(journal, child, out);
         variants.record_numbers(journal, out);
-        let state = journal.state();
         let entries = tasks.iter().filter_map(|&task| {
-            let attempt = state.attempt(task, leases.number_attempt(state, task));
-            // The entry uses up an attempt number, but may never run. Count it in `returned`
-            // (attempts that never started) until the site reports that it has started the task.
-            leases.tasks.or_default(task).returned += 1;
-            let assigned = leases.build_assigned(variants, attempt, state.open.get(&task)?);
+            let attempt_no = leases.number_entry(journal.state(), task);
+            let state = journal.state();
+            let open_task = state.open.get(&task)?;
+            let assigned = if state.is_dependent(task) {
+                let template = variants.for_first_attempt(open_task.template);
+                let waits = SiteDependencies::of(state, dependents, task)?;
+                waits.record(journal, task, attempt_no, template, out)?
+            } else {
+                leases.build_assigned(variants, state.attempt(task, attempt_no), open_task)
+            };
+            let state = journal.state();
             // Find the task's template (the settings that it shares with other tasks). It is either
             // in the journal, or a variant: a copy that the master has adjusted.
             let journaled_template =
@@ -116,8 +127,35 @@ impl Attempts {
 }
 
 impl Leases {
+    /// Withdraws the reserved descendants of a task, unless they are at the site of `child`, which
+    /// runs the task.
+    pub fn withdraw_reserved_successors(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        child: Option<ChildId>,
+    ) {
+        if state.successors.is_empty() || state.reserves.len() == 0 {
+            return;
+        }
+        let mut to_visit = vec![(task, child.and_then(|child| self.children.peer_of(child)))];
+        while let Some((task, foreman)) = to_visit.pop() {
+            for successor in state.successors_of(task) {
+                let holder = state.reserves.get(successor).map(|entry| &*entry.holder);
+                if holder != foreman && self.reserves.withdraw(state, successor) {
+                    // Without a new plan, an absence of the master would stop the whole chain.
+                    self.reserves.request_plan();
+                    to_visit.push((successor, None));
+                }
+            }
+        }
+    }
+
     /// Journals the removed entries, and sends the sites their withdrawals and new failure counts.
     fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
+        for task in self.reserves.entries_to_remove.clone() {
+            self.withdraw_reserved_successors(journal.state(), task, self.tasks.holder_of(task));
+        }
         let mut removed = Vec::from_iter(std::mem::take(&mut self.reserves.entries_to_remove));
         // Skip finished tasks, because recording an outcome already removes the entry.
         removed.retain(|task| journal.state().reserves.get(*task).is_some());

@@ -8,8 +8,14 @@
 //! A task's *holder* is the site that already has the task in its reserve. The task stays there
 //! unless that site has much more work than another, because moving a task means sending its inputs
 //! again.
+//!
+//! The slots of running workers are filled first. The slots that a site's pools may still get take
+//! only the remaining tasks, because their batch jobs may never start.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod chains;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::rc::Rc;
 
 use muster_proto::limits::{
     RESERVE_BYTES_MAX, RESERVED_PER_SLOT_UNMEASURED, RESERVED_TASK_BYTES_MAX, RESERVED_TASKS_MAX,
@@ -19,8 +25,12 @@ use muster_proto::wire::{ReserveOffer, ReserveState};
 use muster_proto::{Digest, LinkId, Peer, Role, Span, TaskId, TemplateId, Time};
 use muster_sched::{ChildId, ClassId, PoolTracker, QueueWalk};
 
+use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
+use crate::attempts::queues::Queues;
+use crate::chains::dependents::Dependents;
 use crate::{DurableState, OpenTask};
+use chains::Successors;
 
 /// The changes that bring the reserves up to date.
 #[derive(Debug, Default)]
@@ -49,15 +59,36 @@ pub(super) struct SiteSummary {
     pub time_per_task: Option<Span>,
     /// What keeps the site from getting more tasks: no workers, or no space for inputs.
     pub obstacle: Option<ReserveState>,
+    /// Whether no running worker of the site can take any task of its reserve.
+    pub awaits_jobs: bool,
 }
 
 pub(super) struct Planner<'a> {
     state: &'a DurableState,
     leases: &'a Leases,
+    queues: &'a Queues,
+    dependents: &'a Dependents,
     pools: &'a PoolTracker,
     sites: Vec<SitePlan<'a>>,
+    plan: Plan,
+    /// The tasks that are in the plan so far.
+    placed: HashMap<TaskId, Placed>,
+    /// How many of them are new at their sites.
+    added_count: usize,
+    /// The number of entries at sites that are not planned, for example while disconnected.
+    at_unplanned_sites: usize,
+    sites_by_class: BTreeMap<ClassId, Rc<[ClassAtSite]>>,
     /// The cached size in bytes of each template (the settings and inputs that tasks share).
     template_sizes: BTreeMap<TemplateId, usize>,
+}
+
+/// Where a task is planned.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Placed {
+    /// The index into `Planner::sites`.
+    site: usize,
+    /// The run time of the task and its longest chain of predecessors.
+    end: Span,
 }
 
 /// One site's reserve while it is being planned.
@@ -66,9 +97,13 @@ struct SitePlan<'a> {
     child: ChildId,
     link: LinkId,
     offer: &'a ReserveOffer,
-    /// How long the planned tasks would keep the site busy. CPU-only tasks (index 0) and GPU tasks
-    /// (index 1) are summed separately, because they run side by side.
-    planned_work: [Span; 2],
+    takes_successors: bool,
+    recent_cores_milli: u64,
+    /// How long the planned tasks would keep each kind of slot busy.
+    planned_work: BTreeMap<Slots, Span>,
+    /// The same for the whole site at full size: for CPU-only tasks, and for GPU tasks.
+    work_at_full_size: [Span; 2],
+    has_running_slots: bool,
     /// The planned work for each submitter.
     work_by_submitter: BTreeMap<Option<&'a str>, Span>,
     tasks: u64,
@@ -90,16 +125,35 @@ struct SitePlan<'a> {
 struct ClassAtSite {
     /// The index into `Planner::sites`.
     site: usize,
-    /// The index into `SitePlan::planned_work`: 0 for CPU-only tasks, 1 for GPU tasks.
-    work_index: usize,
+    kind: Slots,
     run_time: Span,
     is_measured: bool,
+    /// The number of slots of this kind.
     slots: u64,
+    /// The number of running and queued slots together.
+    all_slots: u64,
+}
+
+/// A kind of slot at a site. The kinds work side by side.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Slots {
+    /// Whether the slots belong to batch jobs that have yet to start.
+    are_queued: bool,
+    have_gpus: bool,
 }
 
 impl<'a> Planner<'a> {
-    pub fn new(state: &'a DurableState, leases: &'a Leases, pools: &'a PoolTracker) -> Self {
-        let sites = leases.reserves.sites.iter().filter(|(_, site)| site.takes_tasks());
+    pub fn new(
+        now: Time,
+        state: &'a DurableState,
+        Attempts { leases, queues }: &'a Attempts,
+        dependents: &'a Dependents,
+        pools: &'a PoolTracker,
+    ) -> Self {
+        let sites = leases.reserves.sites.iter();
+        let sites = sites.filter(|(foreman, site)| {
+            site.takes_tasks() && leases.reserves.late_until(foreman).is_none()
+        });
         let sites = sites.filter_map(|(foreman, site)| {
             let (child, link) = site.connection?;
             Some(SitePlan {
@@ -107,7 +161,11 @@ impl<'a> Planner<'a> {
                 child,
                 link,
                 offer: site.requested.as_ref()?,
-                planned_work: [Span::ZERO; 2],
+                takes_successors: site.takes_successors,
+                recent_cores_milli: site.recent_cores_milli(now),
+                planned_work: BTreeMap::new(),
+                work_at_full_size: [Span::ZERO; 2],
+                has_running_slots: false,
                 work_by_submitter: BTreeMap::new(),
                 tasks: 0,
                 has_unmeasured: false,
@@ -120,118 +178,168 @@ impl<'a> Planner<'a> {
                 added: Vec::new(),
             })
         });
-        Planner { state, leases, pools, sites: sites.collect(), template_sizes: BTreeMap::new() }
+        Planner {
+            state,
+            leases,
+            queues,
+            dependents,
+            pools,
+            sites: sites.collect(),
+            plan: Plan::default(),
+            placed: HashMap::new(),
+            added_count: 0,
+            at_unplanned_sites: 0,
+            sites_by_class: BTreeMap::new(),
+            template_sizes: BTreeMap::new(),
+        }
     }
 
     /// Plans all reserves. Costs O(reserved tasks x sites).
     pub fn plan(mut self) -> Plan {
         let entries = &self.state.reserves;
-        let at_unplanned_sites =
+        self.at_unplanned_sites =
             entries.iter().filter(|(_, entry)| self.index_of(&entry.holder).is_none()).count();
-        let (mut plan, mut kept, mut added_count) = (Plan::default(), HashSet::new(), 0);
-        let mut sites_by_class = BTreeMap::new();
-        let mut walk = QueueWalk::new(&self.leases.sched);
-        while plan.examined_count < EXAMINED_MAX
-            && at_unplanned_sites + kept.len() + added_count < RESERVED_TASKS_MAX
-            && let Some((key, class)) = walk.next()
-        {
-            // Limit the growth per plan, so that little effort is wasted if tasks finish as fast as
-            // they are reserved.
-            if added_count >= GROWTH_LIMIT_MIN.max(entries.len())
-                && entries.len() + added_count < RESERVED_TASKS_MAX
-            {
-                plan.is_partial = true;
-                break;
+        let mut predecessors =
+            self.follow_chains(self.running_predecessors(), Successors::LeasedAhead);
+        let dependents = self.dependents;
+        predecessors
+            .extend(self.deal_queue().into_iter().filter(|task| dependents.is_watched(*task)));
+        self.follow_chains(predecessors, Successors::All);
+        // A partial plan has not seen all entries, so it withdraws only those that it has moved.
+        let withdrawn = entries.iter().filter(|(task, entry)| {
+            let placed = self.placed.get(task).map(|placed| placed.site);
+            self.index_of(&entry.holder)
+                .is_some_and(|holder| placed.map_or(!self.plan.is_partial, |site| site != holder))
+        });
+        let withdrawn = withdrawn.map(|(task, _)| task).collect();
+        let finish = |(index, mut site): (usize, SitePlan<'_>)| {
+            site.added.retain(|task| self.placed[task].site == index);
+            SiteAdditions {
+                foreman: site.foreman.clone(),
+                summary: site.summary(self.leases),
+                tasks: site.added,
             }
-            plan.examined_count += 1;
-            let holder = match entries.get(key.task).map(|entry| self.index_of(&entry.holder)) {
-                // The holder is not being planned, for example while disconnected. It keeps the
-                // task.
-                Some(None) => continue,
-                holder => holder.flatten(),
+        };
+        Plan {
+            withdrawn,
+            sites: self.sites.into_iter().enumerate().map(finish).collect(),
+            ..self.plan
+        }
+    }
+
+    /// Deals the queued tasks to the sites, in the order of service. Returns those that got a site.
+    fn deal_queue(&mut self) -> Vec<TaskId> {
+        let (mut dealt, mut kept_for_jobs) = (Vec::new(), Vec::new());
+        let mut walk = QueueWalk::new(&self.leases.sched);
+        while let Some((key, class)) = walk.next().filter(|_| self.may_examine()) {
+            let Some(holder) = self.holder_of(key.task) else {
+                continue;
             };
-            let eligible: &Vec<ClassAtSite> =
-                sites_by_class.entry(class).or_insert_with(|| self.eligible_sites(class));
-            match self.choose_site(key.task, holder, eligible) {
-                Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
-                Some(site) => {
-                    added_count += 1;
-                    plan.withdrawn.extend(holder.map(|_| key.task));
-                    self.sites[site].added.push(key.task);
+            let eligible = self.eligible_sites(class);
+            match self.place(key.task, holder, &eligible, Span::ZERO) {
+                Some(at_site) => {
+                    dealt.push(key.task);
+                    let is_kept_for_jobs = at_site.kind.are_queued && Some(at_site.site) == holder;
+                    kept_for_jobs.extend(is_kept_for_jobs.then_some((key.task, class)));
                 }
                 None if holder.is_none()
                     && eligible.iter().all(|at_site| self.sites[at_site.site].is_full(at_site)) =>
                 {
-                    walk.skip_class(class)
+                    walk.skip_class(class);
                 }
                 None => {}
             }
         }
-        if !plan.is_partial {
-            let surplus = entries.iter().filter(|(task, entry)| {
-                !kept.contains(task) && self.index_of(&entry.holder).is_some()
+        // Move these last, so that they displace nothing from the sites with running workers.
+        for (task, class) in kept_for_jobs {
+            let mut running = self.eligible_sites(class).to_vec();
+            running.retain(|at_site| {
+                !at_site.kind.are_queued && at_site.site != self.placed[&task].site
             });
-            plan.withdrawn = surplus.map(|(task, _)| task).collect();
+            self.place(task, None, &running, Span::ZERO);
         }
-        let finish = |site: SitePlan<'_>| SiteAdditions {
-            foreman: site.foreman.clone(),
-            summary: site.summary(self.leases),
-            tasks: site.added,
-        };
-        plan.sites = self.sites.into_iter().map(finish).collect();
-        plan
+        dealt
+    }
+
+    /// Counts one more examined task. Returns `false` if the plan must end instead.
+    fn may_examine(&mut self) -> bool {
+        let reserved = self.state.reserves.len();
+        // Limit the growth per plan, so that little effort is wasted if tasks finish as fast as
+        // they are reserved.
+        self.plan.is_partial |= self.added_count >= GROWTH_LIMIT_MIN.max(reserved)
+            && reserved + self.added_count < RESERVED_TASKS_MAX;
+        let may_examine = !self.plan.is_partial
+            && self.plan.examined_count < EXAMINED_MAX
+            && self.at_unplanned_sites + self.placed.len() < RESERVED_TASKS_MAX;
+        self.plan.examined_count += usize::from(may_examine);
+        may_examine
     }
 
     fn index_of(&self, foreman: &Peer) -> Option<usize> {
         self.sites.binary_search_by(|site| site.foreman.cmp(foreman)).ok()
     }
 
-    /// Returns the sites that may run the tasks of `class` while the master is unreachable.
-    fn eligible_sites(&self, class: ClassId) -> Vec<ClassAtSite> {
-        let Leases { sched, children, .. } = self.leases;
-        let Some(needs) = sched.describe_reservable(class) else {
-            return Vec::new();
-        };
-        let describe_site = |(index, site): (usize, &SitePlan<'_>)| {
-            let has_features = needs.features.is_empty()
-                || children.featured_workers().any(|(child, worker)| {
-                    child == site.child
-                        && needs
-                            .features
-                            .split(' ')
-                            .all(|feature| worker.features.contains(feature))
-                });
-            let site_slots = sched.reserve_slots(class, site.child, site.offer);
-            let slots = u64::max(
-                if has_features { site_slots.workers } else { 0 },
-                if self.pools.refuses(site.link, &needs) { 0 } else { site_slots.pools },
-            );
-            let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
-            (slots > 0 && site.offer.people.allow_person(needs.submitter.as_deref())).then(|| {
-                ClassAtSite {
-                    site: index,
-                    work_index: (needs.resources.gpus > 0).into(),
-                    // Cap the run time at the reserve's duration, so that each slot gets one task
-                    // even if the task runs longer.
-                    run_time: measured
-                        .map_or(Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)), |time| {
-                            time.min(span)
-                        }),
-                    is_measured: measured.is_some(),
-                    slots,
-                }
-            })
-        };
-        self.sites.iter().enumerate().filter_map(describe_site).collect()
+    /// Returns the index of a task's holder, if it has one. Returns `None` if the holder is not
+    /// being planned, and therefore keeps the task.
+    #[expect(clippy::option_option, reason = "callers leave at once without the outer value")]
+    fn holder_of(&self, task: TaskId) -> Option<Option<usize>> {
+        let entry = self.state.reserves.get(task);
+        entry.map_or(Some(None), |entry| self.index_of(&entry.holder).map(Some))
     }
 
-    /// Chooses a site for a task and adds the task to that site's plan. Returns the site's index.
-    fn choose_site(
+    /// Returns the slots on which the tasks of `class` may run while the master is unreachable.
+    fn eligible_sites(&mut self, class: ClassId) -> Rc<[ClassAtSite]> {
+        let (sched, sites, pools) = (&self.leases.sched, &self.sites, self.pools);
+        let find = || {
+            let (mut eligible, Some(needs)) = (Vec::new(), sched.describe_reservable(class)) else {
+                return Rc::from([]);
+            };
+            for (index, site) in sites.iter().enumerate() {
+                if !site.offer.people.allow_person(needs.submitter.as_deref()) {
+                    continue;
+                }
+                let slots = sched.reserve_slots(class, site.child, site.offer);
+                let all_slots = slots.workers.max(if pools.refuses(site.link, &needs) {
+                    0
+                } else {
+                    slots.pools
+                });
+                let is_unsuited = slots.workers == 0 && !sched.shapes_of(site.child).is_empty();
+                let recent_slots =
+                    site.recent_cores_milli / u64::from(needs.resources.cores_milli.max(1));
+                let running =
+                    if is_unsuited { 0 } else { recent_slots.clamp(slots.workers, all_slots) };
+                let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
+                // Cap the run time at the reserve's duration, so that each slot gets one task even
+                // if the task runs longer.
+                let run_time = measured
+                    .map_or(Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)), |time| {
+                        time.min(span)
+                    });
+                for (are_queued, slots) in [(false, running), (true, all_slots - running)] {
+                    eligible.extend((slots > 0).then_some(ClassAtSite {
+                        site: index,
+                        kind: Slots { are_queued, have_gpus: needs.resources.gpus > 0 },
+                        run_time,
+                        is_measured: measured.is_some(),
+                        slots,
+                        all_slots,
+                    }));
+                }
+            }
+            Rc::from(eligible)
+        };
+        Rc::clone(self.sites_by_class.entry(class).or_insert_with(find))
+    }
+
+    /// Chooses slots for a task that can start after `start`, and adds the task to their site's plan.
+    fn place(
         &mut self,
         task: TaskId,
         holder: Option<usize>,
         eligible: &[ClassAtSite],
-    ) -> Option<usize> {
+        start: Span,
+    ) -> Option<ClassAtSite> {
         let (template, open_task) = self.state.task_with_template(task)?;
         let template_bytes =
             *self.template_sizes.entry(open_task.template).or_insert_with(|| template.weight());
@@ -244,25 +352,46 @@ impl<'a> Planner<'a> {
         // Let the current holder keep tasks even if its reserve exceeds the requested duration,
         // because run time estimates fluctuate. The margin is larger for a task with inputs, which
         // would have to be sent again.
-        let keep_limit_percent = if task_inputs(open_task).next().is_some() { 300 } else { 150 };
+        let has_inputs = task_inputs(open_task).next().is_some();
+        let keep_limit_percent = if has_inputs { 300 } else { 150 };
         let mut candidates = Vec::new();
         for at_site in eligible {
             let site = &mut self.sites[at_site.site];
-
             let may_keep = Some(at_site.site) == holder
-                && site.planned_work[at_site.work_index].0
-                    < site.offer.span.0 * keep_limit_percent / 100;
+                && site.work(at_site).0 < site.offer.span.0 * keep_limit_percent / 100;
             if (may_keep || !site.is_full(at_site))
                 && !reads_other_site(self.state, open_task, site.foreman)
                 && site.has_space(template, open_task)
             {
-                candidates.push((site.planned_work[at_site.work_index], at_site));
+                candidates.push((site.work(at_site), at_site));
             }
         }
+        let is_holder = |at_site: &ClassAtSite| Some(at_site.site) == holder;
+        let for_jobs = candidates
+            .iter()
+            .copied()
+            .find(|(_, at_site)| is_holder(at_site) && at_site.kind.are_queued);
+        if candidates.iter().any(|(_, at_site)| !at_site.kind.are_queued) {
+            candidates.retain(|(_, at_site)| !at_site.kind.are_queued);
+        }
         let least_work = candidates.iter().map(|(work, _)| work.0).min()?;
-        // Drop the sites with more than 1.5 times the least work, plus one task's run time.
-        candidates
-            .retain(|(work, at_site)| work.0 <= least_work + least_work / 2 + at_site.run_time.0);
+        // Drop the sites with more than 1.5 times the least work, plus one task's run time. A holder
+        // that has the task's inputs gets a second run time.
+        candidates.retain(|(work, at_site)| {
+            let rounds = if has_inputs && is_holder(at_site) { 2 } else { 1 };
+            work.0 <= least_work + least_work / 2 + rounds * at_site.run_time.0
+        });
+        // A holder whose running slots have enough keeps the task for its queued slots, until
+        // `deal_queue` knows whether another site has room to spare.
+        let stays_running = candidates.iter().any(|(_, at_site)| {
+            is_holder(at_site)
+                && !at_site.kind.are_queued
+                && !self.sites[at_site.site].is_full(at_site)
+        });
+        let is_among_jobs = candidates.iter().all(|(_, at_site)| at_site.kind.are_queued);
+        if let Some(kept) = for_jobs.filter(|_| !stays_running && !is_among_jobs) {
+            candidates = vec![kept];
+        }
         // Prefer the holder, then the site that lacks the fewest input bytes, then a site with
         // nearly the least work.
         let (_, at_site) = candidates.into_iter().min_by_key(|(work, at_site)| {
@@ -277,8 +406,14 @@ impl<'a> Planner<'a> {
                 *work,
             )
         })?;
-        self.sites[at_site.site].add(at_site, template, open_task);
-        Some(at_site.site)
+        let site = &mut self.sites[at_site.site];
+        site.add(at_site, template, open_task);
+        if Some(at_site.site) != holder {
+            site.added.push(task);
+            self.added_count += 1;
+        }
+        self.placed.insert(task, Placed { site: at_site.site, end: start + at_site.run_time });
+        Some(*at_site)
     }
 
     /// Returns whether the task's next attempt needs the master, to adjust its resources or to
@@ -291,9 +426,12 @@ impl<'a> Planner<'a> {
 }
 
 impl<'a> SitePlan<'a> {
+    fn work(&self, at_site: &ClassAtSite) -> Span {
+        self.planned_work.get(&at_site.kind).copied().unwrap_or_default()
+    }
+
     fn is_full(&self, at_site: &ClassAtSite) -> bool {
-        self.planned_work[at_site.work_index] >= self.offer.span
-            || self.description_bytes >= RESERVE_BYTES_MAX
+        self.work(at_site) >= self.offer.span || self.description_bytes >= RESERVE_BYTES_MAX
     }
 
     /// Returns whether the task's inputs fit in the site's remaining space, and records a shortage.
@@ -329,15 +467,19 @@ impl<'a> SitePlan<'a> {
         self.description_bytes +=
             open_task.body.weight() + new_template.map_or(0, Template::weight);
         let time = Span(at_site.run_time.0.div_ceil(at_site.slots).max(1));
-        self.planned_work[at_site.work_index] += time;
+        *self.planned_work.entry(at_site.kind).or_default() += time;
+        self.work_at_full_size[usize::from(at_site.kind.have_gpus)] +=
+            Span(at_site.run_time.0.div_ceil(at_site.all_slots).max(1));
+        self.has_running_slots |= !at_site.kind.are_queued;
         *self.work_by_submitter.entry(template.submitter.as_deref()).or_default() += time;
         self.has_unmeasured |= !at_site.is_measured;
         self.tasks += 1;
     }
 
     fn summary(&self, leases: &Leases) -> SiteSummary {
-        let time = self.planned_work[0].max(self.planned_work[1]);
+        let time = self.work_at_full_size[0].max(self.work_at_full_size[1]);
         SiteSummary {
+            awaits_jobs: self.tasks > 0 && !self.has_running_slots,
             time_per_task: if self.has_unmeasured {
                 None
             } else {

@@ -11,8 +11,10 @@ use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, AttemptNo, Resources, Span, TaskId, Time};
 use muster_sched::ChildId;
 
+use super::Reserves;
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::results::ReportedRun;
 use crate::journal::MasterJournal;
 use crate::views::event_log::log_started;
@@ -31,14 +33,48 @@ impl Leases {
         task: TaskId,
         child: ChildId,
     ) -> AttemptNo {
-        if let Some(entry) = state.reserves.get(task)
-            && let Some(task_state) = self.tasks.get(task)
-            && entry.attempt_no == (AttemptNo { epoch: state.epoch, n: task_state.attempts })
-            && self.remove_started_entry(state, state.attempt(task, entry.attempt_no), child)
-        {
-            return entry.attempt_no;
+        let attempt_no = self.reuse_entry(state, task, child);
+        if self.reserves.withdraw(state, task) {
+            self.reserves.note_lease_elsewhere(state, task);
         }
+        self.withdraw_reserved_successors(state, task, Some(child));
+        attempt_no.unwrap_or_else(|| self.number_attempt(state, task))
+    }
+
+    /// Like [`Leases::number_lease`], but an entry at the same site stays until the task starts.
+    pub fn number_lease_ahead(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        child: ChildId,
+    ) -> AttemptNo {
+        self.reuse_entry(state, task, child)
+            .unwrap_or_else(|| self.number_lease(state, task, child))
+    }
+
+    /// Returns the attempt number for a new entry. A task that is leased ahead keeps its attempt.
+    pub(super) fn number_entry(&mut self, state: &DurableState, task: TaskId) -> AttemptNo {
+        if let Some(TaskStage::Ahead { attempt_no, .. }) = self.tasks.stage_of(task) {
+            return *attempt_no;
+        }
+        // The entry uses up an attempt number, but may never run. Count it in `returned` (attempts
+        // that never started) until the site reports that it has started the task.
+        self.tasks.or_default(task).returned += 1;
         self.number_attempt(state, task)
+    }
+
+    /// Counts the attempt of a task's entry at `child` as leased, and returns its number.
+    fn reuse_entry(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        child: ChildId,
+    ) -> Option<AttemptNo> {
+        let attempt_no = state.reserves.get(task)?.attempt_no;
+        let is_latest =
+            attempt_no == AttemptNo { epoch: state.epoch, n: self.tasks.get(task)?.attempts };
+        (is_latest && self.count_entry(state, state.attempt(task, attempt_no), child))
+            .then_some(attempt_no)
     }
 
     /// Counts an attempt that `child` started from its reserve. Returns `false` if the attempt was
@@ -50,12 +86,29 @@ impl Leases {
         child: ChildId,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let is_reserved = self.remove_started_entry(journal.state(), attempt, child);
-        if is_reserved {
-            self.counts.add_lease();
-            log_started(journal, &self.children, child, [attempt.key.task], out);
+        let (state, task) = (journal.state(), attempt.key.task);
+        if self.tasks.is_leased_ahead(attempt, child) {
+            return false;
         }
-        is_reserved
+        if !self.count_entry(state, attempt, child) {
+            let site =
+                self.children.peer_of(child).and_then(|peer| self.reserves.sites.get_mut(peer));
+            if site.is_some_and(|site| site.repeated_elsewhere.remove(&task)) {
+                self.counts.add_lease();
+                self.counts.add_loss(Loss::LinkLost);
+                journal.log(LogEvent::Repeated { task, cause: Loss::LinkLost.as_str() }, out);
+            }
+            return false;
+        }
+        self.reserves.withdraw(state, task);
+        // A successor is adopted as a lease ahead, and `promote_lease_ahead` counts its start.
+        if !state.is_dependent(task) || attempt.attempt_no.epoch < state.epoch {
+            self.counts.add_lease();
+        }
+        if !state.is_dependent(task) {
+            log_started(journal, &self.children, child, [task], out);
+        }
+        true
     }
 
     /// Counts a run that a site lost while it was disconnected from the master.
@@ -82,13 +135,8 @@ impl Leases {
         journal.log(LogEvent::Repeated { task, cause: loss.as_str() }, out);
     }
 
-    /// Removes the attempt's entry from the reserve of `child`. Returns whether there was one.
-    fn remove_started_entry(
-        &mut self,
-        state: &DurableState,
-        attempt: AttemptId,
-        child: ChildId,
-    ) -> bool {
+    /// Counts the attempt as begun if it is in the reserve of `child`. Returns whether it is.
+    fn count_entry(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) -> bool {
         let task = attempt.key.task;
         let is_reserved = state.reserves.get(task).is_some_and(|entry| {
             entry.attempt_no == attempt.attempt_no
@@ -97,7 +145,6 @@ impl Leases {
                 && self.tasks.is_plausible(state, attempt)
         });
         if is_reserved {
-            self.reserves.withdraw(state, task);
             let task_state = self.tasks.or_default(task);
             // A new entry is counted in `returned`, the attempts that never started, so undo that.
             // A restart of the master (a new epoch) resets the counters, so an older entry is
@@ -109,6 +156,16 @@ impl Leases {
             }
         }
         is_reserved
+    }
+}
+
+impl Reserves {
+    /// Notes that a reserved task was leased, so that a run by its disconnected site is counted.
+    fn note_lease_elsewhere(&mut self, state: &DurableState, task: TaskId) {
+        let site = state.reserves.get(task).and_then(|entry| self.sites.get_mut(&*entry.holder));
+        if let Some(site) = site.filter(|site| site.connection.is_none()) {
+            site.repeated_elsewhere.insert(task);
+        }
     }
 }
 
@@ -125,7 +182,7 @@ impl Attempts {
         if !self.leases.note_reserve_start(journal, run.attempt, run.child, out) {
             return;
         }
-        self.leases.reserves.last_result_at = Some(now);
+        self.leases.reserves.note_result(now, run.link);
         // An immediate failure may be the site's fault, unless similar tasks work on that host. For
         // example, a site that lacks the program fails its whole reserve at once. Grant no lease
         // in that case, so that the task runs again.
@@ -141,6 +198,7 @@ impl Attempts {
                 basis: run_result.basis,
             };
             self.reconcile_attempt(now, journal, run.link, run.child, &held, out);
+            self.promote_lease_ahead(now, journal, run.task(), out);
         }
     }
 }

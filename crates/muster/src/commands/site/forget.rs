@@ -2,6 +2,7 @@
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::StatusReply;
 
 use crate::args::MasterAddressArgs;
@@ -10,6 +11,7 @@ use crate::output::print;
 
 /// Remove a lost site from a project's status, web dashboard and metrics
 ///
+/// If the master is waiting for the site after its own absence, the site's tasks then run elsewhere.
 /// The site reappears if it reconnects. To prevent that, use `muster key revoke`.
 #[derive(Args, Debug)]
 pub struct ForgetArgs {
@@ -20,8 +22,8 @@ pub struct ForgetArgs {
     master: MasterAddressArgs,
 }
 
-/// Removes a lost site from the master. Fails if the site is connected or may still deliver
-/// results.
+/// Removes a lost or late site from the master. Fails if the site is connected, or within its usual
+/// grace period.
 pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
     let name = &args.site;
     // Returns `None` if the master does not know the site.
@@ -30,7 +32,14 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
         Some(sites.find(|activity| activity.site == *name)?.is_lost())
     };
     let refusal = args.master.with_client(async |client| {
-        match is_lost(client.status().await?) {
+        let status = client.status().await?;
+        let mut notes = status.notes.iter().filter_map(Sentence::typed);
+        if notes.any(|note| matches!(&note.kind, NoteKind::SiteLate { site, .. } if site == name)) {
+            client.forget_site(name.clone()).await?;
+            // The answer shows that the master has handled the request.
+            return client.status().await.map(|_| None).map_err(Into::into);
+        }
+        match is_lost(status) {
             None => {
                 return Ok(Some("is not known to this project; `muster status` lists the sites"));
             }

@@ -40,7 +40,10 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     add("failed", Vec::from_iter(describe_failed_count(live)));
     add("", describe_failure_groups(live));
     add("wait", describe_waits(live));
-    add("rerun", describe_losses(status));
+    // A task that was returned has not run, so it is not run again.
+    let is_returned = |cause: &str| cause == muster_proto::outcome::Loss::NotServed.as_str();
+    add("rerun", describe_losses(status, |cause| !is_returned(cause)));
+    add("return", describe_losses(status, is_returned));
     add(
         "workers",
         Vec::from_iter(status.activity.as_ref().map(|activity| describe_workers(&activity.sites))),
@@ -177,8 +180,8 @@ fn describe_task_group(tasks: u64, first: muster_proto::TaskId) -> String {
 }
 
 /// Returns a line for each cause of lost attempts, with its count.
-fn describe_losses(status: &StatusReply) -> Vec<String> {
-    let losses = status.losses.iter().filter(|(_, times)| *times > 0);
+fn describe_losses(status: &StatusReply, is_listed: impl Fn(&str) -> bool) -> Vec<String> {
+    let losses = status.losses.iter().filter(|(cause, times)| *times > 0 && is_listed(cause));
     let lines = losses.map(|(name, times)| {
         let cause = describe_named_loss(name);
         format!("{}: {cause}", counted(count(*times), "time"))
@@ -356,7 +359,7 @@ mod tests {
             plain.contains("total  50 submitted, 10 ended (0 delivered), 0 attempts"),
             "{plain}"
         );
-        assert!(plain.contains("rerun  22 times: a worker or site could not run"), "{plain}");
+        assert!(plain.contains("return 22 times: a worker or site could not run"), "{plain}");
         assert_eq!(plain.matches(" attempts").count(), 1, "{plain}");
         assert!(!plain.contains("epoch") && !plain.contains("keys"), "{plain}");
         assert!(render(false, true).contains("keys   2 workers: "));

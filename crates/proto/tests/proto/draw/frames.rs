@@ -80,6 +80,7 @@ impl Draw {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
+            reserves_successors: false,
         }
     }
 
