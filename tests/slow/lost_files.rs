@@ -2,7 +2,7 @@
 //! guarantee X10 in `docs/reference/guarantees.md`.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,6 +21,7 @@ fn x10_lost_results_count_as_failed_until_they_are_retried() {
         |store| files_below(store).iter().for_each(|(path, _)| fs::remove_file(path).unwrap());
     let damage: Destroy = |store| {
         for (path, bytes) in files_below(store).into_iter().filter(|(path, _)| is_content(path)) {
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
             let file = fs::File::options().write(true).open(path).unwrap();
             file.write_all_at(&vec![1; bytes as usize], 0).unwrap();
         }

@@ -107,7 +107,7 @@ impl Ssh {
     }
 
     /// Returns the command for a tunnel's session, whose standard error is an
-    /// [`SshLog`](super::ssh_log::SshLog). A new connection is shared, so that one login is enough
+    /// `SshLog`. A new connection is shared, so that one login is enough
     /// for the session and for the test of forwarding.
     pub fn for_tunnel(
         &self,
