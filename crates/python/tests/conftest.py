@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import runpy
 import shutil
@@ -85,6 +86,9 @@ def interrupting() -> Iterator[None]:
             if on:
                 signal.setitimer(signal.ITIMER_REAL, pause)
 
+    # A collection during a wait would run the finalizers of other tests' objects there, and Python
+    # cannot raise an exception from a finalizer.
+    gc.disable()
     before = signal.signal(signal.SIGALRM, interrupt)
     signal.setitimer(signal.ITIMER_REAL, pause)
     try:
@@ -93,6 +97,7 @@ def interrupting() -> Iterator[None]:
         on = False
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+        gc.enable()
 
 
 def marked(mark: str) -> list[int]:

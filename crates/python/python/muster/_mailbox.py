@@ -6,14 +6,14 @@ between bytecode instructions, so an interrupted wait never loses a result.
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import queue
 import threading
 import time
 import traceback
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Callable, Collection, Iterator, Sequence, Union
+from typing import TYPE_CHECKING, Any, Callable, Collection, Sequence, Union
 
 from ._core import MusterError
 from ._task import Result, Task
@@ -50,8 +50,8 @@ class Mailbox:
         self._readers: dict[int, Reader] = {}
         #: Uncollected results, oldest first.
         self._done: dict[int, Result] = {}
-        #: Callbacks that are called when a result has arrived.
-        self._bells: list[Callable[[], object]] = []
+        #: Callbacks that another thread calls when a result has arrived.
+        self.bells: set[Callable[[], object]] = set()
         self._failure: MusterError | None = None
         self._pid = os.getpid()
         threading.Thread(target=self._run, name="muster-mailbox", daemon=True).start()
@@ -125,7 +125,9 @@ class Mailbox:
 
     def _seek(self, wanted: Collection[int] | None, until: float | None) -> int | None:
         bell: queue.SimpleQueue[None] = queue.SimpleQueue()
-        with self.ringing(lambda: bell.put(None)):
+        ring = functools.partial(bell.put, None)
+        try:
+            self.bells.add(ring)
             while True:
                 number, is_open = self.look(wanted)
                 left = None if until is None else until - time.monotonic()
@@ -136,6 +138,8 @@ class Mailbox:
                 except queue.Empty:
                     # Look once more.
                     pass
+        finally:
+            self.bells.discard(ring)
 
     def look(self, wanted: Collection[int] | None) -> tuple[int | None, bool]:
         """The number of the oldest result that can be claimed, and whether there is one to wait for."""
@@ -169,15 +173,6 @@ class Mailbox:
             for result in taken:
                 self._done[number] = result
             raise
-
-    @contextmanager
-    def ringing(self, bell: Callable[[], object]) -> Iterator[None]:
-        """Calls ``bell`` in another thread whenever a result arrives."""
-        self._bells.append(bell)
-        try:
-            yield
-        finally:
-            self._bells.remove(bell)
 
     def __len__(self) -> int:
         """The number of tasks whose results have not been collected, excluding function calls."""
@@ -240,7 +235,7 @@ class Mailbox:
         self._ring()
 
     def _ring(self) -> None:
-        for bell in list(self._bells):
+        for bell in list(self.bells):
             try:
                 bell()
             except RuntimeError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import functools
 import json
 import sys
 import time
@@ -203,7 +204,9 @@ class Queue:
         loop = asyncio.get_running_loop()
         until = None if timeout is None else loop.time() + timeout
         bell = asyncio.Event()
-        with self._mailbox.ringing(lambda: loop.call_soon_threadsafe(bell.set)):
+        ring = functools.partial(loop.call_soon_threadsafe, bell.set)
+        try:
+            self._mailbox.bells.add(ring)
             while True:
                 bell.clear()
                 # A coroutine that is cancelled while it waits has taken no result.
@@ -219,6 +222,8 @@ class Queue:
                     await asyncio.wait_for(bell.wait(), None if until is None else until - loop.time())
                 except asyncio.TimeoutError:
                     return None
+        finally:
+            self._mailbox.bells.discard(ring)
 
     async def __aiter__(self) -> AsyncIterator[Result]:
         while True:
