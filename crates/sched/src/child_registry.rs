@@ -70,6 +70,8 @@ enum LinkState {
         /// The running tasks that get more than the minimum grace period, and when each task's
         /// period ends.
         extended_ends: BTreeMap<TaskKey, Time>,
+        /// The value of `until` before `postpone_grace_end` changed it.
+        usual_until: Option<Time>,
     },
     Connected {
         link: LinkId,
@@ -169,14 +171,18 @@ impl ChildRegistry {
         self.site_grace.after_absence(site, absence)
     }
 
-    /// Changes when a child's grace period ends, if the child is disconnected.
-    pub fn move_grace_end(&mut self, peer: &Peer, new_end: impl FnOnce(Time) -> Time) {
+    /// Lets the running grace period of a disconnected child last at least until `end`. With `None`,
+    /// it ends at its usual time again.
+    pub fn postpone_grace_end(&mut self, now: Time, peer: &Peer, end: Option<Time>) {
         if let Some(&child) = self.by_peer.get(peer)
-            && let Some(KnownChild { link: LinkState::Disconnected { until, .. }, .. }) =
-                self.children.get_mut(&child)
+            && let Some(KnownChild {
+                link: LinkState::Disconnected { until, usual_until, .. }, ..
+            }) = self.children.get_mut(&child)
+            && *until > now
         {
             self.disconnected.remove(&(*until, child));
-            *until = new_end(*until);
+            let usual = usual_until.unwrap_or(*until);
+            (*until, *usual_until) = (usual.max(end.unwrap_or(now)), end.map(|_| usual));
             self.disconnected.insert((*until, child));
         }
     }
@@ -211,7 +217,7 @@ impl ChildRegistry {
         if sched.lease_count(child) == 0 && entry.slotless_tasks.is_empty() {
             until = now;
         }
-        entry.link = LinkState::Disconnected { until, extended_ends };
+        entry.link = LinkState::Disconnected { until, extended_ends, usual_until: None };
         self.disconnected.insert((until, child));
         sched.pause(child);
         sched.end_speculative_copies_at(child);
@@ -411,7 +417,7 @@ impl ChildRegistry {
         sched: &Scheduler,
     ) -> Option<ExpiredChild> {
         let entry = self.children.get_mut(&child)?;
-        let LinkState::Disconnected { until, extended_ends } = &mut entry.link else {
+        let LinkState::Disconnected { until, extended_ends, .. } = &mut entry.link else {
             return None;
         };
         extended_ends.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
@@ -427,11 +433,14 @@ impl ChildRegistry {
     /// Gives all disconnected children more time to reconnect.
     pub fn extend_graces(&mut self, extension: Span) {
         for (_, child) in std::mem::take(&mut self.disconnected) {
-            if let Some(LinkState::Disconnected { until, extended_ends }) =
+            if let Some(LinkState::Disconnected { until, extended_ends, usual_until }) =
                 self.children.get_mut(&child).map(|entry| &mut entry.link)
             {
                 *until = *until + extension;
-                extended_ends.values_mut().for_each(|end| *end = *end + extension);
+                extended_ends
+                    .values_mut()
+                    .chain(usual_until)
+                    .for_each(|end| *end = *end + extension);
                 self.disconnected.insert((*until, child));
             }
         }

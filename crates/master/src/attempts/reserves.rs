@@ -232,8 +232,9 @@ impl Reserves {
         }
         let (kept, missing): (Vec<_>, Vec<_>) =
             state.reserves.held_by(foreman).partition(|entry| site.inventory_entries.remove(entry));
-        site.pending_withdrawals =
-            std::mem::take(&mut site.inventory_entries).into_iter().map(|(task, _)| task).collect();
+        // Keep the withdrawals that the site's results have just caused.
+        let unknown = std::mem::take(&mut site.inventory_entries).into_iter();
+        site.pending_withdrawals.extend(unknown.map(|(task, _)| task));
         site.absent_since = None;
         site.repeated_elsewhere.clear();
         self.entries_to_remove.extend(missing.into_iter().map(|(task, _)| task));

@@ -21,9 +21,11 @@ impl Scheduler {
 
     /// Lets a task avoid its worker for only `AVOIDANCE_DURATION` if a host fault or a full disk
     /// ended the attempt. Longer is unnecessary, because such a worker is quarantined and gets no
-    /// tasks anyway.
+    /// tasks anyway. The same holds if the worker has restarted, because it is then a new process.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
-        if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
+        if matches!(loss, Loss::HostFault | Loss::DiskFull | Loss::Forgotten)
+            && self.children.placeable() > 1
+        {
             self.avoiding.push_back((self.now + AVOIDANCE_DURATION, key));
         }
     }

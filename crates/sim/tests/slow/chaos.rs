@@ -66,6 +66,15 @@ fn x10_many_seeds_with_lost_and_unreadable_files_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS / 2, &Profile::named("files").unwrap());
 }
 
+/// These seeds reach a lost withdrawal, a task that avoids its restarted worker, and a late site
+/// that disconnects again.
+#[test]
+fn seeds_with_rare_situations_break_no_guarantee() {
+    for (profile, seed) in [("files", 2_093), ("files", 2_563), ("away", 1_183)] {
+        assert_seeds_pass(seed..seed + 1, &Profile::named(profile).unwrap());
+    }
+}
+
 #[test]
 fn many_seeds_of_the_catalog_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS, &Profile::named("catalog").unwrap());

@@ -28,6 +28,18 @@ fn f8_chains_of_thirty_steps_keep_the_slots_busy() {
 }
 
 #[test]
+fn f8_chains_are_dealt_again_when_the_workers_of_a_site_start_late() {
+    let rows = rows_of(32 * 12, |n| match n.checked_sub(32) {
+        Some(previous) => format!("t{n},1500,t{previous},\n"),
+        None => format!("t{n},1500,,in{n}:1MB\n"),
+    });
+    let rows = rows.replace("run_time,after", "run_time,after,inputs");
+    for queue in ["20min", "50min"] {
+        assert_busy_all_night(JOBS, &format!("queue = '{queue}'\nwalltime = '24h'"), &rows);
+    }
+}
+
+#[test]
 fn f8_branches_that_merge_keep_the_slots_busy() {
     let rows =
         rows_of(160, |n| format!("a{n},900,\nb{n},900,a{n}\nc{n},900,a{n}\nd{n},1800,b{n} c{n}\n"));

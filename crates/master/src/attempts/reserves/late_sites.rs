@@ -168,7 +168,7 @@ impl Attempts {
         });
         let mut ended = std::mem::replace(&mut reserves.late.until, late.collect());
         for (foreman, until) in &reserves.late.until {
-            children.move_grace_end(foreman, |end| if end > now { end.max(*until) } else { end });
+            children.postpone_grace_end(now, foreman, Some(*until));
             if ended.remove(foreman).is_some() {
                 continue;
             }
@@ -185,8 +185,8 @@ impl Attempts {
                 }
             }
         }
-        for (foreman, until) in &ended {
-            children.move_grace_end(foreman, |end| if end == *until { now } else { end });
+        for foreman in ended.keys() {
+            children.postpone_grace_end(now, foreman, None);
         }
         if ended.is_empty() {
             return false;

@@ -101,6 +101,9 @@ struct SitePlan<'a> {
     recent_cores_milli: u64,
     /// How long the planned tasks would keep each kind of slot busy.
     planned_work: BTreeMap<Slots, Span>,
+    /// The same for the successors of the planned queued tasks. They are planned last, but they
+    /// must already count when the queued tasks are dealt.
+    following_work: BTreeMap<Slots, Span>,
     /// The same for the whole site at full size: for CPU-only tasks, and for GPU tasks.
     work_at_full_size: [Span; 2],
     has_running_slots: bool,
@@ -164,6 +167,7 @@ impl<'a> Planner<'a> {
                 takes_successors: site.takes_successors,
                 recent_cores_milli: site.recent_cores_milli(now),
                 planned_work: BTreeMap::new(),
+                following_work: BTreeMap::new(),
                 work_at_full_size: [Span::ZERO; 2],
                 has_running_slots: false,
                 work_by_submitter: BTreeMap::new(),
@@ -363,7 +367,8 @@ impl<'a> Planner<'a> {
                 && !reads_other_site(self.state, open_task, site.foreman)
                 && site.has_space(template, open_task)
             {
-                candidates.push((site.work(at_site), at_site));
+                let following = site.following_work.get(&at_site.kind).copied().unwrap_or_default();
+                candidates.push((site.work(at_site) + following, at_site));
             }
         }
         let is_holder = |at_site: &ClassAtSite| Some(at_site.site) == holder;
@@ -376,10 +381,13 @@ impl<'a> Planner<'a> {
         }
         let least_work = candidates.iter().map(|(work, _)| work.0).min()?;
         // Drop the sites with more than 1.5 times the least work, plus one task's run time. A holder
-        // that has the task's inputs gets a second run time.
+        // that has the task's inputs gets a second run time. Chains are dealt more evenly, because
+        // their unequal shares would last all night.
+        let starts_chain = start == Span::ZERO && self.dependents.is_watched(task);
+        let margin = least_work / if starts_chain { 8 } else { 2 };
         candidates.retain(|(work, at_site)| {
             let rounds = if has_inputs && is_holder(at_site) { 2 } else { 1 };
-            work.0 <= least_work + least_work / 2 + rounds * at_site.run_time.0
+            work.0 <= least_work + margin + rounds * at_site.run_time.0
         });
         // A holder whose running slots have enough keeps the task for its queued slots, until
         // `deal_queue` knows whether another site has room to spare.
@@ -406,8 +414,11 @@ impl<'a> Planner<'a> {
                 *work,
             )
         })?;
+        let steps = if starts_chain { self.count_following_steps(task, at_site) } else { 0 };
         let site = &mut self.sites[at_site.site];
         site.add(at_site, template, open_task);
+        *site.following_work.entry(at_site.kind).or_default() +=
+            Span(steps * at_site.run_time.0.div_ceil(at_site.slots));
         if Some(at_site.site) != holder {
             site.added.push(task);
             self.added_count += 1;

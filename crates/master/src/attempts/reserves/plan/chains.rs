@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use muster_proto::{Span, TaskId};
 
-use super::{Placed, Planner};
+use super::{ClassAtSite, Placed, Planner};
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::leases_ahead::SiteDependencies;
 
@@ -61,6 +61,15 @@ impl Planner<'_> {
         visited
     }
 
+    /// Returns the length of one chain of successors of `task`, as far as the reserve would last if
+    /// each step took as long as `task`.
+    pub(super) fn count_following_steps(&self, task: TaskId, at_site: &ClassAtSite) -> u64 {
+        let steps_max = self.sites[at_site.site].offer.span.0 / at_site.run_time.0.max(1);
+        let chain =
+            std::iter::successors(Some(task), |task| self.dependents.waiting_for(*task).next());
+        chain.skip(1).take(steps_max.min(FOLLOWING_STEPS_MAX) as usize).count() as u64
+    }
+
     /// Adds a task to the plan of its predecessors' site, if it may be there.
     fn add_successor(&mut self, task: TaskId) -> Option<()> {
         let (state, leases) = (self.state, self.leases);
@@ -103,3 +112,6 @@ impl Planner<'_> {
         }
     }
 }
+
+/// How many successors of a queued task count when it is dealt. This bounds the cost of a plan.
+const FOLLOWING_STEPS_MAX: u64 = 32;
