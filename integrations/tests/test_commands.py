@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -64,6 +65,35 @@ def test_a_running_job_is_shown_signalled_requeued_and_cancelled():
 
 def test_a_job_is_warned_before_its_time_ends():
     submit("""--wait -t 1 --signal=B:USR1@59 --wrap 'trap "exit 7" USR1; while :; do sleep 0.05; done'""", 7)
+
+
+def test_a_held_job_is_updated_and_released():
+    job = submit("-H -t 5 -c 1 --mem 100 -o log --wrap 'echo $SLURM_CPUS_ON_NODE $SLURM_MEM_PER_NODE'")
+    sh(f"scontrol update JobId={job} TimeLimit=7 MinMemoryNode=200 CPUsPerTask=2 MinCPUsNode=2 NumCPUs=2")
+    sh(f"scontrol update JobId={job} TimeLimit=+2")
+    assert sh(f"squeue -h -j {job} -o '%T %r %l %m %C'") == "PENDING JobHeldUser 9:00 200M 2"
+    sh(f"scontrol release {job}")
+    wait_until(lambda: state(job) == "COMPLETED")
+    assert read("log") == "2 200"
+    sh(f"scontrol hold {job}", 1)
+
+
+def test_an_array_is_held_and_cancelled_verbosely():
+    first = submit("-H --wrap true")
+    array = submit(f"-a 1-3 -d afterany:{first} --wrap true")
+    sh(f"scontrol uhold {array}")
+    assert sh(f"squeue -h -r -j {array} -o %r").split() == ["JobHeldUser"] * 3
+    assert f"scancel: Terminating job {first}" in sh(f"scancel -v {array} {first} 2>&1")
+
+
+def test_muster_update_moves_the_warning_of_a_running_job():
+    job = submit("""-t 1 --signal=B:USR1@56 -o log --wrap 'trap "echo warned" USR1; echo start; while :; do sleep 0.05; done'""")
+    wait_until(lambda: read("log") == "start")
+    start = time.monotonic()
+    sh(f"muster update {job} --time-limit 65s")
+    wait_until(lambda: "warned" in read("log"))
+    assert time.monotonic() - start > 6
+    sh(f"scancel {job}")
 
 
 def test_steps_run_within_their_job():

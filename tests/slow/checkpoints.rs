@@ -214,6 +214,30 @@ fn task_resumes_if_sigterm_reaches_it_before_its_worker() {
     assert_eq!(fixture.run("wait last", SOON).ended_with(0).stdout, "first\nsecond\n");
 }
 
+#[test]
+fn a_run_warns_if_the_end_of_a_job_has_killed_the_pipeline_of_an_in_place_task() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut first_worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    fixture.write(
+        "program",
+        "[ -e state ] && exit; trap '' PIPE; trap 'touch state; echo lost; exit' TERM; sleep 2; \
+         cut -d' ' -f5 /proc/$$/stat > group; while :; do sleep 0.01; done",
+    );
+    let script = sh("trap : TERM; sh program | tee -a log");
+    fixture.run(format!("submit --in-place --checkpoint state -- {script}"), SOON).ended_with(0);
+    let read = || std::fs::read_to_string(fixture.work().join("group")).ok()?.trim().parse().ok();
+    let group = Pid::from_raw(crate::wait::until("the task runs", SOON, read)).unwrap();
+
+    rustix::process::kill_process_group(group, Signal::TERM).unwrap();
+    until_true("the task has exited", SOON, || rustix::process::test_kill_process(group).is_err());
+    assert!(first_worker.stop().success());
+    let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
+
+    let printed = fixture.run("wait last", SOON).ended_with(0).stderr;
+    assert!(printed.contains("output may be missing for 1 task"), "{printed}");
+}
+
 /// A script that prints the number of its attempt and finishes in the third. Attempts 1 and 2
 /// announce their start by creating `$MARKS/1` or `$MARKS/2`, run until SIGTERM, and then save
 /// their state.

@@ -59,15 +59,16 @@ impl Site {
 }
 
 /// Submits a dry-run job for the pool. Fails if the batch system or all hosts reject it, and warns
-/// if only some hosts do.
+/// if only some hosts do. A limit on the user's jobs is no rejection, because a pool waits for it.
 pub fn check_with_batch_system(
     site: &Site,
     dir: &PoolDir,
     definition: &Definition,
 ) -> Result<(), CommandError> {
     let answers = dry_run_job(site, dir, definition)?;
-    let refusals: Vec<String> =
-        answers.iter().filter(|output| output.code != Some(0)).map(describe).collect();
+    let is_refusal =
+        |answer: &&Ran| answer.result().is_err_and(|text| !BatchSystem::is_job_limit(&text));
+    let refusals: Vec<String> = answers.iter().filter(is_refusal).map(describe).collect();
     if !answers.is_empty() && refusals.len() == answers.len() {
         // The pool was never saved, so delete the files that the dry run created.
         if !dir.exists() {

@@ -14,6 +14,7 @@ mod names;
 mod update;
 pub mod values;
 
+use muster_history::paths::local_path;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::limits::NAME_BYTES_MAX;
@@ -304,8 +305,14 @@ impl TaskOptions {
     }
 
     fn inherited_variables(&self, hosts: TaskHosts) -> InheritedVariables {
+        let is_image = |path: &str| {
+            std::fs::File::open(local_path(path)).and_then(muster_store::is_image).unwrap_or(false)
+        };
         match hosts {
             TaskHosts::Others if self.in_place => InheritedVariables::All,
+            TaskHosts::Others if self.env_all && self.software.as_deref().is_some_and(is_image) => {
+                InheritedVariables::ForImage
+            }
             TaskHosts::Others if self.env_all => InheritedVariables::AllButOwn,
             TaskHosts::Own | TaskHosts::Others => InheritedVariables::None,
         }

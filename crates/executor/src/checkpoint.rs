@@ -11,11 +11,11 @@ mod restore;
 use std::io;
 
 use muster_proto::outcome::{CapturedStream, ReturnedFile};
-use muster_proto::task::{Checkpoint, FileRef, InputFile, InputKind};
+use muster_proto::task::{Checkpoint, FileRef, InputFile, InputKind, ReturnWhen};
 use muster_proto::{RelPath, Span};
 use muster_store::content::ContentStore;
 
-use crate::message::{FinishedRun, RunSpec};
+use crate::message::{ExitReason, FinishedRun, RunSpec};
 
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
@@ -24,9 +24,15 @@ pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
 /// outputs that the user receives even on failure, which may not be enough to continue from.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
-    /// The files that were collected only for the snapshot: the outputs that the user receives only
-    /// on success, and the files in `undeclared`.
-    pub outputs: Vec<ReturnedFile>,
+    /// Whether the run has ended by itself, so that the snapshot will probably be dropped.
+    pub is_provisional: bool,
+    /// Whether a signal may have killed a filter such as `tee` before it had written everything.
+    pub has_lost_output: bool,
+    /// The outputs that a successful run lacks, because the user receives them only on failure.
+    pub returned: Vec<ReturnedFile>,
+    /// The files that the user does not receive: the outputs that are returned only on success, and
+    /// the files in `undeclared`.
+    pub withheld: Vec<ReturnedFile>,
     /// What the files' contents do not show, such as permissions and symbolic links.
     pub layout: Layout,
     /// The paths of files that the next attempt needs although they are not declared as outputs,
@@ -51,13 +57,16 @@ pub(crate) fn build_snapshot(
         // the beginning.
         return Ok(Checkpoint::default());
     };
-    let outputs = finished.outputs.iter().chain(&saved.outputs);
+    let outputs = finished.outputs.iter().filter(|output| !output.is_unchanged);
+    let outputs = outputs.chain(&saved.returned).chain(&saved.withheld);
+    let files = Vec::from_iter(outputs.map(ReturnedFile::to_input));
+    // The outputs of a success may include files that the user must not get after an interruption.
+    let mixes_outputs = finished.reason == ExitReason::Exited(0)
+        && run.outputs.iter().any(|output| output.when == ReturnWhen::Success);
     let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
-        files: outputs.map(ReturnedFile::to_input).collect(),
-        // The number of entries at the end of `files` that are only for the next attempt, and are
-        // not delivered to the user.
-        withheld: saved.outputs.len() as u32,
+        withheld: if mixes_outputs { files.len() } else { saved.withheld.len() } as u32,
+        files,
         layout: store_bytes(store, &layout)?.map(|file| to_snapshot_input("layout", file)),
         stdout: store_stream(store, &finished.stdout)?
             .map(|file| to_snapshot_input("stdout", file)),
@@ -68,6 +77,7 @@ pub(crate) fn build_snapshot(
         charged_time: Span::ZERO,
         empty_stops: 0,
         is_final: false,
+        has_lost_output: saved.has_lost_output || spec.previous.has_lost_output,
     })
 }
 

@@ -69,12 +69,13 @@ pub(super) struct CollectedOutputs {
 }
 
 /// Collects the outputs that `run` declares. `reason` says how the run ended. If `saved` is given,
-/// it receives the additional files that a checkpoint snapshot needs.
+/// it receives the additional files that a checkpoint snapshot needs. A provisional snapshot whose
+/// files cannot be collected is removed from `saved`.
 pub(super) fn collect(
     sources: OutputSources<'_>,
     run: &RunSpec,
     reason: &ExitReason,
-    saved: Option<&mut SavedFiles>,
+    saved: &mut Option<SavedFiles>,
 ) -> Result<CollectedOutputs, ExitReason> {
     let has_succeeded = *reason == ExitReason::Exited(0);
     let mut collector = Collector {
@@ -108,9 +109,7 @@ pub(super) fn collect(
     collector.collect_links()?;
     collector.finish_pack()?;
     collector.report_unsearched_links();
-    if let Some(saved) = saved {
-        saved.outputs = collector.collect_snapshot_files(run, &saved.undeclared)?;
-    } else if has_succeeded {
+    if has_succeeded {
         // Dependent tasks need whole output directories, including any unmodified inputs in them.
         collector.collect_unchanged(run)?;
     }
@@ -120,6 +119,12 @@ pub(super) fn collect(
         let undeclared_files = collector.find_undeclared_files(run).unwrap_or_default();
         let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
         collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
+    }
+    if let Some(files) = saved {
+        match collector.collect_snapshot_files(run, has_succeeded, files) {
+            Err(_) if files.is_provisional => *saved = None,
+            result => result?,
+        }
     }
     Ok(CollectedOutputs {
         outputs: collector.outputs,

@@ -162,8 +162,6 @@ pub struct CheckpointSpec {
     pub previous: Checkpoint,
     /// The time after which the run is stopped with [`ExitReason::Stopped`].
     pub stop_after: Option<Span>,
-    /// Whether a batch system may signal the run's processes before it signals the worker.
-    pub shares_signals: bool,
 }
 
 /// Settings that many runs share, kept separately because they are comparatively large.

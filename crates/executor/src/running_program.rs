@@ -228,14 +228,15 @@ impl RunningProgram {
         }
     }
 
-    /// Returns the time until the wall time limit, which is the longer of the original and the
-    /// extended limit. Returns `None` if either is unlimited.
+    /// Returns the longer of the original and the extended time limit, or `None` if either is
+    /// unlimited.
+    pub fn time_limit(&self, run: &RunSpec) -> Option<Span> {
+        Some(run.wall_max?.max(self.extended_limit?))
+    }
+
+    /// Returns the time until the wall time limit.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
-        Some(
-            self.clock.until(
-                self.started + self.suspended_time + run.wall_max?.max(self.extended_limit?),
-            ),
-        )
+        Some(self.clock.until(self.started + self.suspended_time + self.time_limit(run)?))
     }
 
     /// Returns the time until the program is stopped for a checkpoint, if one is scheduled.

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::limits::LINGER;
-use muster_proto::outcome::{Interruption, Resource};
+use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
 use muster_transport::clock::{Clock, wall_ms};
@@ -41,7 +41,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
 use self::interruption::CheckpointAction;
-use super::checkpoint::{self, SavedFiles};
+use super::checkpoint::SavedFiles;
 use super::collect_outputs::{self, OutputSources};
 use super::control_group::ControlGroup;
 use super::disk_quota::DiskQuota;
@@ -535,54 +535,27 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
-        let mut checkpoint_files =
-            (checkpoint_action == CheckpointAction::Snapshot).then(|| self.prepare_snapshot(run));
+        let mut checkpoint_files = self.prepare_snapshot(run, checkpoint_action);
         if checkpoint_action == CheckpointAction::CutShort {
             // The program did not finish saving its state, so the files may be incomplete.
             self.sandbox.roll_back_checkpoint_files(&self.store, run);
         }
         if may_have_outputs && run.in_place.is_none() {
-            self.collect_outputs(run, &mut finished, checkpoint_files.as_mut())?;
+            self.collect_outputs(run, &mut finished, &mut checkpoint_files)?;
         }
-        if checkpoint_action != CheckpointAction::NotDue {
+        if checkpoint_files.is_some()
+            || matches!(checkpoint_action, CheckpointAction::Nothing | CheckpointAction::CutShort)
+        {
             self.add_interruption(run, &mut finished, checkpoint_files.as_ref());
         }
         Ok(finished)
-    }
-
-    /// Marks a run's result as interrupted, and adds a checkpoint snapshot if `checkpoint_files` is given.
-    /// Does nothing unless the program exited, was stopped or timed out.
-    fn add_interruption(
-        &self,
-        run: &RunSpec,
-        finished: &mut FinishedRun,
-        checkpoint_files: Option<&SavedFiles>,
-    ) {
-        if matches!(
-            finished.reason,
-            ExitReason::Exited(_) | ExitReason::Stopped | ExitReason::TimedOut
-        ) {
-            match checkpoint_files
-                .map(|checkpoint_files| {
-                    checkpoint::build_snapshot(&self.store, run, finished, checkpoint_files)
-                })
-                .transpose()
-            {
-                Ok(checkpoint) => {
-                    finished.interruption = Some(Box::new(Interruption { checkpoint }))
-                }
-                Err(error) => {
-                    finished.reason = collect_outputs::store_failure("checkpoint", &error)
-                }
-            }
-        }
     }
 
     fn collect_outputs(
         &self,
         run: &RunSpec,
         finished: &mut FinishedRun,
-        checkpoint_files: Option<&mut SavedFiles>,
+        checkpoint_files: &mut Option<SavedFiles>,
     ) -> io::Result<()> {
         let slot = self.sandbox.slot()?;
         let sources = OutputSources {

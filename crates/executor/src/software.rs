@@ -17,9 +17,10 @@
 //! cannot deadlock. The kernel releases the locks of a slot that dies.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
@@ -30,6 +31,7 @@ use std::time::SystemTime;
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::ContentStore;
+use muster_store::is_image;
 use muster_store::remove_tree::remove_tree;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -306,14 +308,40 @@ fn open_lock(environment_dir: &Path, extension: &str) -> io::Result<File> {
     File::options().read(true).append(true).create(true).open(path)
 }
 
-/// Returns whether a file is an Apptainer or Singularity image rather than an archive.
-fn is_image(file: File) -> io::Result<bool> {
-    let mut header = Vec::new();
-    file.take(64).read_to_end(&mut header)?;
-    let has_magic = header.windows(SIF_MAGIC.len()).any(|part| part == SIF_MAGIC);
-    Ok(has_magic || header.starts_with(SQUASHFS_MAGIC))
+/// Returns the environment in which Apptainer starts, given the task's `variables`.
+///
+/// Apptainer drops `PATH`, `LD_LIBRARY_PATH` and `HOME`, and the image overrides other variables.
+/// So the user's variables are repeated under the names that Apptainer always applies. Apptainer
+/// itself runs with the worker's search paths.
+pub(super) fn image_environment(
+    run: &RunSpec,
+    variables: &[(&str, &str)],
+) -> Vec<(String, String)> {
+    let mut environment = BTreeMap::from_iter(
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+    );
+    for (name, value) in run.user_variables() {
+        let worker_variable = run.variables().filter(|(other, _)| other == name).last();
+        let worker_value = worker_variable.map(|(_, value)| value.clone());
+        if ["PATH", "LD_LIBRARY_PATH", "HOME"].contains(&name.as_str()) {
+            environment.remove(name);
+            environment.extend(worker_value.map(|value| (name.clone(), value)));
+            environment.insert(format!("MUSTER_USER_{name}"), value.clone());
+        }
+        if name != "HOME" && !RUNTIMES.iter().any(|runtime| name.starts_with(runtime)) {
+            environment
+                .extend(RUNTIMES.map(|runtime| (format!("{runtime}ENV_{name}"), value.clone())));
+        }
+    }
+    // Without this setting, Apptainer expands `$` and backticks in the values.
+    for runtime in RUNTIMES {
+        environment.entry(format!("{runtime}_NO_EVAL")).or_insert_with(|| "1".to_owned());
+    }
+    environment.into_iter().collect()
 }
 
+/// The prefixes of the variables that Apptainer and its predecessor read.
+const RUNTIMES: [&str; 2] = ["APPTAINER", "SINGULARITY"];
 const CONDA_UNPACK: &str = "bin/conda-unpack";
 const SHELL: &str = "/bin/sh";
 const BASH: &str = "/bin/bash";
@@ -329,12 +357,13 @@ export PATH; exec "$@""#;
 /// The container gets `TMPDIR`, the driver for the task's GPUs, and the whole sandbox, including
 /// inputs such as `../ref`. To make room for such inputs, the working directory may be nested, as
 /// in `SANDBOX/here/here`. The script strips each `here` to find the sandbox root, `$top`.
+/// `TMPDIR` may be a symbolic link, so its target is bound too.
 const RUN_IN_IMAGE_SCRIPT: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"
   if unsquashfs -l "$0" conda-meta 2> /dev/null | grep -q /conda-meta; then echo "--software cannot be used$hint" >&2; exit 126; fi
 fi
-run=$(command -v apptainer || command -v singularity) || { echo "this worker has neither apptainer nor singularity, which the image of --software needs$hint" >&2; exit 127; }
+run=$(PATH=$PATH${MUSTER_USER_PATH:+:$MUSTER_USER_PATH}; command -v apptainer || command -v singularity) || { echo "this worker has neither apptainer nor singularity, which the image of --software needs$hint" >&2; exit 127; }
 driver=
 if [ "${GPUS:-0}" != 0 ]; then
   driver=--nv
@@ -342,10 +371,13 @@ if [ "${GPUS:-0}" != 0 ]; then
 fi
 top=$PWD
 while [ "${top##*/}" = here ]; do top=${top%/*}; done
-[ ! -d "${TMPDIR-}" ] || top=$top,$TMPDIR
-exec "$run" exec $driver --bind "$top" --pwd "$PWD" "$0" "$@""#;
-const SIF_MAGIC: &[u8] = b"SIF_MAGIC";
-const SQUASHFS_MAGIC: &[u8] = b"hsqs";
+[ ! -d "${TMPDIR-}" ] || top=$top,$(cd "$TMPDIR" && pwd -P),$TMPDIR
+set -- --pwd "$PWD" "$0" "$@"
+if [ "${MUSTER_USER_HOME:-${HOME-}}" != "${HOME-}" ]; then
+  set -- --no-home --home "$MUSTER_USER_HOME" "$@"
+  [ ! -d "${HOME-}" ] || top=$top,$HOME
+fi
+exec "$run" exec $driver --bind "$top" "$@""#;
 /// The number of environments to keep. Older environments are removed unless they are in use.
 const KEPT_MAX: usize = 4;
 /// Extensions of the files beside an unpacked environment.

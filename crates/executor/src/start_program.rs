@@ -1,14 +1,15 @@
 //! Starts a task's program the way a shell does. For example, a script without `#!` is run by `sh`.
 
 use std::borrow::Cow;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
-use muster_proto::os_text;
 use muster_proto::protection::Protection;
 use muster_proto::task::SLOT_MARK;
+use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
+use muster_proto::{Span, os_text};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -16,7 +17,7 @@ use rustix::process::Pid;
 use super::file_access::{self, Restriction, path_of};
 use super::line_shell::{BashLocation, move_long_command_to_file, use_bash};
 use super::message::{Confinement, ExitReason, RunSpec};
-use super::software::Software;
+use super::software::{Software, image_environment};
 use super::sys::{self, ProcessSettings};
 
 /// Starts the programs of one worker slot, one at a time. As with `vfork`, the child process shares
@@ -71,8 +72,15 @@ impl ProgramStarter {
         run: &RunSpec,
         context: &ProgramContext<'_>,
     ) -> Result<Pid, ExitReason> {
-        let muster_dirs = self.private_directory_variables(run);
-        let environment = merge_environment(run, context.sandbox, &muster_dirs);
+        let mut muster_dirs = self.private_directory_variables(run);
+        let limit_file = self.publish_time_limit(run, run.wall_max);
+        muster_dirs.extend(limit_file.map(|path| (TIME_LIMIT_FILE, path.display().to_string())));
+        let mut environment = merge_environment(run, context.sandbox, &muster_dirs);
+        let for_image;
+        if let Some(Software::Image(_)) = context.software {
+            for_image = image_environment(run, &environment);
+            environment = for_image.iter().map(|(name, value)| (&**name, &**value)).collect();
+        }
         let mut args = self.expand_arguments(run);
         // Put an overlong shell command in the temporary directory, which is also visible inside
         // container images.
@@ -145,6 +153,17 @@ impl ProgramStarter {
             }
             _ => result.map_err(|error| start_failure(&error)),
         }
+    }
+
+    /// For a job of Muster's `sbatch`, writes the time limit in seconds to a file, which is empty if
+    /// there is no limit. The job's wrapper reads it for `--signal`. Returns the file's path.
+    pub fn publish_time_limit(&self, run: &RunSpec, limit: Option<Span>) -> Option<PathBuf> {
+        run.user_variables().find(|(name, _)| name == BATCH_JOB)?;
+        let (path, new_path) =
+            (self.slot_dir.join("time-limit"), self.slot_dir.join("time-limit.new"));
+        let seconds = limit.map(|limit| (limit.0 / 1_000_000).to_string()).unwrap_or_default();
+        fs::write(&new_path, seconds).and_then(|()| fs::rename(new_path, &path)).ok()?;
+        Some(path)
     }
 
     /// Returns the run's command line, with the placeholder `SLOT_MARK` replaced by this slot's
@@ -262,7 +281,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
 /// `PID/fd/0`.
 fn read_file_offset(path: &str) -> Option<u64> {
     let path = path.replacen("/fd/", "/fdinfo/", 1);
-    let info = std::fs::read_to_string(format!("/proc/{path}")).ok()?;
+    let info = fs::read_to_string(format!("/proc/{path}")).ok()?;
     let position = info.lines().find_map(|line| line.strip_prefix("pos:"))?;
     position.trim().parse().ok()
 }

@@ -1,15 +1,17 @@
-//! Enforces the site's budgets, which limit the core time that a project or person may use. Budgets
-//! are checked against the site's own usage ledger, so they apply even when no master is connected.
+//! Enforces the site's budgets, which limit the core time that tasks use or batch jobs cost.
+//! Budgets are checked against the site's own ledger, so they apply even when no master is connected.
+
+use std::collections::BTreeMap;
 
 use muster_proto::machine::Deadline;
 use muster_proto::reason::NoteKind;
-use muster_proto::usage::{Budget, Usage, hour_of};
+use muster_proto::usage::{Budget, Usage, UsageRow, UsageTable, hour_of};
 use muster_proto::{LinkId, Span, Time};
 use muster_sched::UnchargedRun;
 
+use crate::Foreman;
 use crate::attempts::releases::return_unstarted;
 use crate::links::projects::charged_project;
-use crate::{Foreman, SiteRules};
 
 /// Rate-limits budget checks, because each check visits every running attempt.
 #[derive(Debug, Default)]
@@ -24,8 +26,38 @@ impl BudgetTimer {
     }
 }
 
+/// Each budget with the core time that the ledger has recorded for it. A ledger of a year is too
+/// long to walk for every check.
+#[derive(Debug, Default)]
+pub(crate) struct BudgetSums(Vec<(Budget, Span)>);
+
+impl BudgetSums {
+    /// Keeps the sums of the budgets that remain, and computes those of new budgets.
+    pub fn set_budgets(&mut self, budgets: &[Budget], ledger: &UsageTable) {
+        let sum_of = |budget: &Budget| {
+            let known = self.0.iter().find(|(known, _)| known == budget);
+            known.map_or_else(|| budget.recorded_in(ledger), |(_, sum)| *sum)
+        };
+        self.0 = budgets.iter().map(|budget| (budget.clone(), sum_of(budget))).collect();
+    }
+
+    /// Counts the rows that are about to be applied to `ledger`.
+    pub fn add_rows(&mut self, rows: &[UsageRow], ledger: &UsageTable) {
+        // Of several versions of a row, the ledger keeps the last.
+        let rows =
+            BTreeMap::from_iter(rows.iter().map(|row| ((&row.account, row.hour), row.usage)));
+        for ((account, hour), usage) in rows {
+            let old = ledger.get(account, hour).unwrap_or_default();
+            for (budget, sum) in &mut self.0 {
+                if hour >= hour_of(budget.since_ms) && budget.counts(account) {
+                    *sum = *sum + usage.core_time - old.core_time;
+                }
+            }
+        }
+    }
+}
+
 /// The core time charged to a budget so far, and the millicores in use by its running attempts.
-#[derive(Default)]
 struct Spending {
     used: Span,
     running_cores_milli: u64,
@@ -47,8 +79,10 @@ impl Foreman {
             return;
         }
         let (mut spent_budgets, mut times_until_spent) = (Vec::new(), Vec::new());
-        for budget in &self.policy.rules.budgets {
-            let Some(Spending { used, running_cores_milli }) = self.spending(now, budget) else {
+        for (budget, recorded) in &self.budget_sums.0 {
+            let Some(Spending { used, running_cores_milli }) =
+                self.spending(now, budget, *recorded)
+            else {
                 continue;
             };
             if used >= budget.core_time {
@@ -96,9 +130,8 @@ impl Foreman {
         now: Time,
         link: LinkId,
     ) -> impl Iterator<Item = NoteKind> {
-        let SiteRules { budgets, contact, .. } = &self.policy.rules;
-        budgets.iter().filter_map(move |budget| {
-            let used = self.spending(now, budget)?.used;
+        self.budget_sums.0.iter().filter_map(move |(budget, recorded)| {
+            let used = self.spending(now, budget, *recorded)?.used;
             let mut routes = self.links.parents.routes().filter(|(_, route)| *route == link);
             // A parent sees a project's budget only if it is that project's master or relays its
             // tasks.
@@ -110,29 +143,31 @@ impl Foreman {
                                 .any(|(master, _)| charged_project(self.spool(), master) == project)
                     },
                 );
-            (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| NoteKind::BudgetLow {
-                budget: budget.clone(),
-                used,
-                contact: contact.clone(),
+            (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
+                let (budget, contact) = (budget.clone(), self.policy.rules.contact.clone());
+                if budget.is_paid {
+                    NoteKind::PaidBudgetLow { budget, used, contact }
+                } else {
+                    NoteKind::BudgetLow { budget, used, contact }
+                }
             })
         })
     }
 
-    /// Returns the core time of finished and running attempts, or `None` before the budget's start
-    /// date.
-    fn spending(&self, now: Time, budget: &Budget) -> Option<Spending> {
+    /// Returns the `recorded` core time plus the time that the ledger still lacks, or `None` before
+    /// the budget's start date.
+    fn spending(&self, now: Time, budget: &Budget, recorded: Span) -> Option<Spending> {
         let ledger = self.ledger.as_ref()?;
         if self.config.wall.ms_at(now) < budget.since_ms {
             return None;
         }
-        let mut spending = Spending::default();
-        for (account, usage) in
-            self.spool().usage.since(hour_of(budget.since_ms)).chain(ledger.pending())
-        {
-            // Count only the ledger rows of tasks, not the rows of worker pools.
-            if account.pool.is_none() && budget.covers(&account.project, &account.person) {
-                spending.used += usage.core_time;
-            }
+        let pending = ledger.pending().filter(|(account, _)| budget.counts(account));
+        let used = pending.fold(recorded, |sum, (_, usage)| sum + usage.core_time);
+        let mut spending = Spending { used, running_cores_milli: 0 };
+        if budget.is_paid {
+            // The pools report every second while they have jobs, and each report causes a check.
+            spending.used += ledger.uncharged_job_time();
+            return Some(spending);
         }
         for UnchargedRun { key, cost, time } in ledger.meter.running(now) {
             if budget.covers(charged_project(self.spool(), key.master), &cost.person) {

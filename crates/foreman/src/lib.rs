@@ -137,6 +137,7 @@ pub struct Foreman {
     /// Usage imported from the logs of earlier releases. The first tick journals it.
     imported_usage: Vec<muster_proto::usage::UsageRow>,
     budget_timer: budgets::BudgetTimer,
+    budget_sums: budgets::BudgetSums,
     /// Activity reports. `None` if nothing displays them, as in simulations.
     activity: Option<Box<ActivityReporter>>,
     /// Whether there is pending work for the next tick.
@@ -190,6 +191,7 @@ impl Foreman {
             ledger: None,
             imported_usage: Vec::new(),
             budget_timer: budgets::BudgetTimer::default(),
+            budget_sums: budgets::BudgetSums::default(),
             needs_tick: true,
             config,
         }

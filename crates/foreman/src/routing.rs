@@ -73,6 +73,7 @@ impl Foreman {
             | Input::Tick => {}
             Input::Drain => self.policy.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => {
+                self.budget_sums.set_budgets(&rules.budgets, &self.journal.spool().usage);
                 self.set_rules(rules);
                 self.budget_timer = BudgetTimer::default();
                 self.apply_reserve_rule();

@@ -186,6 +186,7 @@ impl Foreman {
 
     fn record_usage(&mut self, rows: Vec<UsageRow>, out: &mut Vec<Effect>) {
         for rows in UsageRow::cut(rows) {
+            self.budget_sums.add_rows(&rows, &self.journal.spool().usage);
             self.journal.record(SpoolEvent::Used(rows.clone()), out);
             for link in self.links.parents.links() {
                 self.send_usage(link, rows.iter().cloned(), out);

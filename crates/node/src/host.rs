@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
-use muster_proto::Span;
 use muster_proto::text::quantity::parse_span;
+use muster_proto::{Resources, Span};
 use muster_transport::clock::wall_ms;
-use muster_transport::host::{first_number, read_output, variable};
+use muster_transport::host::{Grant, first_number, read_output, variable};
 
 pub use batch_program::{SLURM_COMMANDS, real_program};
 pub use cpus::detect_topology;
@@ -27,17 +27,41 @@ pub use gpu_features::gpu_features;
 pub use muster_worker::Pinning;
 pub use node_disk::{job_scratch_dirs, temporary_dirs};
 
-/// Returns the remaining time of this process's Slurm job, if known. Recent Slurm releases set
-/// `SLURM_JOB_END_TIME`; otherwise `squeue` is queried.
+/// Returns the remaining time of this process's Slurm job, as it was when the job started. Recent
+/// Slurm releases set `SLURM_JOB_END_TIME`; otherwise `squeue` is queried.
 pub fn job_time_left() -> Option<Span> {
-    if let Some(end_time) = variable("SLURM_JOB_END_TIME") {
-        let ends_ms = first_number(&end_time)?.checked_mul(1_000)?;
-        return Some(Span::millis(ends_ms.saturating_sub(wall_ms())));
-    }
+    let Some(end_time) = variable("SLURM_JOB_END_TIME") else {
+        return ask_slurm_time_left();
+    };
+    let ends_ms = first_number(&end_time)?.checked_mul(1_000)?;
+    Some(Span::millis(ends_ms.saturating_sub(wall_ms())))
+}
+
+/// Asks Slurm or PBS for the job's remaining time, which a suspension or an operator may have
+/// changed.
+pub fn ask_job_time_left() -> Option<Span> {
+    ask_slurm_time_left().or_else(|| Grant::of_only_worker(Resources::default()).time_left)
+}
+
+fn ask_slurm_time_left() -> Option<Span> {
     let job = variable("SLURM_JOB_ID")?;
     let mut command = Command::new(real_program("squeue", None).ok()?);
     command.args(["--noheader", "--format=%L", "--jobs", &job]);
-    parse_span(read_output(command, SQUEUE_TIMEOUT)?.trim()).ok()
+    parse_span(read_output(command, QUERY_TIMEOUT)?.trim()).ok()
+}
+
+/// Returns whether Grid Engine lists this process's job as suspended.
+pub(crate) fn is_grid_engine_job_suspended() -> bool {
+    let Some(job) = variable("NSLOTS").and(variable("JOB_ID")) else {
+        return false;
+    };
+    // A job's `PATH` may lack Grid Engine's programs.
+    let installed = variable("SGE_BINARY_PATH").map(|dir| PathBuf::from(dir).join("qstat"));
+    let mut command =
+        Command::new(installed.filter(|path| path.exists()).unwrap_or("qstat".into()));
+    command.args(["-xml", "-s", "s"]);
+    let element = format!("<JB_job_number>{job}</JB_job_number>");
+    read_output(command, QUERY_TIMEOUT).is_some_and(|xml| xml.contains(&element))
 }
 
 /// Returns the id of this process's batch job, as the batch system displays it.
@@ -101,8 +125,8 @@ pub(crate) fn claim_name(name: &str) -> bool {
     socket.map(std::mem::forget).is_ok()
 }
 
-/// How long a worker waits for Slurm before it continues without an answer.
-const SQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a worker waits for the batch system before it continues without an answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

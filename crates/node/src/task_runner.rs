@@ -158,7 +158,7 @@ impl TaskRunner {
         }
         handle.unfinished_runs += 1;
         self.slot_by_run.insert(start.run, slot);
-        let run = translate::run_spec(start, self.shared_spec(start, slot), &self.base_env);
+        let run = translate::run_spec(start, self.shared_spec(start, slot));
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
 
@@ -238,7 +238,6 @@ impl TaskRunner {
             store: self.store.clone(),
             finished_runs: self.finished_sender.clone(),
             event_sender: self.event_sender.clone(),
-            shares_signals: self.base_env.belongs_to_site(),
             overlay: self.overlay,
             threads: self.threads.clone(),
             confinements: overlay::KnownConfinements::default(),

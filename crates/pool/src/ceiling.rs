@@ -30,14 +30,17 @@ impl Pool {
         ))
     }
 
-    /// Returns the number of jobs that the pool may have now: the user's maximum (`max_jobs`), or
-    /// the ceiling if that is lower.
+    /// Returns the number of jobs that the pool may have now: the least of the user's maximum, the
+    /// pool's share of the site's limit, and the ceiling.
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
         // Once the back-off has ended, allow one job beyond the ceiling to test the limit.
         let allowed =
             ceiling.map(|ceiling| ceiling.jobs + usize::from(!ceiling.hold.is_blocking(now)));
-        definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
+        allowed
+            .into_iter()
+            .chain(self.site_share.map(|share| share.free))
+            .fold(definition.max_jobs(), usize::min)
     }
 
     /// Returns how many workers the pool can still start, including workers that are already

@@ -1,6 +1,6 @@
 //! Limits how fast a pool submits batch jobs.
 //!
-//! At first, at most `Definition::backlog` jobs are queued. Once a worker has connected, the setup
+//! At first, at most `Definition::backlog` jobs are queued, not counting jobs for larger tasks. Once a worker has connected, the setup
 //! is known to work, and the pool submits as many jobs as the tasks need. If a job fails to start,
 //! the backlog limit applies again.
 //!

@@ -7,6 +7,7 @@
 
 use muster_proto::Resources;
 use muster_proto::Span;
+use muster_proto::sizes::Size;
 use muster_proto::usage::Usage;
 use muster_proto::wire::JobEndCause;
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,9 @@ pub struct Job {
     /// The hosts excluded by the tasks that the job was submitted for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
+    /// The size class of the tasks that the job was submitted for, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) size_class: Option<Size>,
     /// Why the batch system last ended the job, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<JobEndCause>,
@@ -110,6 +114,8 @@ pub(crate) struct LiveJob {
     pub busy_ms: WallMs,
     /// Whether the job's workers have never had a task.
     pub is_unused: bool,
+    /// Since when the job has been running without the worker that it once had.
+    pub deserted_ms: Option<WallMs>,
     /// When the job was retired, meaning that its workers get no new tasks.
     pub retired_ms: Option<WallMs>,
 }
@@ -195,6 +201,7 @@ impl Job {
             failure: String::new(),
             connect_error: String::new(),
             excluded: Vec::new(),
+            size_class: None,
             end_cause: None,
             needs_sample: false,
             paid_until_ms: now,

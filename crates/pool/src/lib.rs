@@ -18,11 +18,13 @@
 //! # Where to change what
 //!
 //! - How many jobs are submitted, and when: `plan.rs`.
-//! - Replacing a job with another kind of worker: `retirement.rs`.
+//! - Which tasks a job is expected to run: `capacity.rs`.
+//! - Ending a job above a limit, or in favour of another kind of worker: `retirement.rs`.
 //! - Why the batch system ended a job: `job_ends.rs`.
 //! - A batch system's commands: its file in `systems/`. A new system implements `Handler` in
 //!   `systems/handler.rs`.
 
+mod capacity;
 mod ceiling;
 mod definition;
 mod event;
@@ -50,7 +52,7 @@ pub use job_ends::JobToInvestigate;
 pub use job_request::JobRequest;
 pub use listing::{JobListing, ListedJob, ListedState};
 pub use plan::PoolPlan;
-pub use pool::{BatchJobId, JobId, Pool, WorkerUse};
+pub use pool::{BatchJobId, JobId, Pool, SiteShare, WorkerUse};
 pub use prolog::prolog_failure;
 pub use script::{ENVIRONMENT_FILE, JobFiles, job_script};
 pub use submit_backoff::SubmitBackoff;

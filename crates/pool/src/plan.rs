@@ -4,8 +4,8 @@
 //!
 //! 1. `subtract_covered_tasks` subtracts what queued jobs and idle workers will take, so that no
 //!    task gets two jobs.
-//! 2. `retire_jobs` stops giving tasks to workers that must be replaced. Their job is *drained*
-//!    once its tasks have finished.
+//! 2. `retire_jobs` stops giving tasks to jobs that exceed a limit or must be replaced. Such a job
+//!    is *drained* once its tasks have finished.
 //! 3. `cancel_jobs` cancels the jobs that are drained, queued for too long, unable to run tasks, or
 //!    no longer needed.
 //! 4. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
@@ -13,10 +13,7 @@
 //!
 //! This module performs no IO. The caller saves the pool, and then runs the commands.
 
-use muster_proto::counted::Counted;
-use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
 use muster_proto::wire::WaitingTasks;
-use muster_proto::{Resources, Span};
 
 use crate::refusal::ProposedJob;
 use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobRequest, JobState, Pool, WallMs};
@@ -59,6 +56,8 @@ impl Pool {
         for (number, job) in &mut self.jobs {
             job.unneeded_ms = unneeded.contains(number).then(|| job.unneeded_ms.unwrap_or(now));
         }
+        // Tasks whose jobs do not start keep the jobs that they have, but get further jobs last.
+        waiting.sort_by_cached_key(|tasks| self.is_stalled(now, definition, tasks));
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
         // Submit nothing during the back-off (`hold`) that follows a refused submission, or if the
@@ -71,45 +70,6 @@ impl Pool {
             self.asked_ms = now;
         }
         plan
-    }
-
-    /// Subtracts from `waiting` the tasks that this pool's pending and idle workers can run. A
-    /// worker is pending until `SETTLE_MS` after it has connected.
-    ///
-    /// Returns the numbers of the unneeded jobs: queued or never used jobs for which no task is
-    /// left.
-    pub fn subtract_covered_tasks(
-        &self,
-        now: WallMs,
-        definition: &Definition,
-        waiting: &mut [WaitingTasks],
-    ) -> Vec<u64> {
-        let mut unneeded = Vec::new();
-        for (number, job) in &self.jobs {
-            let is_pending =
-                job.connected_ms.is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
-            // Count idle workers too. If the tasks fit an idle worker and still do not run there,
-            // starting another worker of the same kind would not help.
-            let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
-            let workers = if is_pending {
-                definition.workers_per_job()
-            } else {
-                job.live.idle_workers * u32::from(counts_idle)
-            };
-            let is_late = job
-                .queued_for_ms(now)
-                .is_some_and(|waited_ms| waited_ms > definition.queue_time_ms);
-            // Skip a job that has been queued for too long, because it is about to be cancelled and
-            // its tasks need another job.
-            if workers == 0 || is_late || job.cancelled_ms.is_some() {
-                continue;
-            }
-            let taken = self.subtract_runnable_tasks(now, definition, job, workers, waiting);
-            if taken == 0 && (job.is_queued() || job.live.is_unused) {
-                unneeded.push(*number);
-            }
-        }
-        unneeded
     }
 
     fn cancel_jobs(&mut self, now: WallMs, definition: &Definition, plan: &mut PoolPlan) {
@@ -130,7 +90,7 @@ impl Pool {
                 Desired::Paused | Desired::Running if self.is_spent => {
                     job.is_queued() || job.connected_ms.and(job.live.idle_since_ms).is_some()
                 }
-                Desired::Paused => job.is_queued(),
+                Desired::Paused => job.is_queued() || job.is_drained(now),
                 Desired::Running => {
                     is_late
                         || job.is_drained(now)
@@ -148,6 +108,7 @@ impl Pool {
                 && definition.desired == Desired::Running
                 && !job.is_queued()
                 && !job.has_connected
+                && job.live.retired_ms.is_none()
                 && job.failure.is_empty()
             {
                 "its worker did not connect in time".clone_into(&mut job.failure);
@@ -188,10 +149,10 @@ impl Pool {
         // job would take no task.
         for index in 0..waiting.len() {
             while waiting[index].count > 0
-                && self.can_submit(now, definition, queued_max)
+                && self.can_submit(now, definition, Some(&waiting[index]), queued_max)
                 && let largest_tasks =
                     self.largest_in_size_class(now, definition, &waiting[index], &waiting)
-                && let Some(job) = self.job_for(now, definition, &largest_tasks)
+                && let Some(mut job) = self.job_for(now, definition, &largest_tasks)
                 && self.subtract_runnable_tasks(
                     now,
                     definition,
@@ -200,6 +161,7 @@ impl Pool {
                     &mut waiting[index..],
                 ) > 0
             {
+                job.size_class = Some(waiting[index].size().step());
                 plan.submit.push(self.add_job(now, definition, job));
             }
         }
@@ -209,16 +171,25 @@ impl Pool {
             is_guess: false,
         };
         while self.is_below_minimum(definition)
-            && self.can_submit(now, definition, queued_max)
+            && self.can_submit(now, definition, None, queued_max)
             && let Some(job) = self.place_job(now, definition, &smallest)
         {
             plan.submit.push(self.add_job(now, definition, job));
         }
     }
 
-    /// Returns whether one more job may be submitted.
-    fn can_submit(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
-        let queued = self.jobs.values().filter(|job| job.is_queued()).count();
+    /// Returns whether one more job may be submitted, for `tasks` or for the pool's minimum.
+    fn can_submit(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        tasks: Option<&WaitingTasks>,
+        queued_max: usize,
+    ) -> bool {
+        let is_for_larger =
+            |job| tasks.is_some_and(|tasks| self.is_queued_for_larger(now, definition, job, tasks));
+        let queued =
+            self.jobs.values().filter(|job| job.is_queued() && !is_for_larger(job)).count();
         // After a back-off ends, submit a single job as a probe. Further jobs wait until a worker
         // has connected.
         let is_probe = |job: &Job| {
@@ -266,31 +237,6 @@ impl Pool {
         self.jobs.insert(self.last, job);
         self.record_event(now, self.last, JobChange::Submitted);
         self.last
-    }
-
-    /// Removes from `waiting` the tasks that `workers` idle workers of `job` can run, and returns
-    /// their number.
-    pub(crate) fn subtract_runnable_tasks(
-        &self,
-        now: WallMs,
-        definition: &Definition,
-        job: &Job,
-        workers: u32,
-        waiting: &mut [WaitingTasks],
-    ) -> u64 {
-        let age = Span::millis(job.connected_ms.map_or(0, |since| now.saturating_sub(since)));
-        let mut fitting = Vec::new();
-        for tasks in waiting
-            .iter_mut()
-            .filter(|tasks| tasks.count > 0 && definition.serves(tasks))
-            .filter(|tasks| !self.is_excluded(job, tasks))
-        {
-            let worker =
-                self.predict_worker(definition, &job.request(), job.host.as_deref(), tasks).limits;
-            fitting.extend(tasks.misfit(&worker, age).is_none().then_some((tasks, worker)));
-        }
-        let per_worker = (0..workers).map(|_| fill_worker(&mut fitting));
-        per_worker.take_while(|taken| *taken > 0).sum()
     }
 
     /// Creates a job from `proposal`. An SSH or local pool puts it on the host with the fewest
@@ -360,7 +306,7 @@ impl Definition {
         (self.max_workers / self.workers_per_job()) as usize
     }
 
-    fn min_jobs(&self) -> usize {
+    pub(crate) fn min_jobs(&self) -> usize {
         self.min_workers.div_ceil(self.workers_per_job()) as usize
     }
 }
@@ -390,39 +336,6 @@ impl Job {
     }
 }
 
-/// Subtracts from `groups` as many tasks as one worker can run at once, and returns their number.
-/// Each group is paired with the worker limits predicted for it. `counted` stands for custom
-/// resources, such as licences.
-fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
-    let (mut used, mut used_counted, mut taken) = (Resources::default(), Counted::NONE, 0);
-    for (tasks, worker) in groups {
-        let (request, mut counted) = (tasks.request(), worker.counted.clone());
-        counted.subtract(&used_counted, 1);
-        let capacity = request.times_in(&worker.shape.minus(&used), &counted);
-        let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
-        let mut occupied = scale_resources(&request.resources, count.into());
-        // Tasks that each use a fraction of a GPU share whole GPUs.
-        occupied.gpus = occupied.gpus.div_ceil(WHOLE_GPU / request.milli_of_each_gpu());
-        used = used.plus(&occupied);
-        used_counted.add(&request.counted, count);
-        tasks.count -= u64::from(count);
-        taken += u64::from(count);
-    }
-    taken
-}
-
-/// Returns the total resources of `count` tasks.
-fn scale_resources(per_task: &Resources, count: u64) -> Resources {
-    let cores = u64::from(per_task.cores_milli).saturating_mul(count);
-    let gpus = u64::from(per_task.gpus).saturating_mul(count);
-    Resources {
-        cores_milli: u32::try_from(cores).unwrap_or(u32::MAX),
-        gpus: u32::try_from(gpus).unwrap_or(u32::MAX),
-        memory_bytes: per_task.memory_bytes.saturating_mul(count),
-        disk_bytes: per_task.disk_bytes.saturating_mul(count),
-    }
-}
-
 /// How long an EC2 instance may take to connect its worker.
 pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 /// The time that a new worker needs to receive its tasks. Until then, the tasks count as waiting
@@ -432,7 +345,7 @@ pub(crate) const SETTLE_MS: u64 = 5_000;
 /// bad node.
 const CONNECT_FAILURES_MAX: usize = 2;
 /// How long an unused job is kept after no task needs it any more.
-const SURPLUS_AFTER_MS: u64 = 20_000;
+pub(crate) const SURPLUS_AFTER_MS: u64 = 20_000;
 /// How long a cancelled job may take to exit before it is killed.
 const CANCEL_GRACE_MS: u64 = 60_000;
 /// Interval between listings while a job's state is uncertain.

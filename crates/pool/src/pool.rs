@@ -39,6 +39,9 @@ pub struct Pool {
     /// Whether the site's budget is used up, in which case only jobs with running tasks are kept.
     #[serde(skip)]
     pub is_spent: bool,
+    /// What the other pools leave of the site's limit on jobs, if there is such a limit.
+    #[serde(skip)]
+    pub site_share: Option<SiteShare>,
     /// The back-off that puts all submissions on hold.
     pub hold: SubmitBackoff,
     /// Hosts on which no worker should start. SSH and local pools skip them when choosing a host.
@@ -94,6 +97,16 @@ pub struct Pool {
     /// Events not yet written to the event log.
     #[serde(skip)]
     pub(crate) events: Vec<JobEvent>,
+}
+
+/// The part of a site's limit on jobs that one pool may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SiteShare {
+    /// The limit minus all jobs of the other pools. The pool submits no job beyond it.
+    pub free: usize,
+    /// The limit minus those jobs of the other pools that are not being ended. The pool retires its
+    /// jobs beyond it.
+    pub kept: usize,
 }
 
 /// The load of a connected worker.
@@ -182,6 +195,8 @@ impl Pool {
             let slots = load.map(|load| load.slots);
             self.paid = self.paid.plus(job.take_new_cost(now, definition.workers_per_job(), slots));
             let was_connected = job.connected_ms.is_some();
+            let is_deserted = load.is_none() && job.has_connected && !job.is_queued();
+            job.live.deserted_ms = is_deserted.then(|| job.live.deserted_ms.unwrap_or(now));
             let Some(load) = load else {
                 let since = job.connected_ms.take();
                 if now < job.live.active_ms + DISCONNECT_WINDOW_MS {

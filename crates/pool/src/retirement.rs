@@ -1,10 +1,13 @@
-//! Shuts down a pool's running batch jobs without killing their tasks.
+//! Shuts down a pool's batch jobs without killing their tasks.
 //!
 //! To shut a job down, the pool **retires** it: the foreman gives the job's workers no more tasks,
-//! and the pool cancels the job once they are idle. There are three reasons to retire a job:
+//! and the pool cancels the job once they are idle. These are the reasons to retire a job:
 //!
+//! - The pool has more jobs than its own limits or the site's limit allow, because a limit has been
+//!   lowered.
 //! - The pool has reached its job limit and needs a different kind of worker. For example, all jobs
-//!   run 4-core workers, and a 16-core task is waiting.
+//!   run 4-core workers, and a 16-core task is waiting. Or 16-core jobs fill the pool and do not
+//!   start, and one-core tasks are waiting.
 //! - The job is **surplus**: the tasks for which it was submitted ran elsewhere before it started.
 //! - The job is **undersized**: it has too little memory to use its cores. For example, it
 //!   requested memory for one task, but got a whole 64-core node. This happens to the first jobs,
@@ -56,10 +59,51 @@ impl Pool {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
         }
+        self.retire_above_limits(now, definition, &mut retired);
         for (number, job) in self.jobs.iter_mut().filter(|(_, job)| job.cancelled_ms.is_none()) {
             job.live.retired_ms =
                 retired.contains(number).then(|| job.live.retired_ms.unwrap_or(now));
         }
+    }
+
+    /// Returns the number of jobs that are neither retired nor cancelled.
+    pub fn kept_jobs(&self) -> usize {
+        let jobs = self.jobs.values();
+        jobs.filter(|job| job.cancelled_ms.is_none() && job.live.retired_ms.is_none()).count()
+    }
+
+    /// Adds to `retired` the jobs above the maximum, and the idle jobs that a higher minimum has
+    /// left behind.
+    fn retire_above_limits(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        retired: &mut BTreeSet<u64>,
+    ) {
+        let mut kept = Vec::from_iter(
+            self.jobs
+                .iter()
+                .filter(|(number, job)| job.cancelled_ms.is_none() && !retired.contains(number)),
+        );
+        // The jobs that are cheapest to give up come last. A job that is already retired stays so,
+        // because otherwise each job in turn would lose its tasks.
+        kept.sort_by_key(|(number, job)| {
+            let is_idle = job.connected_ms.is_none() || job.live.idle_since_ms.is_some();
+            (
+                job.live.retired_ms.is_some(),
+                job.is_queued(),
+                is_idle,
+                !job.stays_when_idle,
+                **number,
+            )
+        });
+        let kept_max = self.site_share.map_or(usize::MAX, |share| share.kept);
+        let excess = kept.split_off(kept.len().min(kept_max).min(definition.max_jobs()));
+        let lasting = kept.into_iter().filter(|(_, job)| job.stays_when_idle);
+        let idle_above_minimum = lasting.skip(definition.min_jobs()).filter(|(_, job)| {
+            job.live.idle_since_ms.is_some_and(|since| since + definition.idle_ms <= now)
+        });
+        retired.extend(excess.into_iter().chain(idle_above_minimum).map(|(number, _)| *number));
     }
 
     /// Returns the jobs whose replacement would run at least twice as many tasks on the same cores
@@ -79,7 +123,7 @@ impl Pool {
         );
         // How many of `tasks` one worker of `job` would take.
         let capacity = |job: &Job, tasks: &WaitingTasks| {
-            self.subtract_runnable_tasks(now, definition, job, 1, &mut [tasks.clone()])
+            self.subtract_runnable_tasks(now, definition, job, 1, [&mut tasks.clone()])
         };
         // The resources of the job that the pool would submit next. A job that already has exactly
         // these resources is kept, because it would only be replaced by an identical job,
@@ -132,23 +176,17 @@ impl Pool {
             // Never give up a worker for a request that the batch system has refused before.
             let was_refused =
                 self.request_holds.iter().any(|(request, _)| *request == proposal.request);
-            (!proposal.is_guess && !was_refused).then_some((tasks, proposal))
+            let is_promising = !was_refused && !self.is_stalled(now, definition, tasks);
+            (is_promising && !proposal.is_guess).then_some((tasks, proposal))
         });
         let Some((tasks, proposal)) = next else {
             return;
         };
-        let capacity_of = |job: &Job| {
-            self.subtract_runnable_tasks(
-                now,
-                definition,
-                job,
-                definition.workers_per_job(),
-                &mut [tasks.clone()],
-            )
-        };
+        let capacity_of = |job: &Job| self.capacity(now, definition, job, tasks);
+        let is_for_larger = |job: &Job| self.is_queued_for_larger(now, definition, job, tasks);
         let active_jobs = self.jobs.iter().filter(|(_, job)| job.cancelled_ms.is_none());
         let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
-            active_jobs.partition(|(_, job)| capacity_of(job) > 0);
+            active_jobs.partition(|(_, job)| capacity_of(job) > 0 && !is_for_larger(job));
         // Jobs that will soon free a place in the pool: the cancelled and the retired jobs.
         let mut leaving_count =
             self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
@@ -165,6 +203,24 @@ impl Pool {
         let task_count =
             same_size_class.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
         let jobs_needed = usize::try_from(task_count.div_ceil(tasks_per_job)).unwrap_or(usize::MAX);
+        // First give up larger jobs that do not start, newest first. The oldest keeps its place in
+        // the queue, in case the cluster is merely busy.
+        let is_not_starting = |job: &Job| {
+            let mut connected = self.connected_jobs().map(|(_, job)| job);
+            job.has_waited(now)
+                && is_for_larger(job)
+                && !connected.any(|other| {
+                    job.shape.fits(&other.shape) && job.time_limit_ms <= other.time_limit_ms
+                })
+        };
+        let queued = Vec::from_iter(unfit_jobs.iter().filter(|(_, job)| is_not_starting(job)));
+        let working_count = fitting_jobs.iter().filter(|(_, job)| !job.is_queued()).count();
+        let leaving_max = jobs_needed.min(if fitting_jobs.is_empty() { 1 } else { working_count });
+        for (number, _) in queued.into_iter().skip(1).rev() {
+            if leaving_count < leaving_max && retired.insert(**number) {
+                leaving_count += 1;
+            }
+        }
         // Consider only jobs that have been connected long enough to have received their tasks.
         unfit_jobs
             .retain(|(_, job)| job.connected_ms.is_some_and(|since| since + SETTLE_MS <= now));
@@ -216,10 +272,11 @@ impl ProposedJob<'_> {
 }
 
 impl Job {
-    /// Returns whether this job is idle, and was retired long enough ago that no task assignment
-    /// can still be in flight.
+    /// Returns whether this job has no task, and was retired long enough ago that no task assignment
+    /// can still be in flight. A worker that has lost its link may still have tasks.
     pub(crate) fn is_drained(&self, now: WallMs) -> bool {
-        self.live.idle_since_ms.is_some()
+        let is_idle = self.live.idle_since_ms.is_some() && self.live.deserted_ms.is_none();
+        (is_idle || self.is_queued())
             && self.live.retired_ms.is_some_and(|since| since + SETTLE_MS <= now)
     }
 }

@@ -259,6 +259,8 @@ pub const SETTLE: Span = Span::secs(10);
 /// How long a task without checkpoints may take to exit when its worker shuts down. The worker
 /// itself must exit within ten seconds.
 pub const LEAVING_GRACE_MAX: Span = Span::secs(6);
+/// The longest time for which a worker holds a result back, to see whether its job is being ended.
+pub const RESULT_HOLD_MAX: Span = Span::secs(1);
 /// Maximum number of concurrent attempts on one worker, regardless of their resource requests.
 pub const RUNS_MAX: usize = 1_024;
 /// Maximum number of results that a foreman or worker keeps for a disconnected parent.

@@ -105,6 +105,9 @@ pub struct RunResult {
     pub stored_at: ThinVec<SiteDestination>,
     /// Checksums of the worker's venv, conda environment and modules; 0 for each that is absent.
     pub environment: [u16; 3],
+    /// Whether the batch system's SIGTERM may have killed a `tee` or another filter of an in-place
+    /// task, in this attempt or in one that it continued, before the filter had written everything.
+    pub has_lost_output: bool,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued from
@@ -123,7 +126,7 @@ tagged_fields!(RunResult {
     required: [interruption],
     ignorable: [
         site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
-        failed_in_user_namespace, stored_at, environment
+        failed_in_user_namespace, stored_at, environment, has_lost_output
     ],
 });
 
@@ -148,6 +151,7 @@ impl RunResult {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            has_lost_output: false,
             environment: [0; 3],
             stored_at: Default::default(),
         }

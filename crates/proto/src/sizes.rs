@@ -5,11 +5,13 @@
 //! to the same value form a **step**. For example, 300 MiB and 500 MiB are both in the 512 MiB
 //! step. Steps are only used to look tasks up, and every task keeps its exact request.
 
+use serde::{Deserialize, Serialize};
+
 use crate::wire::WaitingTasks;
 use crate::{Resources, Span};
 
 /// The resources and the time that a task needs, or that a worker has left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Size {
     /// Cores, GPUs, memory and disk space.
     pub resources: Resources,

@@ -206,7 +206,7 @@ impl RunCost {
     }
 }
 
-/// A site's limit on the core time that attempts may use.
+/// A site's limit on the core time that attempts may use, or that batch jobs may cost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
     /// The project whose attempts count, or `None` for all projects.
@@ -216,9 +216,25 @@ pub struct Budget {
     /// Attempts count if they end after this time, in milliseconds since 1970.
     pub since_ms: u64,
     pub core_time: Span,
+    /// Whether the budget counts the time of the pools' batch jobs instead of attempts. In a note,
+    /// the variant says this.
+    #[serde(skip)]
+    pub is_paid: bool,
 }
 
 impl Budget {
+    /// Whether the usage of an account counts against this budget.
+    pub fn counts(&self, account: &UsageAccount) -> bool {
+        account.pool.is_some() == self.is_paid && self.covers(&account.project, &account.person)
+    }
+
+    /// Returns the core time in a ledger that counts against this budget. This walks the ledger.
+    pub fn recorded_in(&self, ledger: &UsageTable) -> Span {
+        let counted =
+            ledger.since(hour_of(self.since_ms)).filter(|(account, _)| self.counts(account));
+        counted.fold(Span::ZERO, |sum, (_, usage)| sum + usage.core_time)
+    }
+
     /// Whether the attempts of a person in a project count against this budget.
     pub fn covers(&self, project: &str, person: &str) -> bool {
         self.project.as_ref().is_none_or(|name| name == project)

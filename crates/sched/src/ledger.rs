@@ -20,9 +20,16 @@ pub struct Ledger {
     pending: BTreeMap<UsageAccount, Usage>,
     /// When `pending` must be written to the journal.
     due: Option<Time>,
-    /// By pool name: `(the total usage that the pool last reported, when to charge it next)`. A
-    /// pool is a group of workers that run as batch jobs.
-    pools: BTreeMap<String, (Usage, Time)>,
+    pools: BTreeMap<String, PoolCharges>,
+}
+
+/// What a pool has reported of the cost of its batch jobs.
+#[derive(Debug, Default)]
+struct PoolCharges {
+    total: Usage,
+    /// The part of `total` that is neither in the table nor pending.
+    uncharged: Usage,
+    next_charge_at: Time,
 }
 
 impl Ledger {
@@ -54,7 +61,7 @@ impl Ledger {
     /// Charges a pool for its batch jobs. `total` is cumulative: if it is 10 core hours and 8 are
     /// already charged, this call charges 2.
     ///
-    /// While the total grows, the pool is charged once a minute. When the total stops growing, the
+    /// While the total grows, the pool is charged at intervals. When the total stops growing, the
     /// rest is charged immediately. Returns the amount that this call charged, if any.
     pub fn add_jobs(
         &mut self,
@@ -73,14 +80,20 @@ impl Ledger {
         let increase = total
             .minus(table.total(&account))
             .minus(self.pending.get(&account).copied().unwrap_or_default());
-        let (previous_total, next_charge_at) = self.pools.entry(pool.to_owned()).or_default();
-        let is_growing = std::mem::replace(previous_total, total) != total;
-        if increase == Usage::default() || is_growing && now < *next_charge_at {
+        let charges = self.pools.entry(pool.to_owned()).or_default();
+        let is_growing = std::mem::replace(&mut charges.total, total) != total;
+        charges.uncharged = increase;
+        if increase == Usage::default() || is_growing && now < charges.next_charge_at {
             return None;
         }
-        *next_charge_at = now + JOB_CHARGE_INTERVAL;
+        (charges.uncharged, charges.next_charge_at) = (Usage::default(), now + JOB_CHARGE_INTERVAL);
         self.add(now, account, increase);
         Some(increase)
+    }
+
+    /// Returns the core time that the pools have reported, but that has not been charged yet.
+    pub fn uncharged_job_time(&self) -> Span {
+        self.pools.values().fold(Span::ZERO, |sum, charges| sum + charges.uncharged.core_time)
     }
 
     /// Returns the charges that have not been journaled yet.
@@ -117,4 +130,4 @@ impl Ledger {
 
 /// How long short attempts are collected into one journal record.
 const JOURNAL_DELAY: Span = Span::secs(1);
-const JOB_CHARGE_INTERVAL: Span = Span::secs(60);
+const JOB_CHARGE_INTERVAL: Span = Span::secs(10);

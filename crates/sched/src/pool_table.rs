@@ -153,6 +153,7 @@ mod tests {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         };
         // A worker's name contains its pool, here `big-gpu`. The worker `desk` is in no pool.
         let peers = [

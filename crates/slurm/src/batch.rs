@@ -8,16 +8,16 @@
 //! kills any processes that the script leaves behind.
 
 use std::env;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use muster_proto::Span;
-use muster_proto::task::variables::BATCH_JOB;
+use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
+use muster_proto::{Resources, Span};
 use muster_transport::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,6 +27,7 @@ use crate::allocation::{Allocation, open_output};
 use crate::host::{host_name, now_s, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::{ControlRequest, Run, SpooledJob};
+use crate::values::TimeLimitSignal;
 
 /// The name of the subcommand that runs the wrapper.
 pub const NAME: &str = "batch";
@@ -63,7 +64,10 @@ impl ScriptEnd {
 
 /// Runs one attempt of the job, and returns the task's exit code.
 pub async fn run(arguments: &[String]) -> Result<u8> {
-    let job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
+    let mut job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
+    if let Some(resources) = attempt_resources() {
+        job.set_resources(resources);
+    }
     let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
     let allocation =
         Allocation { number, element: Element::of_command(arguments), job: job.into() };
@@ -86,6 +90,25 @@ pub async fn run(arguments: &[String]) -> Result<u8> {
             spooled_job.write_attempt(&Run { is_running: false, ..run })?;
             Ok(EXIT_CODE_RESTART as u8)
         }
+    }
+}
+
+/// Returns the resources that the worker has given to this attempt.
+fn attempt_resources() -> Option<Resources> {
+    let number = |name| env::var(name).ok()?.parse::<u32>().ok();
+    Some(Resources {
+        gpus: number("GPUS")?,
+        memory_bytes: u64::from(number("MEMORY")?) << 20,
+        ..Resources::cores(number("MUSTER_CORES")?)
+    })
+}
+
+/// Returns the attempt's current time limit in seconds. A worker of an earlier release does not
+/// tell it, so the limit at submission applies.
+fn time_limit_s(job: &SbatchJob) -> Option<u64> {
+    match env::var_os(TIME_LIMIT_FILE).and_then(|path| fs::read_to_string(path).ok()) {
+        Some(seconds) => seconds.parse().ok(),
+        None => job.limit_minutes.map(|minutes| 60 * minutes),
     }
 }
 
@@ -134,16 +157,14 @@ async fn supervise_script(
     let (_terminate, mut child_ended) =
         (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
     let clock = Clock::start();
-    // The warning signal that `--signal` requests before the time limit, as (due time, request).
-    let mut time_limit_signal = job.warning.zip(job.limit_minutes).map(|(warning, minutes)| {
-        let request = if warning.is_for_script {
-            ControlRequest::SignalScript(warning.signal)
-        } else {
-            ControlRequest::SignalSteps(warning.signal, None)
-        };
-        // Wait at least one second, so that the script can install its signal handler.
-        (clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)), request)
-    });
+    let started = clock.now();
+    let mut warning = job.warning;
+    // Wait at least one second, so that the script can install its signal handler.
+    let is_due = |warning: &mut TimeLimitSignal| {
+        let delay_s =
+            time_limit_s(job).map(|limit_s| limit_s.saturating_sub(warning.before_s).max(1));
+        delay_s.is_some_and(|delay_s| clock.now() >= started + Span::secs(delay_s))
+    };
     let (mut handled_count, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, spooled_job.requests());
@@ -155,9 +176,13 @@ async fn supervise_script(
         } else if status.is_some() {
             return Ok(status);
         }
-        let due = time_limit_signal
-            .take_if(|(deadline, _)| clock.now() >= *deadline)
-            .map(|(_, request)| request);
+        let due = warning.take_if(is_due).map(|warning| {
+            if warning.is_for_script {
+                ControlRequest::SignalScript(warning.signal)
+            } else {
+                ControlRequest::SignalSteps(warning.signal, None)
+            }
+        });
         for request in requests.iter().copied().skip(handled_count).chain(due) {
             send_signal(request, script.id(), spooled_job);
         }

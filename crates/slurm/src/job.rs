@@ -5,6 +5,7 @@ use std::env;
 
 use anyhow::{Result, ensure};
 use muster_describe::task_options::host_list::{ExcludedNames, check_excluded};
+use muster_proto::logs::task_record::BatchLimits;
 use muster_proto::task::{Argv, BATCH_JOB_BYTES_MAX, Command, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,10 @@ use crate::{INTERNAL, batch};
 
 /// The settings shared by the jobs of one `sbatch` call. They are stored as JSON in the master's
 /// event log, so the field names must not change.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+///
+/// The stored sizes and limits are those at submission. A reader replaces them with the task's
+/// current ones, through [`SbatchJob::set_resources`] or [`SbatchJob::set_limits`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SbatchJob {
     pub name: String,
@@ -90,6 +94,28 @@ impl SbatchJob {
         self.tasks.unwrap_or(1).saturating_mul(self.cpus_per_task.unwrap_or(1)).max(self.cores_min)
     }
 
+    pub fn set_resources(&mut self, resources: Resources) {
+        let cores = resources.cores_milli.div_ceil(1_000).max(1);
+        if cores != self.cores() {
+            self.tasks = self.tasks.map(|tasks| tasks.clamp(1, cores));
+            self.cpus_per_task = self.cpus_per_task.map(|_| cores / self.tasks.unwrap_or(1));
+            self.cores_min = cores;
+        }
+        self.gpus = resources.gpus;
+        self.memory_mib = resources.memory_bytes >> 20;
+    }
+
+    pub fn set_limits(&mut self, limits: &BatchLimits) {
+        self.set_resources(limits.resources);
+        self.limit_minutes = limits.time_limit.map(|limit| limit.0.div_ceil(Span::secs(60).0));
+        self.nice = limits.priority.saturating_neg();
+        self.running_max = limits.running_max;
+        // Keep the user's own spelling, such as `n[1-4]`, unless the list has changed.
+        if self.excluded_names().unwrap_or_default() != limits.excluded {
+            self.labels.insert("exclude".to_owned(), limits.excluded.join(","));
+        }
+    }
+
     /// Returns an option from `labels`. A missing option is empty, except that `partition` has a
     /// default.
     pub fn label(&self, name: &str) -> &str {
@@ -97,21 +123,8 @@ impl SbatchJob {
         self.labels.get(name).map_or(default, String::as_str)
     }
 
-    /// Returns the nodes named by `--exclude`. Prints a warning and excludes no node if Muster does
-    /// not support the value, for example a file name or a very long list.
-    fn excluded_names(&self) -> Vec<String> {
-        let list = self.label("exclude");
-        if list.is_empty() {
-            return Vec::new();
-        }
-        let names = ExcludedNames::parse(list).and_then(|ExcludedNames(names)| {
-            check_excluded(&names).map_err(|error| error.to_string())?;
-            Ok(names)
-        });
-        names.unwrap_or_else(|reason| {
-            eprintln!("warning: --exclude has no effect: {reason}");
-            Vec::new()
-        })
+    fn excluded_names(&self) -> Result<Vec<String>, String> {
+        parse_excluded(self.label("exclude"))
     }
 
     /// Returns the settings for the job's Muster task. An array has one task per element.
@@ -139,7 +152,10 @@ impl SbatchJob {
                 wall_max: self.limit_minutes.map(|minutes| Span::secs(60 * minutes)),
                 ..Policy::default()
             },
-            excluded: self.excluded_names(),
+            excluded: self.excluded_names().unwrap_or_else(|reason| {
+                eprintln!("warning: --exclude has no effect: {reason}");
+                Vec::new()
+            }),
             category: "sbatch".to_owned(),
             ..Template::default()
         })
@@ -152,6 +168,16 @@ impl Element {
         let [position, index] = arguments.last_chunk()?;
         Some(Element { position: position.parse().ok()?, index: index.parse().ok()? })
     }
+}
+
+/// Expands a list of nodes to avoid. Fails for a file name or a very long list.
+pub fn parse_excluded(list: &str) -> Result<Vec<String>, String> {
+    if list.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ExcludedNames(names) = ExcludedNames::parse(list)?;
+    check_excluded(&names).map_err(|error| error.to_string())?;
+    Ok(names)
 }
 
 /// Returns the task command, which runs the `batch` wrapper around the job's script.

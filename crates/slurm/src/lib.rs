@@ -14,6 +14,7 @@ mod fields;
 mod harmless_options;
 mod host;
 mod job;
+mod job_updates;
 mod json;
 mod listing;
 mod options;

@@ -97,9 +97,17 @@ fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWi
         if description != cached.0 {
             (cached.1, cached.0) = (serde_json::from_str(&description).ok(), description);
         }
-        let Some(job) = cached.1.clone() else {
+        let Some(mut job) = cached.1.clone() else {
             continue;
         };
+        // Only an updated job needs its own copy of the description.
+        if let Some(limits) = &record.batch_limits {
+            let mut current = SbatchJob::clone(&job);
+            current.set_limits(limits);
+            if current != *job {
+                job = Rc::new(current);
+            }
+        }
         // A job's number is its task's ID. A job that was requeued after it ended has a new task
         // but keeps its number, so the new record replaces the old one in `jobs`.
         let number = job.number.unwrap_or(record.task.0);
@@ -166,6 +174,7 @@ impl JobWithState {
 
     pub fn reason(&self) -> &'static str {
         match self.state() {
+            State::PENDING if self.record.is_held => "JobHeldUser",
             State::PENDING
                 if self.job().dependency.is_some() && self.record.state == TaskState::Waiting =>
             {

@@ -5,25 +5,21 @@
 //! (guarantee M11).
 
 use anyhow::{Context as _, Result, bail};
-use muster_frontend::{Client, ClientError};
+use muster_frontend::{Client, ClientError, NewTasks};
 use muster_history::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet};
 
 use crate::project;
 
 /// Submits the tasks of one job, and records them. Returns the (first, last) task IDs. The first ID
 /// is the job number.
-pub async fn submit(
-    client: &Client,
-    template: &Template,
-    tasks: Vec<TaskBody>,
-) -> Result<TaskRange> {
+pub async fn submit(client: &Client, template: &Template, tasks: NewTasks) -> Result<TaskRange> {
     let name = project::name()?;
     let master = client.numbering().await?.master;
-    let tasks = client.submit(template, tasks).await?.pop();
+    let tasks = client.submit_rows(template, tasks).await?.pop();
     let tasks = tasks.context("the master returned no task number for the job")?;
     let write_record = || -> Result<(), CommandError> {
         Ok(SubmitRecorder::begin(master, &name, client.address())?.add(

@@ -16,7 +16,7 @@ use clap::Parser;
 use muster_describe::arguments::plain_text;
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
-use muster_frontend::{Client, OutcomeWatch};
+use muster_frontend::{Client, NewTasks, OutcomeWatch};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;
@@ -64,6 +64,9 @@ struct Args {
     /// Never requeue the job
     #[arg(long)]
     no_requeue: bool,
+    /// Do not start the job before `scontrol release`
+    #[arg(short = 'H', long)]
+    hold: bool,
     /// Print only the job's number
     #[arg(long)]
     parsable: bool,
@@ -138,7 +141,8 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     let bodies = task_bodies(args, &dependencies, template.weight())?;
     // Keep the spool even if submitting fails, because the master may have accepted the job.
     let _kept = spool.keep();
-    records::submit(client, &template, bodies).await
+    let tasks = NewTasks { bodies, is_held: args.hold, ..NewTasks::default() };
+    records::submit(client, &template, tasks).await
 }
 
 /// Returns the tasks of a job. They must fit in one message, so that their IDs are consecutive.

@@ -54,6 +54,9 @@ pub struct Args {
     /// Ignored, because cancelling a finished job is never an error
     #[arg(short = 'Q', long = "quiet")]
     _quiet: bool,
+    /// Name each job that is cancelled or signalled
+    #[arg(short = 'v', long, action = clap::ArgAction::Count)]
+    verbose: u8,
 }
 
 pub async fn scancel(mut args: Args) -> Result<u8> {
@@ -74,7 +77,15 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
             let steps = selection.ids.selectors_for(&job.allocation).map(|id| id.step.as_deref());
             // `None` stands for the whole job, which is the target if no job IDs were given.
             for step in steps.chain(selection.ids.is_empty().then_some(None)) {
-                match args.request(step)? {
+                let request = args.request(step)?;
+                match (args.verbose, args.signal.filter(|_| request.is_some())) {
+                    (0, _) => {}
+                    (_, None) => eprintln!("scancel: Terminating job {}", job.allocation.id()),
+                    (_, Some(signal)) => {
+                        eprintln!("scancel: Signal {signal} to job {}", job.allocation.id());
+                    }
+                }
+                match request {
                     None => drop(cancelled.insert(job.record.task)),
                     Some(request) if job.state() == State::RUNNING => {
                         job.allocation.files().add_request(request).with_context(|| {

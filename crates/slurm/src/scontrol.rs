@@ -1,16 +1,17 @@
-//! Muster's replacement for Slurm's `scontrol`: shows jobs and settings, and requeues jobs.
+//! Muster's replacement for Slurm's `scontrol`: shows jobs and settings, and changes jobs.
 
 use std::env;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use muster_describe::task_options::host_list::expand_hosts;
-use muster_frontend::Client;
 use muster_frontend::connect::status_json::worker_count;
+use muster_frontend::{Client, NewTasks};
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
 use crate::job::{SbatchJob, task_command};
+use crate::job_updates::{set_hold, update};
 use crate::listing::{JobWithState, RECENT_S, State};
 use crate::project::with_client;
 use crate::selection::{JobIds, JobSelection};
@@ -19,10 +20,11 @@ use crate::table::{print, printable};
 use crate::values::ARRAY_MAX;
 use crate::{CLUSTER, SLURM_VERSION, json, records};
 
-/// Show a Muster master's jobs and settings, or requeue jobs
+/// Show a Muster master's jobs and settings, or change jobs
 #[derive(Parser, Debug)]
 pub struct Args {
-    /// show job [ID] | show config | show partition | show hostnames [LIST] | requeue ID
+    /// show job [ID] | show config | show partition | show hostnames [LIST] | requeue ID |
+    /// hold ID | release ID | update JobId=ID NAME=VALUE...
     #[arg(required = true)]
     words: Vec<String>,
     /// Print one line per job
@@ -71,15 +73,24 @@ pub async fn scontrol(args: Args) -> Result<u8> {
         ["requeue", _, ..] => {
             return with_client(async |client| requeue(client, &arguments[1..]).await).await;
         }
+        [verb @ ("hold" | "uhold" | "release"), _, ..] => {
+            let is_held = verb != "release";
+            return with_client(async |client| set_hold(client, &arguments[1..], is_held).await)
+                .await;
+        }
+        ["update", ..] => {
+            return with_client(async |client| update(client, &args.words[1..]).await).await;
+        }
         _ => bail!(
-            "Muster does not support `{}`, only show job|config|partition|hostnames and requeue",
+            "Muster does not support `{}`, only show job|config|partition|hostnames, requeue, hold, \
+             release and update",
             args.words.join(" ")
         ),
     })
 }
 
 /// Returns the jobs with these IDs, or all recent jobs if `ids` is empty.
-async fn find_jobs(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
+pub async fn find_jobs(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
     let mut jobs = JobSelection { ids: JobIds::parse(ids)?, ..JobSelection::default() }
         .candidates(client)
         .await?;
@@ -119,7 +130,8 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
                 ..entry.job().clone()
             };
             let body = TaskBody { argv: task_command(allocation.element)?, ..TaskBody::default() };
-            records::submit(client, &job.template(launch.place)?, vec![body]).await?;
+            let tasks = NewTasks { bodies: vec![body], ..NewTasks::default() };
+            records::submit(client, &job.template(launch.place)?, tasks).await?;
         }
     }
     Ok(0)

@@ -25,6 +25,7 @@ mod file_system;
 pub mod glob;
 pub mod helper_threads;
 mod host_share;
+mod image;
 pub mod journal;
 pub mod lock;
 pub mod open_within;
@@ -41,6 +42,7 @@ pub use disk_hash_cache::DiskHashCache;
 pub use file_error::FileError;
 pub use file_system::{FileSystem, FileSystemKind, create_probe_file, measure_space};
 pub use host_share::{FetchClaim, HostShare, ShareResult, StoreOwner};
+pub use image::is_image;
 pub use journal::{
     CompactedRecords, Compaction, Journal, JournalError, Limits, Recovery, Report, Torn,
 };

@@ -120,6 +120,7 @@ pub fn offer(cores: u32) -> Offer {
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     }
 }
 

@@ -82,7 +82,8 @@ impl Worker {
         let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {
             return;
         };
-        activity.result_costs.retain(|attempt, _| self.results.contains_key(attempt));
+        let is_held = |key| self.attempts.get(&key).is_some_and(|attempt| attempt.is_held());
+        activity.result_costs.retain(|id, _| self.results.contains_key(id) || is_held(id.key));
         let running =
             self.slots.running().map(|run| (run.key, Some(run.started_at), run.resources));
         // A `Parked` attempt is waiting to fetch its inputs, and is reported as staging too.

@@ -8,7 +8,8 @@
 //!    resources.
 //! 3. `start_runs` gives it a slot (a share of the worker's resources), or queues it behind a short
 //!    attempt in a busy slot. `send_to_runner` hands it to the task runner as a new *run*.
-//! 4. `finish_run` reports the end of the run.
+//! 4. `finish_run` frees the slot, and `finish_attempt` reports the result. Between the two, the
+//!    `held_results` module may hold the result back.
 //!
 //! One attempt can have several runs. It returns to step 3 if its run finds the disk full (see
 //! `full_disk`), or is *recalled* from a slot's queue before it starts (see `slot_queue`).
@@ -90,6 +91,8 @@ pub(crate) enum AttemptStage {
     Waiting,
     /// Handed to the task runner: running, or queued in a slot.
     Running { run: RunId },
+    /// The run has ended, and its result is held back.
+    Held { until: Time, run_result: Arc<RunResult> },
 }
 
 impl Worker {
@@ -391,20 +394,37 @@ impl Worker {
                 end = self.confirm_too_large(key, bytes);
             }
         }
-        if let AttemptEnd::Ran(run_result) = &mut end {
-            self.flag_if_sibling_works(now, key, run_result);
-            self.end_with_result(key, run_result);
-        } else {
+        let AttemptEnd::Ran(mut run_result) = end else {
             self.end_attempt(key);
+            return self.report(id, end);
+        };
+        self.flag_if_sibling_works(now, key, &mut run_result);
+        if run_result.measured.wall >= METERED_RUN_MIN
+            && let Some((activity, attempt)) = self.activity.as_mut().zip(self.attempts.get(&key))
+        {
+            activity.result_costs.insert(id, RunCost::of(&attempt.template));
         }
-        match end {
-            AttemptEnd::Ran(run_result)
-                if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() =>
-            {
-                self.report_vacated(id, run_result)
-            }
-            AttemptEnd::Ran(run_result) => self.report_run(id, run_result),
-            AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => self.report(id, end),
+        match self.holds.duration(&run_result) {
+            Some(duration) => self.hold_result(now + duration, key, run_result),
+            None => self.finish_attempt(key, run_result),
+        }
+    }
+
+    /// Ends an attempt, and reports its result.
+    pub(crate) fn finish_attempt(&mut self, key: TaskKey, mut run_result: Arc<RunResult>) {
+        let Some(attempt) = self.attempts.get(&key) else {
+            return;
+        };
+        let (id, stop) = (attempt.id(key), attempt.stop);
+        let mut checkpoints = attempt.body.checkpoint().into_iter().chain(run_result.checkpoint());
+        if checkpoints.any(|checkpoint| checkpoint.has_lost_output) {
+            Arc::make_mut(&mut run_result).has_lost_output = true;
+        }
+        self.end_with_result(key, &mut run_result);
+        if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() {
+            self.report_vacated(id, run_result);
+        } else {
+            self.report_run(id, run_result);
         }
     }
 
@@ -446,6 +466,7 @@ impl Worker {
             AttemptStage::Waiting => {
                 self.waiting.remove(&attempt.position(key));
             }
+            AttemptStage::Held { .. } => drop(self.take_held(key)),
             AttemptStage::Running { run } => {
                 if attempt.template.in_place.is_some() {
                     self.abandoned_in_place.insert(run, attempt.id(key));
@@ -485,18 +506,13 @@ impl Worker {
         }
     }
 
-    /// Removes a finished attempt and records its cost. Also sets the result's `basis`, which
+    /// Removes a finished attempt. Also sets the result's `basis`, which
     /// identifies the results of other tasks that the attempt used as inputs.
     fn end_with_result(&mut self, key: TaskKey, run_result: &mut Arc<RunResult>) {
         let Some(attempt) = self.end_attempt(key) else {
             return;
         };
         self.cache.mark_old_checkpoint_obsolete(&attempt.body, run_result);
-        if run_result.measured.wall >= METERED_RUN_MIN
-            && let Some(activity) = &mut self.activity
-        {
-            activity.result_costs.insert(attempt.id(key), RunCost::of(&attempt.template));
-        }
         if let Some(progress) = attempt.body.progress {
             self.has_urgent_report |= progress.is_awaited;
             if let Some(lease) = progress.lease_ahead {
@@ -563,6 +579,15 @@ impl ActiveAttempt {
         self.template.policy.fast_abort_percent.is_some()
             || self.template.start_interval.is_some()
             || self.body.progress.as_ref().is_some_and(|progress| progress.reports_start)
+    }
+
+    /// Returns whether the attempt has been handed to the task runner.
+    pub(crate) fn has_started(&self) -> bool {
+        matches!(self.stage, AttemptStage::Running { .. } | AttemptStage::Held { .. })
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.stage, AttemptStage::Held { .. })
     }
 
     pub(crate) fn id(&self, key: TaskKey) -> AttemptId {

@@ -43,8 +43,10 @@ impl Worker {
             attempt.stop.get_or_insert(StopCause::Vacated);
             return out.push(Output::Local(RunnerCommand::Stop(*run)));
         }
-        self.drop_attempt(id.key, out);
-        self.report(id, AttemptEnd::Lost(Loss::Evicted));
+        if !self.interrupt_held(id.key, StopCause::Vacated) {
+            self.drop_attempt(id.key, out);
+            self.report(id, AttemptEnd::Lost(Loss::Evicted));
+        }
     }
 
     /// Reports the result of a vacated attempt. A success or an exceeded time limit is reported as

@@ -3,7 +3,7 @@
 //! or a master.
 //!
 //! ```text
-//! assigned ──> Staging ─────────> Waiting ───────────> Running ──> reported ──> acknowledged
+//! assigned ──> Staging ─────────> Waiting ───────────> Running ──> (Held) ──> reported ──> acknowledged
 //!               │   ^  inputs here        resources free
 //!     disk full v   │ space freed
 //!               Parked
@@ -29,7 +29,7 @@
 //! - Handling a full disk: `full_disk.rs`.
 //! - Handling a stalled disk: `stalls.rs`.
 //! - Live output: `live_output.rs`.
-//! - The reaction to SIGTERM: `Input::Drain` in this file.
+//! - The reaction to SIGTERM: `drain` in `parent.rs`, and `held_results.rs`.
 
 mod activity;
 mod attempts;
@@ -37,6 +37,7 @@ pub mod binding;
 mod checkpoints;
 mod devices;
 mod full_disk;
+mod held_results;
 mod live_output;
 mod parent;
 mod replaced_project;
@@ -119,6 +120,7 @@ pub struct Worker {
     /// instead of a sandbox. They are remembered because the parent must still learn if two
     /// attempts used that directory at the same time.
     abandoned_in_place: BTreeMap<RunId, AttemptId>,
+    holds: held_results::Holds,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
@@ -184,6 +186,7 @@ impl Worker {
             devices: Devices::new(config.shape.gpus),
             abandoned_inputs: BTreeMap::new(),
             abandoned_in_place: BTreeMap::new(),
+            holds: held_results::Holds::default(),
             results: BTreeMap::new(),
             admission: Admission::default(),
             parked_until: None,
@@ -258,6 +261,21 @@ impl Worker {
         self
     }
 
+    /// Sets the numbers of the signals on which the worker shuts down. They may reach its tasks
+    /// first.
+    #[must_use]
+    pub fn with_shutdown_signals(mut self, signals: Vec<i32>) -> Self {
+        self.holds.shutdown_signals = signals;
+        self
+    }
+
+    /// Tells the worker that it runs inside a batch job, which may end at any time.
+    #[must_use]
+    pub fn in_batch_job(mut self) -> Self {
+        self.holds.is_in_job = true;
+        self
+    }
+
     /// Sets the CPUs to which tasks may be pinned.
     #[must_use]
     pub fn with_topology(mut self, topology: Topology) -> Self {
@@ -289,6 +307,7 @@ impl Worker {
     /// files.
     fn handle_tick(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
+        self.release_results(now);
         self.admit_parked(out);
         self.start_runs(now, out);
         self.return_parked(now);
@@ -465,6 +484,7 @@ impl Worker {
             search_paths: self.search_paths_hash,
             reserve: None,
             reserves_successors: false,
+            holds_results: self.holds.is_in_job,
         };
         out.push(send_now(link, offer));
     }
@@ -580,6 +600,10 @@ impl Machine for Worker {
                 self.is_changing_parent = is_changing;
                 self.link().into_iter().for_each(|link| self.send_offer(link, out));
             }
+            Input::Local(RunnerEvent::EndMoved(ends)) => {
+                self.config.ends = Some(ends);
+                self.send_time_left(now, out);
+            }
             Input::Local(RunnerEvent::OutputRead(read, result)) => {
                 return self.answer_read(&read, result, out);
             }
@@ -597,7 +621,8 @@ impl Machine for Worker {
         let activity = self.activity.as_ref().and_then(|reports| reports.debounce.deadline());
         let parked =
             self.parked_until.map(|(_, at)| Deadline { at, why: "attempts without space go back" });
-        let deadlines = [tick.or(self.linger.deadline()), pause, parked, activity];
+        let deadlines =
+            [tick.or(self.linger.deadline()), pause, parked, activity, self.holds.deadline()];
         deadlines.into_iter().flatten().min()
     }
 

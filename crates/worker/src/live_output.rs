@@ -33,7 +33,8 @@ impl Worker {
             AttemptStage::Parked
             | AttemptStage::Staging { .. }
             | AttemptStage::Waiting
-            | AttemptStage::Running { .. } => None,
+            | AttemptStage::Running { .. }
+            | AttemptStage::Held { .. } => None,
         });
         out.push(match run {
             Some((run, attempt)) => {

@@ -29,10 +29,7 @@ impl Worker {
             out.push(Output::Close { link: old.link, code: CloseCode::Superseded });
         }
         self.templates.clear();
-        if let Some(ends) = self.config.ends {
-            let span = ends.since(now);
-            out.push(send_now(link, TimeLeft { span }));
-        }
+        self.send_time_left(now, out);
         self.report_activity(now, out);
         self.send_offer(link, out);
         send_results(link, &self.results, Gate::Now, out);
@@ -40,15 +37,18 @@ impl Worker {
             attempt: AttemptId { key: *key, attempt_no: attempt.attempt_no },
             resources: attempt.template.resources,
             basis: attempt.body.basis(),
-            run_time: if matches!(attempt.stage, AttemptStage::Running { .. }) {
-                attempt.clock.read(now)
-            } else {
-                Span::ZERO
-            },
+            run_time: if attempt.has_started() { attempt.clock.read(now) } else { Span::ZERO },
         });
         // `true` marks the list as complete, because a worker has no children to wait for.
         send_inventory(link, held, true, Gate::Now, out);
         self.cache.resume_fetches(link, |_| true, out);
+    }
+
+    /// Tells the parent when the worker exits, if it has a time limit.
+    pub(crate) fn send_time_left(&self, now: Time, out: &mut Vec<Effect>) {
+        if let Some((link, ends)) = self.link().zip(self.config.ends) {
+            out.push(send_now(link, TimeLeft { span: ends.since(now) }));
+        }
     }
 
     /// Accepts the attempts in an `Assign` frame, and stores their templates (the settings that
@@ -164,7 +164,7 @@ impl Worker {
             if let AttemptStage::Running { run } = attempt.stage {
                 attempt.stop = Some(StopCause::Cancelled);
                 out.push(Output::Local(RunnerCommand::Stop(run)));
-            } else {
+            } else if !self.interrupt_held(id.key, StopCause::Cancelled) {
                 self.drop_attempt(id.key, out);
                 self.report(id, AttemptEnd::Lost(Loss::Evicted));
             }
@@ -178,8 +178,7 @@ impl Worker {
             let id = AttemptId::new(recall.master, *task, *attempt_no);
             let attempt = self.attempts.get(&id.key);
             let is_waiting = attempt.is_some_and(|attempt| {
-                attempt.attempt_no == id.attempt_no
-                    && !matches!(attempt.stage, AttemptStage::Running { .. })
+                attempt.attempt_no == id.attempt_no && !attempt.has_started()
             });
             if is_waiting {
                 self.drop_attempt(id.key, out);
@@ -212,7 +211,7 @@ impl Worker {
                         revise.time_limit.map(|limit| limit - time_used),
                     )));
                 }
-            } else {
+            } else if !attempt.is_held() {
                 self.drop_attempt(id.key, out);
                 self.report(id, AttemptEnd::Lost(Loss::Returned));
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, OutputFile, Template};
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
-use muster_proto::{AttemptId, Digest, LinkId, Resources, Span};
+use muster_proto::{AttemptId, Digest, LinkId, Resources, Span, Time};
 
 /// Identifies a run. Unique within the process.
 ///
@@ -58,6 +58,8 @@ pub enum RunnerEvent {
     OutputRead(Box<OutputRead>, Result<OutputChunk, OutputUnavailable>),
     /// Whether the daemon wants to move the worker to another parent as soon as it is idle.
     ChangingParent(bool),
+    /// The batch system has postponed the end of the job, so the worker exits at this time instead.
+    EndMoved(Time),
 }
 
 /// An attempt for the task runner to start.

@@ -6,7 +6,6 @@ use muster_proto::limits::STALLED_DISKS_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::space::DiskStalls;
 
-use crate::attempts::AttemptStage;
 use crate::{Effect, Worker};
 
 impl Worker {
@@ -35,10 +34,7 @@ impl Worker {
         if !self.is_stalled {
             return;
         }
-        let unstarted = self
-            .attempts
-            .iter()
-            .filter(|(_, attempt)| !matches!(attempt.stage, AttemptStage::Running { .. }));
+        let unstarted = self.attempts.iter().filter(|(_, attempt)| !attempt.has_started());
         for attempt in Vec::from_iter(unstarted.map(|(key, attempt)| attempt.id(*key))) {
             if self.returned_in_stall.insert(attempt.key) {
                 self.drop_attempt(attempt.key, out);

@@ -4,10 +4,9 @@ import os
 import re
 import signal
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
-from federation import ROOT, batch_system, until
+from federation import ROOT, until
 
 MPI = """#include <mpi.h>
 #include <stdio.h>
@@ -21,14 +20,6 @@ int main(int count, char **words) {
     return MPI_Finalize();
 }
 """
-
-
-@pytest.fixture(scope="module")
-def slurm():
-    if os.geteuid() != 0:
-        pytest.skip("starting Slurm needs root")
-    with patch.dict(os.environ, BATCH_CPUS="2"), batch_system("slurm"):
-        yield
 
 
 @pytest.mark.parametrize("fault", ["memory", "worker"])

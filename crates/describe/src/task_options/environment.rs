@@ -11,6 +11,8 @@ pub enum InheritedVariables {
     /// All variables except those that describe this process's location and resources, such as
     /// `PWD` and `CUDA_VISIBLE_DEVICES`. A task gets its own values for these.
     AllButOwn,
+    /// Like `AllButOwn`, but a container image also keeps its own search paths and home directory.
+    ForImage,
     /// All variables, as if the task were started from this shell.
     All,
 }
@@ -36,6 +38,9 @@ fn select(
     let is_inherited = |name: &str| match inherited {
         InheritedVariables::None => false,
         InheritedVariables::AllButOwn => !is_process_specific(name),
+        InheritedVariables::ForImage => {
+            !is_process_specific(name) && !["PATH", "LD_LIBRARY_PATH", "HOME"].contains(&name)
+        }
         InheritedVariables::All => true,
     };
     let mut selected: Vec<(String, String)> =
@@ -44,6 +49,12 @@ fn select(
         selected.retain(|(existing, _)| existing != name);
         selected.push((name.to_owned(), value.to_owned()));
     };
+    if inherited == InheritedVariables::ForImage
+        && let Some((_, path)) = environment.iter().find(|(name, _)| name == "PATH")
+    {
+        // The worker also looks for Apptainer there.
+        set("MUSTER_USER_PATH", path);
+    }
     for option in options {
         match option.split_once('=') {
             Some((name, value)) => set(name, value),

@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
+use std::mem::take;
 use std::os::fd::AsFd;
 
 use muster_proto::limits::FILES_PER_TASK_MAX;
@@ -19,38 +20,54 @@ use muster_store::glob::PathPattern;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
 use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, split_name, store_failure};
+use crate::checkpoint::SavedFiles;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {
-    /// Collects the files that only the snapshot needs: the outputs that the user receives only on
-    /// success, and the files in `undeclared`, such as inputs that the task has modified.
+    /// Collects the files that only the snapshot needs into `saved`. The run's result is unchanged,
+    /// even if this fails.
     pub(super) fn collect_snapshot_files(
         &mut self,
         run: &RunSpec,
-        undeclared: &[RelPath],
-    ) -> Result<Vec<ReturnedFile>, ExitReason> {
-        let (output_count, dropped_count) = (self.outputs.len(), self.dropped.len());
-        let optional_output = |name: &RelPath| OutputFile {
-            name: name.clone(),
-            when: ReturnWhen::Always,
-            need: OutputNeed::Optional,
-            location: OutputLocation::Master,
-        };
-        for output in run.outputs.iter().filter(|output| output.when == ReturnWhen::Success) {
-            self.collect_declared(&optional_output(&output.name))?;
+        has_succeeded: bool,
+        saved: &mut SavedFiles,
+    ) -> Result<(), ExitReason> {
+        let (outputs, dropped) = (take(&mut self.outputs), take(&mut self.dropped));
+        let result = self.collect_remaining_files(run, has_succeeded, saved);
+        (self.outputs, self.dropped) = (outputs, dropped);
+        result
+    }
+
+    fn collect_remaining_files(
+        &mut self,
+        run: &RunSpec,
+        has_succeeded: bool,
+        saved: &mut SavedFiles,
+    ) -> Result<(), ExitReason> {
+        if has_succeeded {
+            let is_for_failure =
+                |when| matches!(when, ReturnWhen::Failure | ReturnWhen::Checkpoint);
+            for output in run.outputs.iter().filter(|output| is_for_failure(output.when)) {
+                self.collect_declared(&optional_output(&output.name))?;
+            }
+            self.collect_links()?;
+            self.finish_pack()?;
+            saved.returned = take(&mut self.outputs);
+        } else {
+            for output in run.outputs.iter().filter(|output| output.when == ReturnWhen::Success) {
+                self.collect_declared(&optional_output(&output.name))?;
+            }
         }
         // Skip the symbolic links, because the snapshot records them separately, in its `Layout`.
         self.links.clear();
-        for name in undeclared {
+        for name in &saved.undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
                 self.collect_entry(dir.as_fd(), name, &optional_output(name))?.ok();
             }
         }
         self.finish_pack()?;
-        // The calls above appended to the lists that the user receives. Remove those additions, and
-        // return the collected files.
-        self.dropped.truncate(dropped_count);
-        Ok(self.outputs.split_off(output_count))
+        saved.withheld = take(&mut self.outputs);
+        Ok(())
     }
 
     /// Records an unchanged input if its whole directory, `parent`, is part of `output`. For
@@ -136,5 +153,14 @@ impl Collector<'_> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(&dir, &*file_name, flags, Mode::empty())?);
         self.pack.add_file(&name.as_bytes(), attributes, bytes, file)
+    }
+}
+
+fn optional_output(name: &RelPath) -> OutputFile {
+    OutputFile {
+        name: name.clone(),
+        when: ReturnWhen::Always,
+        need: OutputNeed::Optional,
+        location: OutputLocation::Master,
     }
 }

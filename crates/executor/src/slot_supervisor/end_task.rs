@@ -40,11 +40,17 @@ impl SlotSupervisor<'_> {
             *exit_time = self.clock.now();
         }
         self.disarm_if_childless()?;
-        match link_state {
-            // A batch system may have signalled the task before it signals the worker.
-            LinkState::Open => self.wait_for_late_sigterm(run, program),
-            LinkState::Closed => Ok(link_state),
+        // If the supervisor has SIGTERM too, the program was interrupted, whatever its exit status.
+        if run.checkpoint.is_some()
+            && program.stop_reason().is_none()
+            && !program.requests_restart()
+        {
+            program.has_external_sigterm |= sys::take_pending_sigterm();
+            if program.has_external_sigterm {
+                program.stop(ExitReason::Stopped, Span::ZERO);
+            }
         }
+        Ok(link_state)
     }
 
     fn watch_program(
@@ -78,6 +84,9 @@ impl SlotSupervisor<'_> {
             {
                 self.kill_survivors(None)?;
                 return Ok(LinkState::Closed);
+            }
+            if ready.has_message {
+                self.starter.publish_time_limit(run, program.time_limit(run));
             }
             if let Some(kill_at) = program.survivors_kill_at {
                 if program.stop.is_none() && self.clock.now() < kill_at {

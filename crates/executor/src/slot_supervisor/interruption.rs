@@ -3,15 +3,15 @@
 //! task's files and output streams from which the next attempt continues.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::time::Duration;
+use std::os::fd::BorrowedFd;
 
-use muster_proto::Span;
+use muster_proto::outcome::Interruption;
 use muster_proto::task::EXIT_CODE_RESTART;
 
-use super::{LinkState, SlotSupervisor};
-use crate::checkpoint::{CheckpointHashes, Layout, SavedFiles, checkpoint_outputs};
-use crate::message::{ExitReason, RunSpec};
+use super::SlotSupervisor;
+use crate::checkpoint::{CheckpointHashes, Layout, SavedFiles, build_snapshot, checkpoint_outputs};
+use crate::collect_outputs::store_failure;
+use crate::message::{ExitReason, FinishedRun, RunSpec};
 use crate::place_inputs::staging_failure;
 use crate::running_program::RunningProgram;
 use crate::sys;
@@ -19,14 +19,17 @@ use crate::sys;
 /// What to do with a task's checkpoint snapshot when a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckpointAction {
-    /// The run does not use checkpoints, or was not interrupted.
+    /// The run does not use checkpoints, or has ended by itself without saving its state.
     NotDue,
     /// The run saved nothing new, so the previous snapshot is kept.
     Nothing,
     /// The run's saved state may be incomplete, so the previous snapshot is kept.
     CutShort,
     /// The run saved its state, so a new snapshot is taken.
-    Snapshot,
+    Snapshot { has_lost_output: bool },
+    /// The run saved its state and ended by itself. The worker uses the snapshot only if SIGTERM
+    /// follows, and a failure to take the snapshot does not affect the result.
+    Provisional { has_lost_output: bool },
 }
 
 impl SlotSupervisor<'_> {
@@ -47,37 +50,6 @@ impl SlotSupervisor<'_> {
         Ok(Some(CheckpointHashes::read(dir, run)))
     }
 
-    /// After the program has exited, waits briefly to see whether the supervisor gets SIGTERM too.
-    /// A batch system signals a job's processes one by one, so a program may save its state and
-    /// exit with status 0 before the supervisor learns of the interruption.
-    pub(super) fn wait_for_late_sigterm(
-        &mut self,
-        run: &RunSpec,
-        program: &mut RunningProgram,
-    ) -> io::Result<LinkState> {
-        let may_be_signalled_first =
-            run.checkpoint.as_ref().is_some_and(|spec| spec.shares_signals);
-        if !may_be_signalled_first || checkpoint_outputs(run).next().is_none() {
-            return Ok(LinkState::Open);
-        }
-        let now = self.clock.now();
-        let deadline = now + now.since(program.started).clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
-        while program.stop_reason().is_none() && !program.requests_restart() {
-            if program.has_external_sigterm || sys::take_pending_sigterm() {
-                program.has_external_sigterm = true;
-                program.stop(ExitReason::Stopped, Span::ZERO);
-            } else if self.clock.now() >= deadline {
-                break;
-            } else if self.wait_ready(SIGNAL_POLL)?.has_message
-                && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
-            {
-                return Ok(LinkState::Closed);
-            }
-            sys::drain_signals(self.child_signals.as_fd());
-        }
-        Ok(LinkState::Open)
-    }
-
     /// Decides whether to take a snapshot of a finished run. `hashes_at_start` is the state of its
     /// checkpoint files in `dir` when it started.
     pub(super) fn choose_checkpoint_action(
@@ -91,19 +63,15 @@ impl SlotSupervisor<'_> {
             matches!(program.stop_reason(), Some(ExitReason::Stopped | ExitReason::TimedOut));
         let requests_restart =
             program.requests_restart() && (is_stopped || program.stop_reason().is_none());
-        let Some(hashes_at_start) = hashes_at_start.filter(|_| is_stopped || requests_restart)
-        else {
+        let is_provisional = program.stop_reason().is_none() && !requests_restart;
+        let is_due = is_stopped || requests_restart || is_provisional;
+        let Some(hashes_at_start) = hashes_at_start.filter(|_| is_due) else {
             return Ok(CheckpointAction::NotDue);
         };
         // A SIGTERM from outside Muster, for example from the batch system, kills pipeline filters
         // such as `tee` before they finish writing.
-        let has_lost_output =
-            program.has_filters && (program.has_external_sigterm || sys::take_pending_sigterm());
-        if has_lost_output && run.in_place.is_some() {
-            // This reaches the user, because the supervisor shares the task's standard error.
-            // Ignore errors, because a full disk is reported separately.
-            let _ = io::Write::write_all(&mut io::stderr(), KILLED_PIPELINE_WARNING.as_bytes());
-        }
+        let has_lost_output = program.has_filters
+            && (is_provisional || program.has_external_sigterm || sys::take_pending_sigterm());
         // If the task runs in the user's own directory (`in_place`), its state always counts as
         // complete. Files there cannot be rolled back, so the next attempt continues from them in
         // any case. A snapshot gives that attempt the matching standard output and error.
@@ -118,15 +86,18 @@ impl SlotSupervisor<'_> {
                 || self.was_disk_full_since(program.started)?);
         // A task that declares no checkpoint files has nothing to save. It gets an empty snapshot,
         // so its next attempt starts from the beginning.
-        let has_saved = checkpoint_outputs(run).next().is_none()
-            || is_complete
-                && hashes_at_start.has_changed(
-                    dir,
-                    run,
-                    program.exit_code() == Some(EXIT_CODE_RESTART),
-                );
-        Ok(if has_saved {
-            CheckpointAction::Snapshot
+        let has_saved = if checkpoint_outputs(run).next().is_none() {
+            !is_provisional
+        } else {
+            let is_restart = program.exit_code() == Some(EXIT_CODE_RESTART);
+            is_complete && hashes_at_start.has_changed(dir, run, is_restart)
+        };
+        Ok(if has_saved && is_provisional {
+            CheckpointAction::Provisional { has_lost_output }
+        } else if has_saved {
+            CheckpointAction::Snapshot { has_lost_output }
+        } else if is_provisional {
+            CheckpointAction::NotDue
         } else if is_complete {
             CheckpointAction::Nothing
         } else {
@@ -137,20 +108,46 @@ impl SlotSupervisor<'_> {
     /// Reads what a snapshot needs besides the declared outputs: the sandbox's layout, and the
     /// files that the task wrote without declaring them. Call this before the outputs are moved out
     /// of the sandbox.
-    pub(super) fn prepare_snapshot(&self, run: &RunSpec) -> SavedFiles {
-        if run.in_place.is_some() || checkpoint_outputs(run).next().is_none() {
-            return SavedFiles::default();
+    pub(super) fn prepare_snapshot(
+        &self,
+        run: &RunSpec,
+        action: CheckpointAction,
+    ) -> Option<SavedFiles> {
+        let (is_provisional, has_lost_output) = match action {
+            CheckpointAction::Snapshot { has_lost_output } => (false, has_lost_output),
+            CheckpointAction::Provisional { has_lost_output } => (true, has_lost_output),
+            CheckpointAction::NotDue | CheckpointAction::Nothing | CheckpointAction::CutShort => {
+                return None;
+            }
+        };
+        let mut saved = SavedFiles { is_provisional, has_lost_output, ..SavedFiles::default() };
+        if run.in_place.is_none() && checkpoint_outputs(run).next().is_some() {
+            (saved.layout, saved.undeclared) =
+                Layout::read(self.sandbox.dir(), &self.sandbox.path(), run, &self.sandbox.staged);
         }
-        let (layout, undeclared) =
-            Layout::read(self.sandbox.dir(), &self.sandbox.path(), run, &self.sandbox.staged);
-        SavedFiles { outputs: Vec::new(), layout, undeclared }
+        Some(saved)
+    }
+
+    /// Marks a run's result as interrupted, and adds a snapshot if `saved` is given.
+    pub(super) fn add_interruption(
+        &self,
+        run: &RunSpec,
+        finished: &mut FinishedRun,
+        saved: Option<&SavedFiles>,
+    ) {
+        let is_provisional = saved.is_some_and(|saved| saved.is_provisional);
+        let can_continue = matches!(
+            finished.reason,
+            ExitReason::Exited(_) | ExitReason::Stopped | ExitReason::TimedOut
+        ) || is_provisional
+            && matches!(finished.reason, ExitReason::Signalled(_));
+        if !can_continue {
+            return;
+        }
+        match saved.map(|saved| build_snapshot(&self.store, run, finished, saved)).transpose() {
+            Ok(checkpoint) => finished.interruption = Some(Box::new(Interruption { checkpoint })),
+            Err(_) if is_provisional => {}
+            Err(error) => finished.reason = store_failure("checkpoint", &error),
+        }
     }
 }
-
-/// `wait_for_late_sigterm` waits as long as the run took, clamped to these bounds.
-const SIGNAL_WAIT_MIN: Span = Span::millis(100);
-const SIGNAL_WAIT_MAX: Span = Span::secs(1);
-const SIGNAL_POLL: Duration = Duration::from_millis(10);
-
-const KILLED_PIPELINE_WARNING: &str = "muster: warning: the batch system's SIGTERM also reached this \
-    task's pipeline, so output may be missing; use `>> FILE` instead of `| tee FILE`\n";

@@ -97,7 +97,7 @@ fn collect_while_changing(
                     staged: &staged,
                     umask: Mode::empty(),
                 };
-                match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), None) {
+                match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), &mut None) {
                     Ok(collected) => {
                         for output in &collected.outputs {
                             assert_has_test_contents(store, output.file.digest);

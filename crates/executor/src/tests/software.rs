@@ -70,11 +70,14 @@ fn image_is_run_with_apptainer() {
     fs::write(&path, b"#!/usr/bin/env run-singularity\n\0SIF_MAGIC\0").expect("a file");
     let apptainer = world.root.join("apptainer");
     // This fake Apptainer skips `exec --bind DIR --pwd DIR`, checks that the image exists, and runs
-    // the remaining arguments.
-    let script = "#!/bin/sh\nshift 5\n[ -f \"$1\" ] && shift && exec \"$@\"";
+    // the remaining arguments. Like the real one, it drops the search paths unless they have its
+    // prefix. `tests/batch/test_apptainer.py` tests the real one.
+    let script = "#!/bin/sh\nshift 5\nexport PATH=${APPTAINERENV_PATH-/bin}\n\
+                  export LD_LIBRARY_PATH=${APPTAINERENV_LD_LIBRARY_PATH-}\n\
+                  [ -f \"$1\" ] && shift && exec \"$@\"";
     fs::write(&apptainer, script).expect("a script");
     fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("the mode is set");
-    let mut run = exec(&["echo", "in the image"]);
+    let mut run = exec(&["/bin/sh", "-c", "echo in the image: $PATH"]);
     run.software = Some(import_software(&world, &path));
     let mut supervisor = world.supervisor(0);
     let without_apptainer = supervisor.run(&run);
@@ -83,7 +86,11 @@ fn image_is_run_with_apptainer() {
     let path = format!("{}:/usr/bin:/bin", world.root.display());
     run.environment = vec![("PATH".into(), path)];
     let finished = supervisor.run(&run);
-    assert_eq!(text(&finished.stdout), "in the image\n", "{finished:?}");
+    assert_eq!(text(&finished.stdout), "in the image: /bin\n", "{finished:?}");
+    std::sync::Arc::make_mut(&mut run.shared).user_environment =
+        vec![("PATH".into(), "/opt".into())];
+    let finished = supervisor.run(&run);
+    assert_eq!(text(&finished.stdout), "in the image: /opt\n", "{finished:?}");
     world.close();
 }
 

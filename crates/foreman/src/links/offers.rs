@@ -302,6 +302,7 @@ impl ChildOffers {
             search_paths: 0,
             reserve: self.reserve.clone().map(Box::new),
             reserves_successors: self.reserve.is_some() && self.have_all_children_leases_ahead(),
+            holds_results: false,
         };
         let offer_to = |parent: &Peer| {
             let mut offer = offer.clone();

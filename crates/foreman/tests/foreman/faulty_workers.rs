@@ -110,6 +110,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
     assert_eq!(summarize(&harness.take_frames(new_worker)).assigned, [first(3)]);

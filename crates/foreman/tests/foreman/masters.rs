@@ -167,6 +167,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
     harness.list_held(child, &[]);

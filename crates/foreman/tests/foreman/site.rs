@@ -70,6 +70,7 @@ fn excess_shapes_are_merged_without_losing_workers() {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
     harness.list_held(child_foreman, &[]);

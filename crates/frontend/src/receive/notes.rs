@@ -44,6 +44,8 @@ pub struct RunNotes {
     without_bash: Occurrences,
     /// The names of processes that were killed when their task ended.
     killed_processes: Occurrences,
+    /// The number of tasks whose pipelines a batch system has killed.
+    killed_pipelines: u64,
     /// Whether a task has failed for a reason other than a missing program.
     has_failure: bool,
     /// Whether any task ran in a *sandbox*, a temporary directory with only the uploaded files.
@@ -93,6 +95,7 @@ impl RunNotes {
         if !run_result.killed_processes.is_empty() {
             self.killed_processes.add(run_result.killed_processes.iter().cloned());
         }
+        self.killed_pipelines += u64::from(run_result.has_lost_output);
         let missing = MissingProgram::find(run_result, &stderr, task);
         self.has_failure |= run_result.result.is_err() && missing.is_none();
         let missing = missing?;
@@ -163,7 +166,14 @@ impl RunNotes {
                 self.without_bash.names()
             )
         });
-        let mut warnings: Vec<String> = programs.chain(without_bash).collect();
+        let killed_pipelines = (self.killed_pipelines > 0).then(|| {
+            format!(
+                "output may be missing for {}: the batch system's SIGTERM also reached a pipeline; \
+                 use `>> FILE` instead of `| tee FILE`",
+                counted(self.killed_pipelines, "task")
+            )
+        });
+        let mut warnings = Vec::from_iter(programs.chain(without_bash).chain(killed_pipelines));
         warnings.extend(self.unsent.describe(self.syntax));
         warnings.extend(self.related.describe(self.syntax, self.has_failure));
         warnings

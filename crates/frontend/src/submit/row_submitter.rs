@@ -168,6 +168,7 @@ impl<'a> RowSubmitter<'a> {
             rows: row_numbers.collect(),
             bodies,
             begins: options.new_submit_note.take(),
+            is_held: false,
         };
         self.client.submit_rows(&template, tasks).await
     }

@@ -18,10 +18,9 @@ use muster_proto::limits::TASK_BYTES_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{CapturedStream, Failure, Loss, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{
-    Checkpoint, EXIT_CODE_RESTART, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen,
-    Template,
+    Checkpoint, EXIT_CODE_RESTART, InputFile, OutputFile, ReturnWhen, Template,
 };
-use muster_proto::{AttemptNo, RelPath, Span, TaskId, Time};
+use muster_proto::{AttemptNo, Span, TaskId, Time};
 
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
@@ -203,27 +202,12 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
         tail: Vec::new(),
         file: part.as_ref().map(|input| input.file.digest),
     };
-    // The last `withheld` files of the snapshot are not returned to the user.
-    let returned_count = saved.files.len().saturating_sub(saved.withheld as usize);
     let mut run_result =
         RunResult::without_run(CHECKPOINT_WORKER_NAME.to_owned(), Err(Failure::Cancelled));
     run_result.measured.wall = saved.run_time;
     (run_result.stdout, run_result.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
-    run_result.outputs = saved.files[..returned_count].iter().map(returned_file).collect();
+    run_result.outputs = saved.returned_files();
     run_result
-}
-
-fn returned_file(saved: &InputFile) -> ReturnedFile {
-    let plain_file = ReturnedFile::new(saved.name.clone(), saved.file, OutputLocation::Master);
-    match saved.kind {
-        InputKind::Archive => {
-            let name = RelPath::new("outputs.tar").unwrap_or(plain_file.name);
-            ReturnedFile::archive(name, saved.file)
-        }
-        InputKind::File(attributes) => plain_file.with_attributes(attributes),
-        InputKind::Program => ReturnedFile { executable: true, ..plain_file },
-        InputKind::Data => plain_file,
-    }
 }
 
 struct CheckpointUpdate {

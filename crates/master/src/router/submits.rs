@@ -59,6 +59,7 @@ impl Master {
             person: self.users.watchers.name(link).map(str::to_owned),
             session,
             sequence,
+            holds_tasks: submit.is_held,
             part: SubmitPart {
                 at_ms: self.config.wall.ms_at(now),
                 begins: submit.begins,

@@ -27,6 +27,8 @@ pub(crate) struct Sender {
     pub person: Option<String>,
     pub session: u64,
     pub sequence: u64,
+    /// Whether the sender puts its new tasks on hold.
+    pub holds_tasks: bool,
     /// Metadata that is recorded if the frame is one part of a larger submit, which
     /// `Template::submit` identifies.
     pub part: SubmitPart,
@@ -90,11 +92,16 @@ pub(crate) fn number_group(
 ) -> Submitted {
     let TaskGroup { mut template, tasks, keys } = group;
     let first = journal.state().numbering.next_task();
-    // Tasks without a recorded submitter belong to the project's owner. So record the submitter
-    // before the tasks, in case the master crashes between the two records.
-    if let Some(name) = sender.person.clone().filter(|_| !tasks.is_empty()) {
+    // Record the submitter and the hold before the tasks. Otherwise a crash between the records
+    // would leave tasks that belong to the project's owner, or that may start.
+    if !tasks.is_empty() {
         let last = TaskId(first.0 + tasks.len() as u64 - 1);
-        journal.record(MasterEvent::SubmittedBy(first, last, name), out);
+        if let Some(name) = sender.person.clone() {
+            journal.record(MasterEvent::SubmittedBy(first, last, name), out);
+        }
+        if sender.holds_tasks {
+            journal.record(MasterEvent::Held(vec![(first, last)]), out);
+        }
     }
     complete_template(&mut template, sender.person.as_deref(), &tasks);
     let part = template.submit.map(|_| sender.part.clone());

@@ -168,7 +168,7 @@ impl TaskWithOutcome {
         record.is_in_bash = self.outcome.is_in_bash(self.template.prefers_bash);
         record.category.clone_from(&self.template.category);
         record.submitter.clone_from(&self.template.submitter);
-        record.batch_job.clone_from(&self.template.batch_job);
+        record.set_batch_job(&self.template);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
         if let OutcomeKind::Ran { ran: run_result, .. } = &self.outcome.kind {
@@ -301,7 +301,7 @@ impl DurableState {
             failed_task.and_then(|failed_task| self.templates.get(&failed_task.template))
         {
             record.category.clone_from(&shared.template.category);
-            record.batch_job.clone_from(&shared.template.batch_job);
+            record.set_batch_job(&shared.template);
         }
         record
     }
@@ -347,10 +347,9 @@ pub(crate) fn list_tasks(
 pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) -> TaskRecord {
     let shared = view.state.templates.get(&open.template);
     let category = shared.map(|shared| shared.template.category.clone());
-    let record = TaskRecord {
+    let mut record = TaskRecord {
         is_in_bash: shared.is_some_and(|shared| shared.template.prefers_bash),
         category: category.unwrap_or_default(),
-        batch_job: view.state.batch_job(task).map(str::to_owned),
         has_checkpoints: shared.is_some_and(|shared| {
             shared.template.checkpoint && shared.template.batch_job.is_none()
         }),
@@ -360,6 +359,9 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         first_in_queue: view.leases.sched.first_in_queue(view.state.key(task)).map(|key| key.task),
         ..TaskRecord::waiting(task, &view.state.argv(open))
     };
+    if let Some(shared) = shared {
+        record.set_batch_job(&shared.template);
+    }
     let live = view.leases.tasks().get(task);
     let child = match live.map(|live| &live.stage) {
         Some(TaskStage::Leased { child, .. }) => *child,

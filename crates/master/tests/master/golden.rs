@@ -312,6 +312,7 @@ fn received() -> MasterEvent {
 
 fn checkpointed() -> MasterEvent {
     let checkpoint = Checkpoint {
+        has_lost_output: false,
         files: vec![input("state")],
         withheld: 0,
         layout: Some(input("deletions")),

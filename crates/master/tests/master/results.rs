@@ -349,6 +349,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             is_stalled: false,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
     let out_of_memory =

@@ -44,6 +44,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             is_stalled: false,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
 }

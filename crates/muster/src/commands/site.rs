@@ -149,7 +149,11 @@ writers = ["carol"]                     # who may write to --writable-data; with
 weights = { genome = 3 }                # it gets three times as much as each other project
 
 [[budget]]                              # may be repeated; put budgets at the end of the file
-core_hours = 50000
+paid_core_hours = 50000                 # what the centre charges for the batch jobs of the pools
+since = 2027-01-01
+
+[[budget]]
+core_hours = 2000                       # what tasks use
 since = 2027-01-01
 person = "carol"                        # or project = "genome"; without either, the whole site
 "#;

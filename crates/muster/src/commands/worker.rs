@@ -34,9 +34,9 @@ use muster_node::host::{self, Pinning, gpu_features, host_features};
 use muster_node::task_runner::{EnvSource, Gpus, TaskProtection};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
-use muster_proto::limits::WORKER_DISK_BYTES;
+use muster_proto::limits::{RESULT_HOLD_MAX, WORKER_DISK_BYTES};
 use muster_proto::served_people::ServedPeople;
-use muster_proto::{Resources, Span, Time};
+use muster_proto::{Resources, Span};
 use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
 use muster_transport::host::Grant;
@@ -185,10 +185,11 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         args.cache.unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
 
     let grant = args.grant();
-    let deadline = args.time_left(&grant).map(|left| clock.now() + left);
+    let exit_time = args.exit_time(clock, &grant);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
-    let parent_state = args.start_timers(clock, deadline);
+    let parent_state = args.start_timers();
+    let exits_at = exit_time.map(|exit_time| timed_exit::exit_at(clock, exit_time));
 
     let gpus = Gpus::detect(&grant, args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
@@ -217,7 +218,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         unoffered_cores: args.requested.map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
         clock,
-        exits_at: deadline,
+        exits_at,
         people: ServedPeople { served: args.served_people()?, banned: Vec::new() },
         user_namespace: args.user_namespace,
         overlay: args.overlay.to_overlay(),
@@ -296,20 +297,27 @@ impl WorkerArgs {
         Ok((options, protection))
     }
 
-    /// Returns the time until the worker starts shutting down, if it has a time limit.
-    fn time_left(&self, grant: &Grant) -> Option<Span> {
+    /// Returns when the worker starts shutting down, if it has a time limit.
+    fn exit_time(&self, clock: Clock, grant: &Grant) -> Option<timed_exit::ExitTime> {
         // Ignore the batch job's time limit for an embedded worker, which exits with the command
         // that started it.
         let job_time_left = (!self.daemon.is_embedded())
             .then(|| grant.time_left.or_else(host::job_time_left))
             .flatten();
-        self.time_limit.into_iter().chain(job_time_left).min().map(usable_time)
+        let now = clock.now();
+        // The time limit of a pool's worker only repeats what its job has requested.
+        let own_limit = self.time_limit.filter(|_| self.requested.is_none());
+        Some(timed_exit::ExitTime {
+            deadline: now + usable_time(self.time_limit.into_iter().chain(job_time_left).min()?),
+            job_end: job_time_left.map(|left| now + left),
+            latest: own_limit.map(|limit| now + usable_time(limit)),
+        })
     }
 
     /// Starts the timers that end the worker. Some timers read a `ParentState`, which says whether
     /// the parent is connected and results are undelivered. Returns that state for the daemon to
     /// keep up to date, or `None` if the options do not need it.
-    fn start_timers(&self, clock: Clock, deadline: Option<Time>) -> Option<Arc<ParentState>> {
+    fn start_timers(&self) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
         // Adds `--result-timeout` to a timeout while the worker holds undelivered results.
         let extend_for_results = |timeout: Span| {
@@ -325,6 +333,8 @@ impl WorkerArgs {
         };
         // `exit_after` ends the worker once the second closure has stayed false for the timeout.
         if let Some(timeout) = self.idle_timeout {
+            // An earlier exit would interrupt the task whose result is still being held back.
+            let timeout = timeout.max(RESULT_HOLD_MAX + Span::secs(1));
             let (stay_while_connected, parent_state) =
                 (self.stay_while_connected, Arc::clone(&parent_state));
             timed_exit::exit_after(extend_for_results(timeout), move || {
@@ -340,9 +350,6 @@ impl WorkerArgs {
         }
         if let Some(path) = &self.while_locked {
             timed_exit::exit_when_unlocked(path.clone());
-        }
-        if let Some(deadline) = deadline {
-            timed_exit::exit_at(clock, deadline);
         }
         // Exit almost at once after the first connection has been lost.
         if self.single_shot {

@@ -225,6 +225,7 @@ pub(super) mod tests {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            has_lost_output: false,
             environment: [0; 3],
             stored_at: Default::default(),
             killed_processes: muster_proto::task::ThinVec::new(),

@@ -37,6 +37,7 @@ use crate::catalog::NamePattern;
 use crate::driver::{
     self, DriverConfig, DriverError, Observer, Parent, Parents, listen_for_shutdown,
 };
+use crate::host::is_in_batch_job;
 use crate::task_runner::{
     BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
 };
@@ -74,7 +75,7 @@ pub struct WorkerOptions {
     /// The clock that `exits_at` refers to.
     pub clock: Clock,
     /// When the worker exits on its own. Its parent assigns no task that would run past this time.
-    pub exits_at: Option<Time>,
+    pub exits_at: Option<watch::Receiver<Time>>,
     /// The people whose tasks the worker runs.
     pub people: ServedPeople,
     /// The features that the worker offers to tasks.
@@ -218,11 +219,10 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
         state_dir: state_dir.clone(),
         store_dir: state_dir.join("files"),
         // A worker started for a single command saves results on disk, because the command may be
-        // killed together with its workers and resumed later.
-        results_dir: match options.env_source {
-            EnvSource::Command => Some(state_dir.join(RESULTS_DIR)),
-            EnvSource::Clean | EnvSource::Worker => None,
-        },
+        // killed together with its workers and resumed later. In a batch job, a result that has not
+        // been reported may be that of an interrupted task, so it must not be recovered.
+        results_dir: (options.env_source == EnvSource::Command && !is_in_batch_job())
+            .then(|| state_dir.join(RESULTS_DIR)),
         kept_dir: options.kept_dir.clone(),
         confinement: Confinement::MountNamespace,
         user_namespace: options.user_namespace,
@@ -233,7 +233,7 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     // Clear the environment, because tasks can read the environment of the process that starts
     // them.
     server_command.args(command.get_args()).env_clear();
-    if crate::host::is_in_batch_job() {
+    if is_in_batch_job() {
         // The PBS batch system finds a job's processes by their session, so the fork server must
         // stay in this session. Make it a process group leader, because a group leader cannot start
         // a new session.
@@ -347,6 +347,10 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         let mut session = CatalogSession::default();
         let parent = options.parent.clone();
         let (parents, observer) = parent.connect(&mut session, &credentials, results.clone()).await;
+        let mut tasks = muster_transport::tasks::Tasks::new();
+        if let Some(exits_at) = options.exits_at.clone() {
+            tasks.spawn("end of the job", forward_moved_ends(exits_at, results.clone()));
+        }
         let store = options.source.open_store(store, &credentials)?;
         let setup = DriverConfig {
             clock: options.clock,
@@ -376,6 +380,17 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     })
 }
 
+async fn forward_moved_ends(
+    mut exits_at: watch::Receiver<Time>,
+    worker: mpsc::Sender<RunnerEvent>,
+) {
+    while exits_at.changed().await.is_ok() {
+        let moved = RunnerEvent::EndMoved(*exits_at.borrow_and_update());
+        // Ignore the error, which means that the worker has stopped.
+        worker.send(moved).await.ok();
+    }
+}
+
 fn new_worker(
     options: &WorkerOptions,
     credentials: &Credentials,
@@ -386,17 +401,19 @@ fn new_worker(
         host: host_name(),
         shape: options.shape,
         cache_bytes_max: options.cache_bytes_max,
-        ends: options.exits_at,
+        ends: options.exits_at.as_ref().map(|exits_at| *exits_at.borrow()),
         people: options.people.clone(),
         features: options.features.clone(),
     };
-    Worker::new(config, files)
+    let worker = Worker::new(config, files)
+        .with_shutdown_signals(driver::SHUTDOWN_SIGNALS.map(rustix::process::Signal::as_raw).into())
         .with_resources(options.counted.clone())
         .with_topology(options.topology.clone())
         .with_search_paths(hash_search_paths())
         .with_activity(crate::host::job_number().as_deref())
         .with_unoffered_cores(options.unoffered_cores)
-        .with_protection(options.protection.as_ref().map(|settings| settings.access.protection))
+        .with_protection(options.protection.as_ref().map(|settings| settings.access.protection));
+    if is_in_batch_job() { worker.in_batch_job() } else { worker }
 }
 
 fn drain_timeout(worker: &Worker) -> std::time::Duration {

@@ -8,7 +8,10 @@ use std::{fs, io, thread};
 
 use muster_transport::runtime::spawn_long;
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
+use tokio::sync::oneshot;
+
+use crate::host::is_grid_engine_job_suspended;
 
 /// Returns a future that completes when this process receives a termination signal from a user or
 /// batch system.
@@ -30,17 +33,34 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
     let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));
     let mut signals: Vec<_> = signals.collect::<io::Result<_>>()?;
-    Ok(Box::pin(poll_fn(move |context| {
-        for (number, signal) in &mut signals {
-            if signal.poll_recv(context).is_ready() {
-                if *number == Signal::XCPU.as_raw() {
-                    tracing::warn!("this process has reached its CPU time limit (`ulimit -t`)");
-                }
-                return Poll::Ready(());
-            }
-        }
-        Poll::Pending
-    })))
+    Ok(Box::pin(
+        async move { while is_suspension_notice(next_signal(&mut signals).await).await {} },
+    ))
+}
+
+async fn next_signal(signals: &mut [(i32, SignalStream)]) -> i32 {
+    let number = poll_fn(|context| {
+        let mut signals = signals.iter_mut();
+        let received = signals
+            .find_map(|(number, signal)| signal.poll_recv(context).is_ready().then_some(*number));
+        received.map_or(Poll::Pending, Poll::Ready)
+    });
+    let number = number.await;
+    if number == Signal::XCPU.as_raw() {
+        tracing::warn!("this process has reached its CPU time limit (`ulimit -t`)");
+    }
+    number
+}
+
+/// Returns whether a signal only announces that Grid Engine will suspend the job. Grid Engine sends
+/// the same signal before a soft time limit, so only the job's state tells the two apart.
+async fn is_suspension_notice(number: i32) -> bool {
+    if number != Signal::USR1.as_raw() {
+        return false;
+    }
+    let (sender, answer) = oneshot::channel();
+    spawn_long("qstat", move || sender.send(is_grid_engine_job_suspended()).unwrap_or(()));
+    answer.await.unwrap_or(false)
 }
 
 /// Like [`listen_for_shutdown`], but also forces the process to exit within ten seconds, even if a

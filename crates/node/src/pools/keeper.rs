@@ -225,6 +225,7 @@ fn try_manage_pool(
     let mut pool = dir.state()?;
     pool.restart();
     let mut watch = JobWatch::default();
+    let mut saved_ms = 0;
     let pace = Arc::clone(&lock(site_state).pace);
     while dir.exists() {
         let definition = dir.definition()?;
@@ -237,7 +238,9 @@ fn try_manage_pool(
         diagnose_start_failures(dir, &definition, &mut pool, &events);
         watch.check_jobs(dir, &definition, &mut pool, &events);
         dir.log(&definition, &events)?;
-        if !pool.equals_ignoring_time(&before) {
+        let is_time_stale = !pool.jobs.is_empty() && now.abs_diff(saved_ms) >= SAVE_INTERVAL_MS;
+        if is_time_stale || !pool.equals_ignoring_time(&before) {
+            saved_ms = now;
             dir.save_state(&definition, &pool)?;
         }
         let should_delete = match definition.desired {
@@ -372,3 +375,5 @@ fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, Str
 /// Number of retries before the back-off begins, because a starting master may not be listening
 /// yet.
 const QUICK_TRIES: u32 = 5;
+/// How often a pool with jobs is saved if only its times have changed, for `muster pool show`.
+const SAVE_INTERVAL_MS: u64 = 10_000;

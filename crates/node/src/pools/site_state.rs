@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_foreman::SiteAnswer;
-use muster_pool::{BatchSystem, Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
+use muster_pool::{BatchSystem, Definition, Desired, Pool, PoolPlan, SiteShare, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::reason::{IdlePool, NoteKind};
@@ -80,22 +80,16 @@ impl SiteLoad {
         {
             other_pool.subtract_covered_tasks(now, other_definition, &mut waiting);
         }
-        let other_pools = self.pools.iter();
-        let other_pools = other_pools.filter(|(name, _)| **name != definition.name);
-        let other_jobs: usize = other_pools.map(|(_, (_, other))| other.jobs.len()).sum();
-        // This pool may only use the part of the site's job limit that other pools leave. With a
-        // limit of 10 jobs and 7 jobs in other pools, it may have the workers of 3 jobs.
-        let capped_definition = Definition {
-            max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
-                let jobs_left =
-                    jobs_max.saturating_sub(u32::try_from(other_jobs).unwrap_or(u32::MAX));
-                definition.max_workers.min(jobs_left.saturating_mul(definition.workers_per_job()))
-            }),
-
-            ..definition.clone()
-        };
+        let other_pools = self.pools.iter().filter(|(name, _)| **name != definition.name);
+        let other_pools = other_pools.map(|(_, (_, other))| other);
+        pool.site_share = self.jobs_max.map(|jobs_max| {
+            let left_by = |count: fn(&Pool) -> usize| {
+                (jobs_max as usize).saturating_sub(other_pools.clone().map(count).sum())
+            };
+            SiteShare { free: left_by(|other| other.jobs.len()), kept: left_by(Pool::kept_jobs) }
+        });
         pool.is_spent = self.is_budget_spent;
-        let plan = pool.plan(now, &capped_definition, &waiting);
+        let plan = pool.plan(now, definition, &waiting);
         let snapshot = (definition.clone(), pool.clone());
         self.pools.insert(definition.name.clone(), snapshot);
         plan

@@ -1,5 +1,5 @@
-//! Parses a `[[budget]]` table in a site's rules file. A budget limits the core-hours used since a
-//! given date, optionally for one project or person.
+//! Parses a `[[budget]]` table in a site's rules file. A budget limits the core-hours that were
+//! paid for or used since a given date.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -16,7 +16,8 @@ pub(super) struct BudgetRule(pub Budget);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BudgetTable {
-    core_hours: f64,
+    core_hours: Option<f64>,
+    paid_core_hours: Option<f64>,
     /// A local date, with or without quotes.
     since: toml::Value,
     project: Option<String>,
@@ -27,9 +28,20 @@ impl TryFrom<BudgetTable> for BudgetRule {
     type Error = String;
 
     fn try_from(table: BudgetTable) -> Result<BudgetRule, String> {
-        let BudgetTable { core_hours, since, project, person } = table;
+        let BudgetTable { core_hours, paid_core_hours, since, project, person } = table;
+        let (key, core_hours) = match (core_hours, paid_core_hours) {
+            (Some(hours), None) => ("core_hours", hours),
+            (None, Some(hours)) => ("paid_core_hours", hours),
+            _ => return Err("a [[budget]] needs either paid_core_hours or core_hours".to_owned()),
+        };
         if !(0.0..=1e9).contains(&core_hours) {
-            return Err("core_hours must be between 0 and 1000000000".to_owned());
+            return Err(format!("{key} must be between 0 and 1000000000"));
+        }
+        let is_paid = paid_core_hours.is_some();
+        if is_paid && (person.is_some() || project.is_some()) {
+            return Err("paid_core_hours cannot be combined with person or project, because all \
+                        tasks share the batch jobs; use core_hours"
+                .to_owned());
         }
         if let Some(name) = project.iter().chain(&person).find(|name| !is_name(name)) {
             return Err(format!(
@@ -43,6 +55,7 @@ impl TryFrom<BudgetTable> for BudgetRule {
             since_ms,
             // Convert hours to microseconds.
             core_time: Span((core_hours * 3.6e9) as u64),
+            is_paid,
         }))
     }
 }

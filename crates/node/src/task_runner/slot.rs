@@ -7,14 +7,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_executor::{
     Confinement, Decoder, ExitReason, ForkServer, FromSupervisor, RunSpec, SharedSpec,
     ToSupervisor, UserNamespace, encode,
 };
 use muster_proto::Digest;
-use muster_proto::outcome::{AttemptEnd, Failure, Loss};
+use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_transport::runtime::ThreadPool;
@@ -22,11 +21,9 @@ use muster_worker::{RunId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use super::overlay::{KnownConfinements, OverlayRule};
 use super::translate::run_end;
-use crate::driver::SHUTDOWN_SIGNALS;
 
 /// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
 const READ_BYTES: usize = 16 << 10;
@@ -41,9 +38,6 @@ pub(super) struct SlotTask {
     pub(super) requests: mpsc::Receiver<ToSupervisor>,
     pub(super) finished_runs: mpsc::Sender<RunId>,
     pub(super) event_sender: mpsc::Sender<RunnerEvent>,
-    /// Whether the worker and its runs may receive the same signal, as when a batch system signals
-    /// all processes of a job.
-    pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
     pub(super) threads: ThreadPool,
     pub(super) store: StoreHandle,
@@ -236,14 +230,6 @@ impl SlotTask {
                     {
                         Arc::make_mut(run_result).failed_in_user_namespace = true;
                     }
-                    if self.shares_signals
-                        && let Some(delay) = report_delay(end.as_ref())
-                    {
-                        // The signal may have been sent to the whole batch job. Wait for it to
-                        // reach the worker too. The worker then hands the attempt back to its
-                        // foreman or master instead of reporting a failure.
-                        sleep(delay).await;
-                    }
                     if self.report(assigned.run, end, missing_inputs).await.is_err() {
                         return Ok(Err(RunnerGone));
                     }
@@ -328,31 +314,6 @@ impl SlotTask {
     }
 }
 
-/// Returns how long to delay reporting a run that a job-wide signal may have killed: long enough
-/// for the signal to reach this worker too. Returns `None` for other runs.
-fn report_delay(end: Option<&AttemptEnd>) -> Option<Duration> {
-    let AttemptEnd::Ran(run_result) = end? else {
-        return None;
-    };
-    if run_result.interruption.is_some() {
-        return None;
-    }
-    let signal_number = match &run_result.result {
-        Err(Failure::Signal(signal_number)) => *signal_number,
-        // A shell exits with 128 + N if its child was killed by signal N.
-        Err(Failure::Exit(code)) => code - 128,
-        _ => return None,
-    };
-    Some(if SHUTDOWN_SIGNALS.iter().any(|signal| signal.as_raw() == signal_number) {
-        Duration::from_secs(1)
-    } else {
-        // Even this failure may be due to a shutdown signal, which some programs catch before
-        // exiting with their own status. The worker usually receives the signal before its
-        // tasks do, so a short wait suffices.
-        Duration::from_millis(20)
-    })
-}
-
 /// Returns whether the disk or the quota is full.
 fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -400,31 +361,5 @@ impl SupervisorConnection {
     fn remove_run(&mut self, run: RunId) -> Option<AssignedRun> {
         let index = self.runs.iter().position(|assigned| assigned.run == run)?;
         self.runs.remove(index)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_proto::outcome::RunResult;
-
-    use super::*;
-
-    #[test]
-    fn possible_job_wide_signal_delays_the_report() {
-        let delay = |result| {
-            let run_result = RunResult::without_run("w".to_owned(), result);
-            report_delay(Some(&AttemptEnd::Ran(Arc::new(run_result))))
-        };
-        let held_back = |ms| Some(Duration::from_millis(ms));
-        // SIGTERM and SIGXCPU, and the exit statuses that shells report for them.
-        for signal in [15, 24] {
-            assert_eq!(delay(Err(Failure::Signal(signal))), held_back(1_000));
-            assert_eq!(delay(Err(Failure::Exit(128 + signal))), held_back(1_000));
-        }
-        // SIGSEGV, and an ordinary exit status.
-        assert_eq!(delay(Err(Failure::Exit(128 + 11))), held_back(20));
-        assert_eq!(delay(Err(Failure::Exit(1))), held_back(20));
-        assert_eq!(delay(Ok(())), None);
-        assert_eq!(delay(Err(Failure::TimeLimit)), None);
     }
 }

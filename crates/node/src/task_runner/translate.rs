@@ -137,7 +137,7 @@ pub(super) fn shared_spec(
 }
 
 /// Builds the request that makes a slot supervisor execute `start`.
-pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &BaseEnv) -> RunSpec {
+pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
     let argv = match start.call {
         Some(_) => Argv::default(),
         None => start.argv.clone(),
@@ -161,7 +161,6 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
         Box::new(CheckpointSpec {
             previous: checkpoint.previous.clone(),
             stop_after: checkpoint.stop_after,
-            shares_signals: base_env.belongs_to_site(),
         })
     });
     run.software.clone_from(&start.software);
@@ -265,6 +264,8 @@ pub(super) fn run_end(
 /// Returns a finished run's result, or `None` if the attempt produced no result.
 pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
     match classify(finished)? {
+        // A provisional snapshot shows that the task may have been interrupted.
+        AttemptEnd::Ran(result) if result.result.is_ok() && result.interruption.is_some() => None,
         AttemptEnd::Ran(result) => Some(result),
         AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
     }

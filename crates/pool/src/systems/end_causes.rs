@@ -12,7 +12,7 @@ impl BatchSystem {
 
     /// Returns whether a rejection means that the user has reached a limit on the number of jobs or
     /// on their total resources.
-    pub(crate) fn is_job_limit(refusal: &str) -> bool {
+    pub fn is_job_limit(refusal: &str) -> bool {
         let refusal = refusal.to_lowercase();
         // Exclude limits such as "on resource ncpus", which a single job may exceed by itself.
         !refusal.contains("on resource")

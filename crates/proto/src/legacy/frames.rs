@@ -124,6 +124,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             begins: None,
             rows: Vec::new(),
             amends: Vec::new(),
+            is_held: false,
             groups: Vec::new(),
         }
         .into())
@@ -291,6 +292,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     }
     .into())
 }

@@ -278,6 +278,7 @@ impl From<RunResult> for Arc<model::RunResult> {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            has_lost_output: false,
             environment: [0; 3],
             stored_at: Default::default(),
         })

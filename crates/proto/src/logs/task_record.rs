@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Resources;
 use crate::ids::TaskId;
 use crate::os_text;
 use crate::outcome::{Failure, Outcome, OutcomeKind};
 use crate::phase::Phase;
-use crate::task::Argv;
+use crate::task::{Argv, Template};
 use crate::text::error_excerpt::ErrorExcerpt;
 use crate::time::Span;
 
@@ -70,6 +71,9 @@ pub struct TaskRecord {
     /// The description of the batch job, if the task was submitted with `sbatch`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch_job: Option<String>,
+    /// The current limits of such a job, which an update may have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_limits: Option<Box<BatchLimits>>,
     /// The task's program and arguments, truncated to fit.
     #[serde(default)]
     pub command: Vec<String>,
@@ -106,6 +110,16 @@ pub struct TaskRecord {
     /// lists the queue's reason for waiting under that id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
+}
+
+/// The options of a task that Slurm's commands show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchLimits {
+    pub resources: Resources,
+    pub time_limit: Option<Span>,
+    pub priority: i32,
+    pub running_max: Option<u32>,
+    pub excluded: Vec<String>,
 }
 
 /// The state of a task.
@@ -156,6 +170,20 @@ impl TaskRecord {
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
     }
 
+    /// Adds the description and the limits of the batch job, if `template` is that of one.
+    pub fn set_batch_job(&mut self, template: &Template) {
+        self.batch_job.clone_from(&template.batch_job);
+        self.batch_limits = template.batch_job.as_ref().map(|_| {
+            Box::new(BatchLimits {
+                resources: template.resources,
+                time_limit: template.policy.wall_max,
+                priority: template.policy.priority,
+                running_max: template.running_max,
+                excluded: template.excluded.clone(),
+            })
+        });
+    }
+
     /// Returns the task's command, with `sh` replaced by `bash` if Bash runs it.
     pub fn shown_command(&self) -> Vec<String> {
         let mut args = self.command.clone();
@@ -185,6 +213,7 @@ impl TaskRecord {
             memory_bytes: 0,
             cores_milli: 0,
             batch_job: None,
+            batch_limits: None,
             input_bytes: 0,
             output_bytes: 0,
             fast_abort_percent: None,

@@ -138,6 +138,8 @@ pub enum NoteKind {
     StoreAbsent { dir: String },
     /// The master has been away, and keeps this site's tasks for it during `wait`.
     SiteLate { site: String, wait: Span },
+    /// Like `BudgetLow`, for a budget that counts the time of batch jobs.
+    PaidBudgetLow { budget: crate::usage::Budget, used: Span, contact: Option<String> },
 }
 
 /// The failures of one program at a host or site.
@@ -362,6 +364,10 @@ impl NoteKind {
             (
                 NoteKind::BudgetLow { budget, .. },
                 NoteKind::BudgetLow { budget: other_budget, .. },
+            )
+            | (
+                NoteKind::PaidBudgetLow { budget, .. },
+                NoteKind::PaidBudgetLow { budget: other_budget, .. },
             ) => budget == other_budget && self.problem() == other.problem(),
             // One process can report several notes of these kinds, for example one per lost site.
             // Only their fields tell these notes apart.

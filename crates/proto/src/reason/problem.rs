@@ -152,9 +152,9 @@ impl NoteKind {
                 .remedy("mount its disk; if it was purged, create it with `mkdir -p` to accept the loss of its files"),
             NoteKind::JournalFailed { .. } => fault("journal_failed")
                 .remedy("run `muster disk` on that host"),
-            NoteKind::BudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low")
+            NoteKind::BudgetLow { budget, used, .. } | NoteKind::PaidBudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low")
                 .remedy(RAISE_BUDGET),
-            NoteKind::BudgetLow { .. } => fault("budget_spent").remedy(RAISE_BUDGET),
+            NoteKind::BudgetLow { .. } | NoteKind::PaidBudgetLow { .. } => fault("budget_spent").remedy(RAISE_BUDGET),
             NoteKind::SubtasksStarved { .. } => fault("subtasks_starved")
                 .remedy("add workers, or cancel the outer tasks and run fewer at once with -j"),
             NoteKind::TooManyFailures { .. } => warning("failure_limit")

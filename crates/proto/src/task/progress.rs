@@ -6,7 +6,10 @@
 //! A task with a checkpoint interval is interrupted whenever that interval has passed, so that it
 //! saves its state. This is a *periodic stop*. The next attempt continues from the `Checkpoint`.
 
-use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Overlay, files_weight};
+use super::{
+    Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, OutputLocation, Overlay,
+    files_weight,
+};
 use crate::outcome::{Failure, ReturnedFile, RunResult};
 use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 
@@ -107,12 +110,15 @@ pub struct Checkpoint {
     /// Whether this is the last checkpoint of a task that has ended without success. A retry may
     /// continue from the checkpoint. Set by the master.
     pub is_final: bool,
+    /// Whether the attempt that saved this checkpoint, or an earlier one, may have lost output. See
+    /// [`RunResult::has_lost_output`].
+    pub has_lost_output: bool,
 }
 
 tagged_fields!(Checkpoint {
     fixed: [files, layout, stdout, stderr, run_time],
     required: [],
-    ignorable: [withheld, charged_time, empty_stops, is_final],
+    ignorable: [withheld, charged_time, empty_stops, is_final, has_lost_output],
 });
 
 impl TaskProgress {
@@ -255,6 +261,24 @@ impl Checkpoint {
                 ..self
             },
         }
+    }
+
+    /// Returns the files that the user receives if the task ends here.
+    pub fn returned_files(&self) -> Vec<ReturnedFile> {
+        let to_returned_file = |saved: &InputFile| {
+            let file = ReturnedFile::new(saved.name.clone(), saved.file, OutputLocation::Master);
+            match saved.kind {
+                InputKind::Archive => {
+                    let name = RelPath::new("outputs.tar").unwrap_or(file.name);
+                    ReturnedFile::archive(name, saved.file)
+                }
+                InputKind::File(attributes) => file.with_attributes(attributes),
+                InputKind::Program => ReturnedFile { executable: true, ..file },
+                InputKind::Data => file,
+            }
+        };
+        let count = self.files.len().saturating_sub(self.withheld as usize);
+        self.files[..count].iter().map(to_returned_file).collect()
     }
 
     /// Returns how long the next attempt may run: `interval`, doubled for each stop that saved

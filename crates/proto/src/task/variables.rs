@@ -18,6 +18,8 @@ pub const SPECULATION: &str = "MUSTER_SECOND_RUNS";
 pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
 /// The job description, if the task was submitted through Muster's `sbatch` emulation.
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
+/// The file in which a worker keeps the current time limit of such a job. Set by the worker.
+pub const TIME_LIMIT_FILE: &str = "MUSTER_TIME_LIMIT_FILE";
 
 impl Template {
     /// Returns the user's environment variables plus the settings variables above, which the user

@@ -201,7 +201,11 @@ impl Display for NoteKind {
             NoteKind::QuorumLost => f.write_str("the catalog has no quorum: too few replicas answer"),
             NoteKind::StandbySilent(standby) => write!(f, "the standby on {}", standby.describe()),
             NoteKind::BudgetLow { budget, used, contact } => {
-                write_budget(f, budget, *used)?;
+                write_budget(f, budget, *used, "core-hours")?;
+                f.write_str(&contact_suffix(contact.as_deref()))
+            }
+            NoteKind::PaidBudgetLow { budget, used, contact } => {
+                write_budget(f, budget, *used, "paid core-hours")?;
                 f.write_str(&contact_suffix(contact.as_deref()))
             }
             NoteKind::RulesInvalid => f.write_str("the site's rules file is invalid, so its previous rules and budgets apply"),
@@ -252,7 +256,7 @@ fn write_pending_jobs(f: &mut Formatter<'_>, pending: &PendingJobs) -> fmt::Resu
     )
 }
 
-fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Result {
+fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span, unit: &str) -> fmt::Result {
     let holder = match (&budget.person, &budget.project) {
         (Some(person), Some(project)) => format!("{person} in project {project}"),
         (Some(person), None) => person.clone(),
@@ -267,7 +271,7 @@ fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Resu
     // Convert to hours, rounded to four decimals (0.0001 h is 0.36 s).
     let [used, limit] =
         [used, budget.core_time].map(|time| (time.as_secs_f64() / 0.36).round() / 1e4);
-    write!(f, "the budget of {holder} is {state} ({used} of {limit} core-hours)")
+    write!(f, "the budget of {holder} is {state} ({used} of {limit} {unit})")
 }
 
 fn write_lost_site(f: &mut Formatter<'_>, site: &str) -> fmt::Result {

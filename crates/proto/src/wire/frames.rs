@@ -321,6 +321,8 @@ pub struct Offer {
     pub is_stalled: bool,
     /// Whether the reserve may hold tasks that wait for other tasks.
     pub reserves_successors: bool,
+    /// Whether a worker holds every result back, so that its slots are free before its parent knows.
+    pub holds_results: bool,
 }
 
 tagged_fields!(Offer {
@@ -335,7 +337,8 @@ tagged_fields!(Offer {
         search_paths,
         reserve,
         is_stalled,
-        reserves_successors
+        reserves_successors,
+        holds_results
     ],
 });
 
@@ -558,11 +561,13 @@ pub struct Submit {
     /// If the master crashes partway through a submit without keys, its reply to the resent frame
     /// may cover only the first groups.
     pub groups: Vec<TaskGroup>,
+    /// Whether the new tasks are on hold from the start.
+    pub is_held: bool,
 }
 
 tagged_fields!(Submit {
     fixed: [session, sequence, template, tasks],
-    required: [amends, groups],
+    required: [amends, groups, is_held],
     ignorable: [begins, rows],
 });
 

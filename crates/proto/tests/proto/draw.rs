@@ -322,6 +322,7 @@ impl Draw {
 
     fn checkpoint(&mut self) -> Checkpoint {
         Checkpoint {
+            has_lost_output: self.flag(),
             files: self.list_of(20, Self::input),
             withheld: 0,
             layout: self.optional(Self::input),
@@ -374,6 +375,7 @@ impl Draw {
             moves: self.pick(&[0, 1, 2]),
             kind_works_here: self.flag(),
             failed_in_user_namespace: self.flag(),
+            has_lost_output: self.flag(),
             environment: [self.number() as u16, 0, 1],
             stored_at: Default::default(),
             killed_processes: self.optional(|_| "sleep".to_owned()).into_iter().collect(),

@@ -290,6 +290,7 @@ fn invalid_offers_are_refused() {
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(round_trip(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -318,6 +319,7 @@ fn invalid_offers_are_refused() {
                 search_paths: 0,
                 reserve: None,
                 reserves_successors: false,
+                holds_results: false,
             },
             host,
         );

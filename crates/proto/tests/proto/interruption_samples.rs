@@ -43,6 +43,7 @@ pub fn samples() -> Vec<Frame> {
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     };
     let held_attempt = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),
@@ -80,6 +81,7 @@ fn dependency(kind: DependencyKind) -> Dependency {
 fn checkpoint() -> Checkpoint {
     let file = body().inputs.first().cloned();
     Checkpoint {
+        has_lost_output: false,
         files: body().inputs.to_vec(),
         withheld: 0,
         layout: file.clone(),

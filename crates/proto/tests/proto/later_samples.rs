@@ -87,6 +87,7 @@ pub fn schema_7_samples() -> Vec<Frame> {
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }

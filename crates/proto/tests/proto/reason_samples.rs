@@ -71,7 +71,7 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::JobsPending(PendingJobs { pool: text("gpu"), jobs: 2, age: TIME, reason: text("Priority") }),
         NoteKind::QuorumLost,
         NoteKind::StandbySilent(StandbyStatus { host: text("b"), state: StandbyState::Blocking, lag_records: 2, lag: TIME }),
-        NoteKind::BudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME }, used: TIME, contact: None },
+        NoteKind::BudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME, is_paid: false }, used: TIME, contact: None },
         NoteKind::SubtasksStarved { tasks: 2, first: TaskId(1) },
         NoteKind::TooManyFailures { tolerated: 2, task: TaskId(1) },
         NoteKind::RulesInvalid,

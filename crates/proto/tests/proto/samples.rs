@@ -337,6 +337,7 @@ fn empty_offer() -> Offer {
         search_paths: 0,
         reserve: None,
         reserves_successors: false,
+        holds_results: false,
     }
 }
 
@@ -536,6 +537,7 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
         moves: 0,
         kind_works_here: false,
         failed_in_user_namespace: false,
+        has_lost_output: false,
         environment: [0; 3],
         stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),

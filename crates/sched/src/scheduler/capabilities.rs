@@ -36,14 +36,17 @@ impl Scheduler {
         }
     }
 
-    /// Sets the features of a child's workers. They take effect like its capabilities.
+    /// Sets the features of a child's workers, which take effect like its capabilities, and whether
+    /// the child holds results back.
     pub fn set_features(&mut self, child: ChildId, offer: &Offer) {
         // Releases without leases ahead list no features, and a full list may have been cut. Such a
         // child gets the task, and returns it if necessary.
         let is_complete = offer.capabilities.contains(Capabilities::LEASES_AHEAD)
             && offer.featured.len() < SHAPES_MAX;
         if let Some(number) = self.children.find(child) {
-            self.children.get_mut(number).featured = is_complete.then(|| offer.featured.clone());
+            let child = self.children.get_mut(number);
+            child.featured = is_complete.then(|| offer.featured.clone());
+            child.holds_results = offer.holds_results;
         }
     }
 

@@ -16,7 +16,9 @@ use std::num::NonZeroU32;
 
 use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::fit::{Request, names_host};
-use muster_proto::limits::{LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX};
+use muster_proto::limits::{
+    LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX, RESULT_HOLD_MAX,
+};
 use muster_proto::task::FileRef;
 use muster_proto::{Capabilities, Resources, Role, Span, Time};
 use rustc_hash::{FxBuildHasher, FxHashSet};
@@ -160,6 +162,8 @@ pub(super) struct Child {
     pub is_paused: bool,
     /// Whether the worker's pool will cancel its batch job once the worker is idle.
     pub is_retiring: bool,
+    /// Whether the child is a worker that reports each result up to `RESULT_HOLD_MAX` late.
+    pub holds_results: bool,
     /// The offered shapes, each with its number of workers.
     pub shapes: Vec<(Resources, u32)>,
     /// The number of one-core tasks that fit the shapes.
@@ -219,6 +223,7 @@ impl Child {
             number,
             is_paused: false,
             is_retiring: false,
+            holds_results: false,
             shapes: Vec::new(),
             core_slots: 0,
             total: ResourceSum::default(),
@@ -350,7 +355,10 @@ impl Child {
             return false;
         }
         let total_prefetched_ns = self.prefetched_ns;
-        let leases = *self.class_leases(class, request);
+        let mut leases = *self.class_leases(class, request);
+        if self.holds_results {
+            leases.overhead = mean.min(RESULT_HOLD_MAX);
+        }
         let slots = u64::from(leases.slots);
         let other_classes_time = Span((total_prefetched_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);

@@ -249,6 +249,7 @@ impl Operator {
 
 fn draw_budget(rng: &mut Rng) -> Budget {
     Budget {
+        is_paid: false,
         project: rng.permille(300).then(|| "master0".to_owned()),
         person: rng.permille(500).then(|| OWNER.to_owned()),
         since_ms: 0,

@@ -176,6 +176,7 @@ impl WrittenFiles {
         };
         let files = self.files.iter().map(|(file, _)| file.to_input());
         Checkpoint {
+            has_lost_output: false,
             files: files.collect(),
             withheld: 0,
             layout: self

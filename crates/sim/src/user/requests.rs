@@ -202,6 +202,7 @@ impl User {
                 template,
                 tasks,
                 begins: None,
+                is_held: false,
                 rows: Vec::new(),
                 amends,
                 groups: Vec::new(),

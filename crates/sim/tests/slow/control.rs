@@ -134,6 +134,7 @@ fn budget_holds_during_master_outage_and_after_foreman_restart() {
             person: (seed % 2 == 0).then(|| "owner".to_owned()),
             since_ms: 0,
             core_time: Span::secs(budget_core_s),
+            is_paid: false,
         }];
         let mut world = start(seed, &generated);
         world.run_until(at(50));

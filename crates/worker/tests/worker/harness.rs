@@ -80,6 +80,11 @@ impl Harness {
         (harness, link)
     }
 
+    /// Applies a setting to the worker, which must have no attempts.
+    pub fn configure(self, setting: impl FnOnce(Worker) -> Worker) -> Harness {
+        Harness { worker: setting(self.worker), ..self }
+    }
+
     pub fn input(&mut self, input: Input<RunnerEvent>) {
         let mut out = Vec::new();
         self.worker.handle(self.now, input, &mut out);

@@ -6,6 +6,7 @@
 mod attempts;
 mod checkpoints;
 mod harness;
+mod held_results;
 mod live_output;
 mod parent;
 mod slot_queue;

@@ -52,6 +52,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         })
     );
     assert!(
@@ -185,6 +186,7 @@ fn only_the_parent_can_assign_and_cancel() {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

@@ -35,6 +35,8 @@ pub struct NewTasks {
     /// Failed tasks that get the inputs of `bodies` for their retry. If there are any, no tasks are
     /// added. See [`Submit::amends`].
     pub amends: Vec<TaskId>,
+    /// Whether the tasks are on hold from the start.
+    pub is_held: bool,
 }
 
 /// The id of a `Submit` frame, by which the master detects duplicates.
@@ -255,7 +257,8 @@ fn split_into_frames(
     template: &Arc<Template>,
     tasks: NewTasks,
 ) -> Result<Vec<Submit>, ClientError> {
-    let new_frame = || Submit { template: Arc::clone(template), ..Submit::default() };
+    let is_held = tasks.is_held;
+    let new_frame = || Submit { template: Arc::clone(template), is_held, ..Submit::default() };
     let template_bytes = template.weight();
     let mut bytes = template_bytes + tasks.begins.as_ref().map_or(0, Vec::len);
     let first = tasks.begins.map(|note| Submit { begins: Some(note), ..new_frame() });

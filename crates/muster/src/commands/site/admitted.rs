@@ -9,7 +9,7 @@ use muster_node::daemon::{ForemanRules, read_spool};
 use muster_proto::certificates::PEOPLE;
 use muster_proto::served_people::OWNER;
 use muster_proto::text::escape::escape_control;
-use muster_proto::usage::{Budget, UsageTable, hour_of};
+use muster_proto::usage::{Budget, UsageTable};
 use muster_report::amounts::number;
 use muster_transport::identity::Authority;
 
@@ -69,18 +69,15 @@ fn describe_admission(
 }
 
 fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
-    // Usage is recorded both for tasks and for each pool's batch jobs. Only the tasks count here,
-    // and their entries have no pool.
-    let covered = usage.since(hour_of(budget.since_ms)).filter(|(account, _)| {
-        account.pool.is_none() && budget.covers(&account.project, &account.person)
-    });
-    let used_s = covered.fold(0.0, |sum, (_, usage)| sum + usage.core_time.as_secs_f64());
+    let [used, limit] = [budget.recorded_in(usage), budget.core_time]
+        .map(|time| number(time.as_secs_f64() / 3_600.0));
+    if budget.is_paid {
+        return format!("Budget of the batch jobs: {used} of {limit} paid core-hours used");
+    }
     format!(
-        "Budget of {} in {}: {} of {} core-hours used, without running tasks",
+        "Budget of {} in {}: {used} of {limit} core-hours used, without running tasks",
         budget.person.as_deref().unwrap_or("all people"),
         budget.project.as_deref().unwrap_or("all projects"),
-        number(used_s / 3_600.0),
-        number(budget.core_time.as_secs_f64() / 3_600.0)
     )
 }
 

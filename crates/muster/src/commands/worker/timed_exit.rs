@@ -4,10 +4,12 @@
 use std::time::Duration;
 use std::{fs, thread};
 
+use muster_node::host::ask_job_time_left;
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
 use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, getpid, kill_process};
+use tokio::sync::watch;
 
 /// Sends SIGTERM to this process once `is_needed` has stayed false for the duration that `timeout`
 /// returns.
@@ -32,14 +34,58 @@ pub fn exit_after(
     });
 }
 
-/// Sends SIGTERM to this process at `deadline`.
-pub fn exit_at(clock: Clock, deadline: Time) {
-    spawn_thread(move || {
-        while clock.now() < deadline {
-            thread::sleep(clock.until(deadline));
+/// When a worker with a time limit exits.
+#[derive(Clone, Copy, Debug)]
+pub struct ExitTime {
+    pub deadline: Time,
+    /// The end of the worker's batch job, if it is known. The deadline moves with it.
+    pub job_end: Option<Time>,
+    /// The deadline that the user has set, which never moves.
+    pub latest: Option<Time>,
+}
+
+impl ExitTime {
+    /// Asks the batch system for the job's end, and follows it if it has been postponed.
+    fn update(&mut self, clock: Clock) {
+        let Some(old_end) = self.job_end else {
+            return;
+        };
+        let new_end = ask_job_time_left().map(|left| clock.now() + left);
+        if let Some(new_end) = new_end.filter(|new_end| *new_end > old_end + END_PRECISION) {
+            let deadline = self.deadline + new_end.since(old_end);
+            self.deadline = self.latest.map_or(deadline, |latest| deadline.min(latest));
+            self.job_end = Some(new_end);
         }
-        send_sigterm_to_self();
+    }
+}
+
+/// Sends SIGTERM to this process at the deadline. Returns the deadline and its changes.
+pub fn exit_at(clock: Clock, mut exit: ExitTime) -> watch::Receiver<Time> {
+    let (sender, deadlines) = watch::channel(exit.deadline);
+    let sleep_until = move |time: Time| {
+        while clock.now() < time {
+            thread::sleep(clock.until(time));
+        }
+    };
+    spawn_thread(move || {
+        loop {
+            let deadline = exit.deadline;
+            sleep_until(Time(deadline.0.saturating_sub(QUERY_LEAD.0)));
+            exit.update(clock);
+            if exit.deadline == deadline {
+                sleep_until(deadline);
+                // A process that wakes up late has been suspended since it asked.
+                if clock.now() > deadline + END_PRECISION {
+                    exit.update(clock);
+                }
+            }
+            if exit.deadline == deadline {
+                return send_sigterm_to_self();
+            }
+            sender.send_replace(exit.deadline);
+        }
     });
+    deadlines
 }
 
 /// Sends SIGTERM to this process once another process releases its exclusive lock on `path`.
@@ -86,3 +132,7 @@ fn children_of(pid: Pid) -> Vec<Pid> {
 
 /// Polling interval of the timers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long before the deadline the batch system is asked again, so that a slow answer is in time.
+const QUERY_LEAD: Span = Span::secs(4);
+/// Two answers of the batch system about the same end may differ by this much.
+const END_PRECISION: Span = Span::secs(2);

@@ -81,6 +81,7 @@ impl Draw {
             search_paths: 0,
             reserve: None,
             reserves_successors: false,
+            holds_results: false,
         }
     }
 
