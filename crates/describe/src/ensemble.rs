@@ -344,6 +344,11 @@ impl Ensemble {
         &self.settings.resources
     }
 
+    /// Returns whether the tasks keep their checkpoints in sandboxes.
+    pub fn has_sandbox_checkpoints(&self) -> bool {
+        self.settings.checkpoint && self.settings.in_place.is_none()
+    }
+
     /// Parses the placeholders in `text` against this ensemble's argument sources.
     pub fn parse_placeholders(&self, text: &str) -> PlaceholderText {
         PlaceholderText::new(text, &self.sources)

@@ -103,7 +103,8 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     if args.json {
         return print(&json::document(jobs.iter().map(json::squeue_job)));
     }
-    // List pending jobs first. Without `--array`, an array's pending elements share one row.
+    // List pending jobs first. Without `--array`, an array's pending elements share one row,
+    // unless a hold or an update has made them differ.
     jobs.sort_by_key(|job| job.state() != State::PENDING);
     let mut rows: Vec<Row> = Vec::new();
     for entry in jobs {
@@ -113,7 +114,8 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
         match rows.last_mut() {
             Some(last)
                 if index.is_some()
-                    && last.entry.allocation.array_number() == entry.allocation.array_number() =>
+                    && last.entry.allocation.array_number() == entry.allocation.array_number()
+                    && (last.entry.job(), last.entry.reason()) == (entry.job(), entry.reason()) =>
             {
                 last.indexes.extend(index)
             }

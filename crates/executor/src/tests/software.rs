@@ -87,8 +87,7 @@ fn image_is_run_with_apptainer() {
     run.environment = vec![("PATH".into(), path)];
     let finished = supervisor.run(&run);
     assert_eq!(text(&finished.stdout), "in the image: /bin\n", "{finished:?}");
-    std::sync::Arc::make_mut(&mut run.shared).user_environment =
-        vec![("PATH".into(), "/opt".into())];
+    run.user_environment = vec![("PATH".into(), "/opt".into())];
     let finished = supervisor.run(&run);
     assert_eq!(text(&finished.stdout), "in the image: /opt\n", "{finished:?}");
     world.close();

@@ -197,9 +197,12 @@ impl ChildProcess {
             if clock.now().since(started) > STABLE_AFTER {
                 delay = RESTART_DELAY_MIN;
             }
-            let log_end = read_log_end(&spec.log_path()).unwrap_or_default();
-            let last_message = log_end.lines().last();
-            tracing::warn!(child = %spec.name, last_message, "a process of the federation ended; restarting it");
+            // A daemon exits with 0 on SIGTERM, which a batch system may send to every process.
+            if !process.child.try_wait().is_ok_and(|status| status.is_some_and(|s| s.success())) {
+                let log_end = read_log_end(&spec.log_path()).unwrap_or_default();
+                let last_message = log_end.lines().last();
+                tracing::warn!(child = %spec.name, last_message, "a process of the federation ended; restarting it");
+            }
             loop {
                 tokio::select! {
                     () = wait_for_stop(&mut stop) => return,

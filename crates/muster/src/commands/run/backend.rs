@@ -10,7 +10,7 @@ use muster_frontend::scratch::Scratch;
 use muster_frontend::{Client, MasterUse};
 use muster_history::paths::local_path;
 use muster_local::embedded::{EmbeddedFederation, FederationPlan};
-use muster_node::host::Pinning;
+use muster_node::host::{Pinning, is_in_batch_job};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;
 use muster_report::amounts::counted;
@@ -22,6 +22,9 @@ use crate::allocation::Allocation;
 use crate::allocation::node_plan::is_same_on_all_nodes;
 use crate::args::RECONNECT_TIMEOUT;
 use crate::output::print_warnings;
+
+const CHECKPOINTS_END_WITH_JOB: &str = "the checkpoints of sandboxes end with this job, so --resume in \
+    another job starts unfinished tasks from the beginning; with --in-place, they continue";
 
 /// The federation that runs the tasks.
 pub enum Backend {
@@ -44,6 +47,9 @@ impl RunArgs {
             let client = master.connect(RECONNECT_TIMEOUT).await?;
             crate::output::warn_of_excluded(&client, run_plan.ensemble.excluded()).await;
             return Ok(Backend::RunningMaster(client));
+        }
+        if run_plan.ensemble.has_sandbox_checkpoints() && is_in_batch_job() {
+            print_warnings([CHECKPOINTS_END_WITH_JOB.to_owned()]);
         }
         if let Some(allocation) = self.allocation() {
             // The nodes' sizes are not known yet, so assume that any number of tasks may run at
