@@ -149,7 +149,7 @@ def test_muster_keeps_site_options_and_needs_no_wait():
     assert sh("muster wait") == ""
 
 
-@pytest.mark.parametrize("option, named", [("--nodes 2", "node"), ("--bbf 1", "option '--bbf'\n"), ("-a 1-999999999", "4096")])
+@pytest.mark.parametrize("option, named", [("--nodes 0", "--nodes"), ("--bbf 1", "option '--bbf'\n"), ("-a 1-999999999", "4096")])
 def test_muster_refuses_by_name(option, named):
     assert named in sh(f"! sbatch {option} --wrap true 2>&1")
 

@@ -148,12 +148,16 @@ def pbsdsh(words: list[str]) -> None:
     env = json.loads((STATE / f"{os.environ['PBS_JOBID']}.env").read_text())
     tasks = []
     for task, node in enumerate(Path(env["PBS_NODEFILE"]).read_text().split()):
+        # A test creates this file to simulate the loss of a node.
+        if (STATE / f"{env['PBS_JOBID']}.{node}.down").exists():
+            continue
         env.update(PATH="/bin:/usr/bin", PBS_NODENUM=str(int(node[1:]) - 1), PBS_TASKNUM=f"{task + 2:08X}", PBS_NODE_STAND_IN=node)
         # OpenPBS omits the node file on the job's first node.
         own = {name: value for name, value in env.items() if (name, node) != ("PBS_NODEFILE", "n1")}
         tasks.append(subprocess.Popen(getopt.getopt(words, "c:n:svo")[1], cwd=env["HOME"], env=own))
     for process in tasks:
         process.wait()
+    sys.exit(any(STATE.glob(f"{env['PBS_JOBID']}.*.down")))
 
 
 COMMANDS = {"qsub": qsub, "qselect": qselect, "qstat": qstat, "qdel": qdel, "qsig": qsig, "pbsnodes": pbsnodes, "pbsdsh": pbsdsh}

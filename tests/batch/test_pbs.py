@@ -7,6 +7,7 @@ import grants
 import pytest
 from federation import HERE, Site, until
 from pbs_commands import install
+from several_nodes import check_mixed_tasks, check_no_rank_survives, outcomes_of, start_stubborn_ranks
 
 SAMPLES = HERE / "pbs-samples"
 
@@ -146,3 +147,40 @@ def test_status_compares_granted_with_used_gpus(site):
 
     lines = "in use, and 1 of 2 GPUs", "1 of 2 GPUs idle while tasks are queued"
     until("status warns", lambda: all(line in site.muster("status --project p") for line in lines))
+
+
+@pytest.mark.parametrize("in_place", [True, False])
+def test_tasks_of_two_nodes_run_beside_ordinary_tasks(site, tmp_path, in_place):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 8 --idle-timeout 3s")
+    (site.place / "rank").write_text('echo "$(cat "$1/$2") $PBS_NODE_STAND_IN"')
+    check_mixed_tasks(site, f'pbsdsh -- /bin/sh {site.place}/rank "$PWD"', in_place)
+    assert {"select": "2:ncpus=2:mpiprocs=2", "place": "scatter"} in requests(tmp_path)
+
+
+@pytest.mark.parametrize("end", ["cancel", "time limit", "job", "node"])
+def test_no_rank_survives_its_task(site, tmp_path, end):
+    site.muster(f"pool add pbs --address {site.foreman_address}")
+    start_stubborn_ranks(site, "pbsdsh --", "--grace 1s" + " --time-limit 4s" * (end == "time limit"))
+    [job] = site.run("qselect").split()
+    if end == "cancel":
+        site.muster("cancel --project p 1")
+    elif end == "job":
+        site.run("qdel", job)
+    elif end == "node":
+        (tmp_path / f"{job}.n2.down").touch()
+        site.run("sh", "-c", f"kill -KILL {' '.join(site.starts())}")
+    [outcome] = outcomes_of(site, "1")
+    assert outcome["ok"] == (end in ("job", "node")), outcome
+    assert outcome["attempts"] == 1 + outcome["ok"]
+    until("the job has ended", lambda: job not in site.run("qselect"))
+    check_no_rank_survives(site)
+
+
+def test_a_task_of_several_nodes_without_a_pool_is_explained(site):
+    recipe = "muster run --in-place 'srun -N2 PROGRAM'"
+    with pytest.raises(AssertionError, match=f"(?s)ended with 2.*{recipe}"):
+        site.muster("run --nodes 2 true")
+    site.muster("pool add local")
+    site.muster("submit --project p --nodes 2 true")
+    until("the pool has refused", lambda: "it is no Slurm or PBS pool" in site.muster("explain --project p 1"))
+    assert recipe in site.muster("explain --project p 1")

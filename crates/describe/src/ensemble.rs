@@ -221,6 +221,9 @@ impl Ensemble {
             ensemble.inputs_in_place = std::mem::take(&mut ensemble.inputs);
         }
         ensemble.check_row_requests()?;
+        if ensemble.spans_nodes() {
+            spec.options.check_for_several_nodes()?;
+        }
         ensemble.command_pattern.check_values(ensemble.first_rows())?;
         ensemble.prefetch_arguments();
         let mut named_files = ensemble.find_shared_files(&command.given);

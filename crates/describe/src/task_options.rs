@@ -77,6 +77,9 @@ pub struct TaskOptions {
     /// The disk space limit; 0 for none.
     pub disk_bytes: u64,
     pub gpus: GpuAmount,
+    /// The number of nodes, each with the cores, memory and GPUs above; 0 for an ordinary task.
+    #[serde(skip_serializing_if = "muster_proto::tagged::is_default")]
+    pub nodes: u32,
     /// Amounts of named resources, such as licences, that a worker or the project provides.
     pub resource: Counted,
     /// How the resources for a task's first attempt are chosen.
@@ -209,11 +212,31 @@ impl TaskOptions {
         if self.checkpoint_every.is_some() && self.checkpoint.is_empty() {
             return Err(InvalidOption::Needs("checkpoint_every", "checkpoint"));
         }
+        if self.nodes > 1 {
+            self.check_for_several_nodes()?;
+        }
         check_counted(&self.resource).map_err(|reason| InvalidOption::Value {
             name: "resource".to_owned(),
             value: self.resource.to_string(),
             reason,
         })
+    }
+
+    /// Checks that the other options suit tasks that span nodes.
+    ///
+    /// # Errors
+    /// Fails for an option that would act on the first node only.
+    pub fn check_for_several_nodes(&self) -> Result<(), InvalidOption> {
+        if self.allocation != AllocationMode::Fixed {
+            Err(InvalidOption::Conflict("nodes", "allocation"))
+        } else if self.has_image() {
+            Err(InvalidOption::Conflict(
+                "nodes",
+                "an image as software; start it with `srun apptainer exec`",
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     /// Builds the template (the settings that tasks share) from these options. The caller adds the
@@ -229,6 +252,7 @@ impl TaskOptions {
         Template {
             environment: select_variables(&self.env, self.inherited_variables(hosts)),
             resources: self.resources(),
+            nodes: self.nodes,
             policy: self.policy(),
             category: self.category.clone().unwrap_or_default(),
             grace: self.grace,
@@ -304,15 +328,15 @@ impl TaskOptions {
         self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
 
+    fn has_image(&self) -> bool {
+        let file = self.software.as_deref().map(|path| std::fs::File::open(local_path(path)));
+        file.is_some_and(|file| file.and_then(muster_store::is_image).unwrap_or(false))
+    }
+
     fn inherited_variables(&self, hosts: TaskHosts) -> InheritedVariables {
-        let is_image = |path: &str| {
-            std::fs::File::open(local_path(path)).and_then(muster_store::is_image).unwrap_or(false)
-        };
         match hosts {
             TaskHosts::Others if self.in_place => InheritedVariables::All,
-            TaskHosts::Others if self.env_all && self.software.as_deref().is_some_and(is_image) => {
-                InheritedVariables::ForImage
-            }
+            TaskHosts::Others if self.env_all && self.has_image() => InheritedVariables::ForImage,
             TaskHosts::Others if self.env_all => InheritedVariables::AllButOwn,
             TaskHosts::Own | TaskHosts::Others => InheritedVariables::None,
         }

@@ -20,7 +20,7 @@ use muster_proto::{Resources, Span};
 use muster_transport::clock::wall_ms;
 use muster_transport::host::{Grant, first_number, read_output, variable};
 
-pub use batch_program::{SLURM_COMMANDS, real_program};
+pub use batch_program::{SLURM_COMMANDS, real_program, without_slurm_links};
 pub use cpus::detect_topology;
 pub use features::host_features;
 pub use gpu_features::gpu_features;

@@ -9,6 +9,7 @@
 mod gpus;
 mod left_results;
 mod overlay;
+mod owned_job;
 mod parallel_programs;
 mod protected_tasks;
 mod slot;
@@ -35,6 +36,7 @@ pub(crate) use left_results::RESULTS_DIR;
 pub use left_results::read_left_results;
 pub use muster_executor::file_access;
 pub use overlay::{Overlay, OverlayRule};
+pub use owned_job::OwnedJob;
 pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
@@ -206,7 +208,12 @@ impl TaskRunner {
         if let Some(cached) = self.spec_cache.iter().find(|cached| is_same(cached)) {
             return Arc::clone(&cached.spec);
         }
-        let variables = self.gpus.environment(gpus);
+        // In a job of several nodes, the batch system assigns the GPUs.
+        let variables = if self.base_env.owned_job.is_some() {
+            Vec::new()
+        } else {
+            self.gpus.environment(gpus)
+        };
         let shared = translate::shared_spec(start, &self.base_env, variables);
         let shared = Arc::new(SharedSpec {
             file_access: self
@@ -239,6 +246,7 @@ impl TaskRunner {
             finished_runs: self.finished_sender.clone(),
             event_sender: self.event_sender.clone(),
             overlay: self.overlay,
+            owned_job: self.base_env.owned_job.clone(),
             threads: self.threads.clone(),
             confinements: overlay::KnownConfinements::default(),
         };

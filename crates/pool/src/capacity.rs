@@ -29,7 +29,7 @@ impl Pool {
             // starting another worker of the same kind would not help.
             let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
             let workers = if job.is_expected(now) {
-                definition.workers_per_job()
+                definition.workers_of(job)
             } else {
                 job.live.idle_workers * u32::from(counts_idle)
             };
@@ -61,7 +61,9 @@ impl Pool {
         job.is_queued()
             && job.size_class.is_some_and(|class| !class.fits(&tasks.size().step()))
             && self.propose(now, definition, tasks).is_ok_and(|own| {
-                !job.shape.fits(&own.request.shape) || job.time_limit_ms > own.request.time_limit_ms
+                !job.shape.fits(&own.request.shape)
+                    || job.owned_nodes > own.request.owned_nodes
+                    || job.time_limit_ms > own.request.time_limit_ms
             })
     }
 
@@ -88,7 +90,7 @@ impl Pool {
         job: &Job,
         tasks: &WaitingTasks,
     ) -> u64 {
-        let workers = definition.workers_per_job();
+        let workers = definition.workers_of(job);
         self.subtract_runnable_tasks(now, definition, job, workers, [&mut tasks.clone()])
     }
 

@@ -30,7 +30,7 @@ impl Pool {
         ))
     }
 
-    /// Returns the number of jobs that the pool may have now: the least of the user's maximum, the
+    /// Returns the number of jobs that the pool may have now: the least of the user's maximum of workers, the
     /// pool's share of the site's limit, and the ceiling.
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
@@ -40,7 +40,7 @@ impl Pool {
         allowed
             .into_iter()
             .chain(self.site_share.map(|share| share.free))
-            .fold(definition.max_jobs(), usize::min)
+            .fold(definition.max_workers as usize, usize::min)
     }
 
     /// Returns how many workers the pool can still start, including workers that are already
@@ -50,7 +50,7 @@ impl Pool {
     pub fn startable_workers(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
         let max_workers = if self.ceiling.is_some() {
-            jobs.saturating_mul(definition.workers_per_job())
+            jobs.saturating_mul(definition.workers_per_job()).min(definition.max_workers)
         } else {
             definition.max_workers
         };

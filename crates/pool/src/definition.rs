@@ -45,9 +45,13 @@ pub struct Definition {
     /// whole node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_size: Option<Resources>,
+    /// The most nodes that one task may span, if that is less than `max_workers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_task_nodes: Option<u32>,
     /// The minimum number of workers, kept even if no tasks wait.
     pub min_workers: u32,
-    /// The maximum number of workers, counting queued jobs and jobs in an unknown state.
+    /// The maximum number of workers, counting queued jobs and jobs in an unknown state. A worker
+    /// that owns several nodes counts once for each.
     pub max_workers: u32,
     /// Maximum number of queued jobs until the first worker has connected.
     pub backlog: u32,
@@ -178,6 +182,7 @@ impl Definition {
             nodes: None,
             has_nodes_of_options: false,
             node_size: None,
+            max_task_nodes: None,
             min_workers: 0,
             max_workers: MAX_WORKERS,
             backlog: 2,

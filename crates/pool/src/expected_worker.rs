@@ -6,9 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::counted::Counted;
 use muster_proto::features::{is_of_gpu, is_of_host};
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits, usable_time};
 use muster_proto::limits::WORKER_DISK_BYTES;
+use muster_proto::nodes::{JobLayout, has_shared_sandbox};
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
@@ -65,6 +67,9 @@ impl Pool {
                 request: job.request(),
                 limits: limits.clone(),
             };
+            if let Some(layout) = sample.request.layout() {
+                sample.limits.shape = layout.each_node(&limits.shape);
+            }
             // One sample is enough for a job on a named host. If the batch system chooses the node,
             // keep several samples, because its nodes may differ.
             let samples_max = if sample.host.is_some() { 1 } else { SAMPLES_MAX };
@@ -89,6 +94,9 @@ impl Pool {
     /// Returns how many of `tasks` one job can run at once. This exceeds 1 if the user's options or
     /// the batch system give a job more cores or GPUs than one task needs.
     pub(crate) fn tasks_per_job(&self, definition: &Definition, tasks: &WaitingTasks) -> u64 {
+        if JobLayout::of(&tasks.counted).is_some() {
+            return 1;
+        }
         // The smallest amount of a resource among the workers that got more than they requested.
         let granted_beyond_request = |resource: fn(&Resources) -> u32| {
             let larger = self
@@ -133,10 +141,13 @@ impl Pool {
     ) -> ExpectedWorker {
         let samples = self.samples.iter().filter(|sample| sample.host.as_deref() == host).collect();
         let mut prediction = Prediction { definition, request, tasks, samples, is_guess: false };
-        let shape = prediction.shape(self.worker_slots);
+        let (shape, counted) = match request.layout() {
+            Some(layout) => prediction.owned_job(layout),
+            None => (prediction.shape(self.worker_slots), definition.counted.clone()),
+        };
         let limits = WorkerLimits {
             shape,
-            counted: definition.counted.clone(),
+            counted,
             features: prediction.features(shape.gpus),
             time: prediction.time(),
             unseen_places: prediction.inaccessible_directories(),
@@ -155,6 +166,23 @@ struct Prediction<'a> {
 }
 
 impl Prediction<'_> {
+    /// Predicts the shape and the counted resources of a worker that owns a job of several nodes.
+    fn owned_job(&self, layout: JobLayout) -> (Resources, Counted) {
+        let requested = self.request.shape;
+        let each_node = Resources {
+            memory_bytes: self.amount(|shape| shape.memory_bytes).unwrap_or(u64::MAX),
+            disk_bytes: if requested.disk_bytes == 0 {
+                WORKER_DISK_BYTES
+            } else {
+                requested.disk_bytes
+            },
+            ..requested
+        };
+        let last_owned = self.samples.iter().rfind(|sample| sample.request.owned_nodes > 0);
+        let is_shared = last_owned.is_none_or(|sample| has_shared_sandbox(&sample.limits.counted));
+        (layout.total(&each_node), layout.added_to(&self.definition.counted, is_shared))
+    }
+
     /// Predicts the worker's shape: its cores, GPUs, memory and disk space.
     fn shape(&mut self, typical_slots: u32) -> Resources {
         let (task, requested) = (self.tasks.resources, self.request.shape);
@@ -193,6 +221,7 @@ impl Prediction<'_> {
         let (requested, cores) = (resource(&self.request.shape), self.request.shape.cores_milli);
         let is_similar = |sample: &&&Sample| {
             resource(&sample.request.shape) == requested
+                && sample.request.owned_nodes == self.request.owned_nodes
                 && (requested > 0 || sample.request.shape.cores_milli == cores)
         };
         let observed = self

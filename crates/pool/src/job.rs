@@ -29,6 +29,9 @@ pub struct Job {
     pub host: Option<String>,
     /// The requested resources. 0 means not requested.
     pub shape: Resources,
+    /// The number of nodes if one worker owns them all, and otherwise 0.
+    #[serde(default)]
+    pub owned_nodes: u32,
     /// The requested time limit, if the pool defines none.
     #[serde(default)]
     pub time_limit_ms: Option<u64>,
@@ -185,6 +188,7 @@ impl Job {
             cluster: None,
             listed_name: None,
             shape: request.shape,
+            owned_nodes: request.owned_nodes,
             time_limit_ms: request.time_limit_ms,
             state: JobState::Submitting,
             reason: String::new(),
@@ -213,7 +217,11 @@ impl Job {
 
     /// Returns the resources and time that the job requested.
     pub fn request(&self) -> JobRequest {
-        JobRequest { shape: self.shape, time_limit_ms: self.time_limit_ms }
+        JobRequest {
+            shape: self.shape,
+            owned_nodes: self.owned_nodes,
+            time_limit_ms: self.time_limit_ms,
+        }
     }
 
     /// Returns the number of connected workers. Assumes one for a connected job saved by an older
@@ -253,12 +261,7 @@ impl Job {
     ///   its state does not show that yet. If the workers return, the gap is charged then.
     /// - The listings say how many cores it was granted. `take_uncounted_cost` then charges it from
     ///   the listed run time.
-    pub(crate) fn take_new_cost(
-        &mut self,
-        now: WallMs,
-        workers_per_job: u32,
-        slots: Option<u32>,
-    ) -> Usage {
+    pub(crate) fn take_new_cost(&mut self, now: WallMs, nodes: u32, slots: Option<u32>) -> Usage {
         if slots.is_none()
             && !self.is_queued()
             && (self.has_connected || self.missing > 0 || self.granted_cores > 0)
@@ -275,9 +278,9 @@ impl Job {
         let cores_milli = self
             .shape
             .cores_milli
-            .saturating_mul(workers_per_job)
+            .saturating_mul(nodes)
             .max(slots.unwrap_or(1).max(self.granted_cores).saturating_mul(1_000));
-        let gpus = self.shape.gpus.saturating_mul(workers_per_job);
+        let gpus = self.shape.gpus.saturating_mul(nodes);
         let cost = Usage::of(
             Span::millis(now.saturating_sub(since)),
             cores_milli,
@@ -292,11 +295,11 @@ impl Job {
     pub(crate) fn take_uncounted_cost(
         &mut self,
         now: WallMs,
-        workers_per_job: u32,
+        nodes: u32,
         cores: u32,
         run_time: Span,
     ) -> Usage {
-        let gpus = self.shape.gpus.saturating_mul(workers_per_job);
+        let gpus = self.shape.gpus.saturating_mul(nodes);
         if run_time == Span::ZERO && self.connected_ms.is_none() {
             // Reset the cost, because a requeued job's run time restarts from zero.
             self.paid = Usage::default();

@@ -5,6 +5,7 @@
 
 use muster_proto::Resources;
 use muster_proto::fit::WHOLE_GPU;
+use muster_proto::nodes::JobLayout;
 use muster_proto::wire::WaitingTasks;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +13,11 @@ use crate::{BatchSystem, Definition};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
-    /// The resources of each worker. A value of 0 leaves the choice to the batch system.
+    /// The resources of each node. A value of 0 leaves the choice to the batch system.
     pub shape: Resources,
+    /// The number of nodes if one worker owns them all, and otherwise 0.
+    #[serde(default)]
+    pub owned_nodes: u32,
     /// The time limit to request, if the pool defines none and the batch system's default is too
     /// short.
     pub time_limit_ms: Option<u64>,
@@ -34,6 +38,14 @@ impl JobRequest {
         tasks: &WaitingTasks,
         concurrency: u64,
     ) -> JobRequest {
+        if let Some(layout) = JobLayout::of(&tasks.counted) {
+            let mut shape = layout.each_node(&tasks.resources);
+            let memory =
+                if definition.job_shape_for(layout).fixes_memory { 0 } else { shape.memory_bytes };
+            shape.memory_bytes = round_up_to_mib(definition.memory_bytes.unwrap_or(memory));
+            shape.disk_bytes = round_up_to_mib(definition.disk_bytes.unwrap_or(0));
+            return JobRequest { shape, owned_nodes: layout.nodes, time_limit_ms: None };
+        }
         // `user_options.fixes_*` means that the user's own batch options already set that resource.
         // The request then leaves the resource at 0.
         let (task, user_options) = (&tasks.resources, definition.job_shape());
@@ -85,7 +97,17 @@ impl JobRequest {
             memory_bytes: round_up_to_mib(definition.memory_bytes.unwrap_or(memory)),
             disk_bytes: round_up_to_mib(definition.disk_bytes.unwrap_or(disk)),
         };
-        JobRequest { shape, time_limit_ms: None }
+        JobRequest { shape, owned_nodes: 0, time_limit_ms: None }
+    }
+
+    /// Returns the job's layout, if one worker owns several nodes.
+    pub fn layout(&self) -> Option<JobLayout> {
+        JobLayout::new(self.owned_nodes, &self.shape)
+    }
+
+    /// Returns whether both requests are equal apart from their time limits.
+    pub(crate) fn has_size_of(&self, other: &JobRequest) -> bool {
+        (self.shape, self.owned_nodes) == (other.shape, other.owned_nodes)
     }
 
     /// Returns this request with a time limit that covers startup, a task of `task_ms`, and

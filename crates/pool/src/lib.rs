@@ -35,6 +35,7 @@ mod job;
 mod job_ends;
 mod job_request;
 mod listing;
+mod owned_jobs;
 mod plan;
 mod pool;
 mod prolog;

@@ -78,7 +78,7 @@ impl Pool {
                 // Add the job's newly reported core and GPU time to the pool's total cost.
                 self.paid = self.paid.plus(job.take_uncounted_cost(
                     now,
-                    definition.workers_per_job(),
+                    definition.nodes_of(&job.request()),
                     cores,
                     run_time,
                 ));

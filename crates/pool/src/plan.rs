@@ -153,16 +153,20 @@ impl Pool {
                 && let largest_tasks =
                     self.largest_in_size_class(now, definition, &waiting[index], &waiting)
                 && let Some(mut job) = self.job_for(now, definition, &largest_tasks)
+                && self.has_room(now, definition, &job.request())
                 && self.subtract_runnable_tasks(
                     now,
                     definition,
                     &job,
-                    definition.workers_per_job(),
+                    definition.workers_of(&job),
                     &mut waiting[index..],
                 ) > 0
             {
                 job.size_class = Some(waiting[index].size().step());
                 plan.submit.push(self.add_job(now, definition, job));
+            }
+            if self.is_gathering_nodes(now, definition, &waiting[index]) {
+                return;
             }
         }
         let smallest = ProposedJob {
@@ -172,10 +176,26 @@ impl Pool {
         };
         while self.is_below_minimum(definition)
             && self.can_submit(now, definition, None, queued_max)
+            && self.has_room(now, definition, &smallest.request)
             && let Some(job) = self.place_job(now, definition, &smallest)
         {
             plan.submit.push(self.add_job(now, definition, job));
         }
+    }
+
+    /// Returns whether `tasks` have no job, because too few of the pool's nodes are free. Later tasks
+    /// must not take each node that becomes free.
+    fn is_gathering_nodes(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        tasks: &WaitingTasks,
+    ) -> bool {
+        tasks.count > 0
+            && self
+                .propose(now, definition, tasks)
+                .is_ok_and(|proposal| !self.has_room(now, definition, &proposal.request))
+            && self.jobs.values().all(|job| self.capacity(now, definition, job, tasks) == 0)
     }
 
     /// Returns whether one more job may be submitted, for `tasks` or for the pool's minimum.
@@ -231,7 +251,8 @@ impl Pool {
     }
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
-        (job.stays_when_idle, job.needs_sample) = (self.is_below_minimum(definition), true);
+        job.stays_when_idle = job.owned_nodes == 0 && self.is_below_minimum(definition);
+        job.needs_sample = true;
         // `last` is the highest job number so far.
         self.last += 1;
         self.jobs.insert(self.last, job);
@@ -324,7 +345,7 @@ impl Job {
         if self.connected_ms.is_some() {
             // The workers of a multi-node job do not exit when idle, so the pool cancels the job
             // once all its workers are idle.
-            return definition.nodes.is_some()
+            return definition.launches_workers(self)
                 && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);
         }

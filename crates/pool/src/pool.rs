@@ -193,7 +193,8 @@ impl Pool {
                 load.map(|load| u64::from(load.tasks) * 1_000 / u64::from(load.slots.max(1)));
             job.record_elapsed(now, utilisation);
             let slots = load.map(|load| load.slots);
-            self.paid = self.paid.plus(job.take_new_cost(now, definition.workers_per_job(), slots));
+            let nodes = definition.nodes_of(&job.request());
+            self.paid = self.paid.plus(job.take_new_cost(now, nodes, slots));
             let was_connected = job.connected_ms.is_some();
             let is_deserted = load.is_none() && job.has_connected && !job.is_queued();
             job.live.deserted_ms = is_deserted.then(|| job.live.deserted_ms.unwrap_or(now));
@@ -323,7 +324,7 @@ impl Pool {
             // Drop the entries for longer time limits. If this limit is refused, longer limits
             // would be refused too.
             self.request_holds.retain(|(refused, _)| {
-                refused.shape != request.shape || refused.time_limit_ms < Some(limit_ms)
+                !refused.has_size_of(&request) || refused.time_limit_ms < Some(limit_ms)
             });
         }
         if is_new
@@ -472,6 +473,10 @@ impl Job {
             self.live.idle_workers += u32::from(worker.tasks == 0);
             sum.slots = sum.slots.saturating_add(worker.slots);
             sum.tasks = sum.tasks.saturating_add(worker.tasks);
+        }
+        if self.owned_nodes > 0 {
+            // One task uses all cores.
+            sum.tasks = sum.tasks.min(1) * sum.slots.max(1);
         }
         self.live.is_half_idle = sum.tasks <= sum.slots / 2;
         let is_new = self.workers > 0 && self.connected_ms.is_none();

@@ -11,6 +11,7 @@
 use muster_proto::Resources;
 use muster_proto::Span;
 use muster_proto::fit::{Misfit, TimeNeed, WorkerLimits};
+use muster_proto::nodes::{JobLayout, has_shared_sandbox};
 use muster_proto::served_people::OWNER;
 use muster_proto::wire::WaitingTasks;
 
@@ -113,6 +114,7 @@ impl Pool {
                     self.request_holds.iter().map(|(refused_request, _)| refused_request);
                 !refused.any(|refused_request| {
                     refused_request.shape.fits(&request.shape)
+                        && refused_request.owned_nodes <= request.owned_nodes
                         && refused_request.time_limit_ms <= request.time_limit_ms
                 })
             };
@@ -140,6 +142,7 @@ impl Pool {
                 definition.person.as_deref().unwrap_or(OWNER)
             ));
         }
+        JobLayout::of(&tasks.counted).map(|layout| definition.check_layout(layout)).transpose()?;
         let mut request = self.widest_request(definition, tasks);
         if let Some(hosts) = definition.system.hosts() {
             return self.propose_hosts(definition, request, hosts, tasks);
@@ -184,7 +187,7 @@ impl Pool {
         let not_refused = requests.find(|request| {
             self.request_holds
                 .iter()
-                .all(|(refused_request, _)| refused_request.shape != request.shape)
+                .all(|(refused_request, _)| !refused_request.has_size_of(request))
         });
         // `request_holds` can store only a few refusals. Once several are stored, do not risk more
         // on large jobs, and fall back to a single task's size.
@@ -208,7 +211,7 @@ impl Pool {
             // has time to try all shorter limits. A refused job that had no time limit counts only
             // during its back-off.
             let rules_out = |(refused_request, backoff): &&(JobRequest, SubmitBackoff)| {
-                refused_request.shape == request.shape
+                refused_request.has_size_of(&request)
                     && refused_request.time_limit_ms <= request.time_limit_ms
                     && (backoff.is_final || now < backoff.until_ms + TIME_REFUSAL_MS)
                     && (refused_request.time_limit_ms.is_some() || backoff.is_blocking(now))
@@ -287,6 +290,13 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
         }
         Misfit::Memory => bytes("memory", task.memory_bytes, shape.memory_bytes),
         Misfit::Disk => bytes("disk", task.disk_bytes, shape.disk_bytes),
+        Misfit::Counted
+            if has_shared_sandbox(&tasks.counted) && !has_shared_sandbox(&worker.counted) =>
+        {
+            "the other nodes of a job do not see its sandboxes; submit the tasks with --in-place, or give \
+             the pool a --scratch directory on a shared file system"
+                .to_owned()
+        }
         Misfit::Counted => {
             format!("tasks need --resource {}, and its workers have less", tasks.counted)
         }

@@ -55,7 +55,7 @@ impl Pool {
             retired.extend(self.undersized_jobs(now, definition, waiting));
             // After the batch system refuses a job, submissions are on hold for a while. Retiring a
             // job would not help then, because no replacement could be submitted.
-            if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_blocking(now) {
+            if !self.hold.is_blocking(now) {
                 self.retire_for_waiting_tasks(now, definition, waiting, &mut retired);
             }
         }
@@ -98,7 +98,13 @@ impl Pool {
             )
         });
         let kept_max = self.site_share.map_or(usize::MAX, |share| share.kept);
-        let excess = kept.split_off(kept.len().min(kept_max).min(definition.max_jobs()));
+        let mut nodes = 0;
+        let within_nodes = kept.iter().take_while(|(_, job)| {
+            nodes += definition.nodes_of(&job.request());
+            nodes <= definition.max_workers
+        });
+        let kept_count = within_nodes.count().min(kept_max);
+        let excess = kept.split_off(kept_count);
         let lasting = kept.into_iter().filter(|(_, job)| job.stays_when_idle);
         let idle_above_minimum = lasting.skip(definition.min_jobs()).filter(|(_, job)| {
             job.live.idle_since_ms.is_some_and(|since| since + definition.idle_ms <= now)
@@ -179,7 +185,10 @@ impl Pool {
             let is_promising = !was_refused && !self.is_stalled(now, definition, tasks);
             (is_promising && !proposal.is_guess).then_some((tasks, proposal))
         });
-        let Some((tasks, proposal)) = next else {
+        let is_full = |(_, proposal): &(_, ProposedJob<'_>)| {
+            !self.has_room(now, definition, &proposal.request)
+        };
+        let Some((tasks, proposal)) = next.filter(is_full) else {
             return;
         };
         let capacity_of = |job: &Job| self.capacity(now, definition, job, tasks);
@@ -187,9 +196,13 @@ impl Pool {
         let active_jobs = self.jobs.iter().filter(|(_, job)| job.cancelled_ms.is_none());
         let (fitting_jobs, mut unfit_jobs): (Vec<_>, Vec<_>) =
             active_jobs.partition(|(_, job)| capacity_of(job) > 0 && !is_for_larger(job));
-        // Jobs that will soon free a place in the pool: the cancelled and the retired jobs.
-        let mut leaving_count =
-            self.jobs.len() - fitting_jobs.len() - unfit_jobs.len() + retired.len();
+        // The places for such jobs that the cancelled and the retired jobs will soon free.
+        let places = |retired: &BTreeSet<u64>| {
+            self.places_for(now, definition, &proposal.request, |number, job| {
+                job.cancelled_ms.is_some() || retired.contains(&number)
+            })
+        };
+        let mut leaving_count = places(retired);
         let tasks_per_job = capacity_of(&Job::new(now, proposal.request, None)).max(1);
         // Also count the waiting tasks that are like `tasks` but slightly larger, meaning that
         // `step()` rounds both sizes to the same value.
@@ -210,7 +223,9 @@ impl Pool {
             job.has_waited(now)
                 && is_for_larger(job)
                 && !connected.any(|other| {
-                    job.shape.fits(&other.shape) && job.time_limit_ms <= other.time_limit_ms
+                    job.shape.fits(&other.shape)
+                        && job.owned_nodes <= other.owned_nodes
+                        && job.time_limit_ms <= other.time_limit_ms
                 })
         };
         let queued = Vec::from_iter(unfit_jobs.iter().filter(|(_, job)| is_not_starting(job)));
@@ -218,7 +233,7 @@ impl Pool {
         let leaving_max = jobs_needed.min(if fitting_jobs.is_empty() { 1 } else { working_count });
         for (number, _) in queued.into_iter().skip(1).rev() {
             if leaving_count < leaving_max && retired.insert(**number) {
-                leaving_count += 1;
+                leaving_count = places(retired);
             }
         }
         // Consider only jobs that have been connected long enough to have received their tasks.
@@ -250,7 +265,7 @@ impl Pool {
                         || leaving_count < fitting_jobs.len() && proposal.is_larger_than(job))
             };
             if may_retire && leaving_count < jobs_needed && retired.insert(*number) {
-                leaving_count += 1;
+                leaving_count = places(retired);
             }
         }
     }
@@ -266,6 +281,7 @@ impl ProposedJob<'_> {
     /// one resource.
     fn is_larger_than(&self, job: &Job) -> bool {
         self.hosts.is_none()
+            && (job.owned_nodes, self.request.owned_nodes) == (0, 0)
             && job.shape != self.request.shape
             && job.shape.fits(&self.request.shape)
     }

@@ -164,7 +164,8 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let (shape, user_shape) = (&job.shape, definition.job_shape());
     let (cores, memory_mib) = (shape.cores_milli / 1_000, shape.memory_bytes.div_ceil(1 << 20));
     let reports_grant = definition.system.reports_grant();
-    let mut options = Vec::new();
+    let layout = job.request().layout();
+    let mut options = Vec::from_iter(layout.map(|layout| format!("--job-layout={layout}")));
     if reports_grant {
         // `--requested=CORES,MEMORY_MIB,GPUS` tells the worker what the job asked for. That
         // includes what the user requested through raw batch system options (`user_shape`).

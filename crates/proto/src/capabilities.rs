@@ -56,6 +56,7 @@ capabilities! {
     WHOLE_DIRECTORY = 22, "--output . or --exclude-input";
     OVERLAYS = 23, "the outputs of earlier steps in an input directory";
     FETCH_REPORTS = 24, "reports of finished downloads";
+    NODES = 25, "--nodes";
 }
 
 impl Capabilities {
@@ -136,6 +137,7 @@ impl Template {
                 !self.excluded_paths.is_empty()
                     || self.outputs.iter().any(OutputFile::is_whole_directory),
             )
+            | Capabilities::NODES.when(self.layout().is_some())
             | Capabilities::COUNTED.when(!self.counted.is_empty())
             | Capabilities::LARGE_TASKS.when(self.command.argv().is_some_and(is_long))
             | texts.map(required_for_text).collect()

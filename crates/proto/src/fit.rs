@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::counted::Counted;
+use crate::nodes::JobLayout;
 use crate::task::Template;
 use crate::wire::WaitingTasks;
 use crate::{Resources, Span};
@@ -107,7 +108,14 @@ impl Request {
     /// Returns how many tasks with this request a worker can run concurrently. A share of a GPU
     /// must come from a single GPU.
     pub fn times_in(&self, shape: &Resources, counted: &Counted) -> u32 {
-        self.times_in_shape(shape).min(self.counted.times_in(counted))
+        self.times_in_shape(shape).min(self.times_in_counted(counted))
+    }
+
+    /// Returns how many tasks with this request a worker's counted resources allow. A worker that
+    /// owns a job of several nodes runs only tasks of that layout.
+    pub fn times_in_counted(&self, counted: &Counted) -> u32 {
+        let is_same_layout = JobLayout::of(&self.counted) == JobLayout::of(counted);
+        if is_same_layout { self.counted.times_in(counted) } else { 0 }
     }
 
     /// Returns how many tasks with this request fit `shape`, ignoring counted resources.
@@ -125,8 +133,11 @@ impl From<Resources> for Request {
 
 impl Template {
     /// Returns the resources that each task of this template (the settings that a group of tasks
-    /// shares) occupies.
+    /// shares) occupies, on all its nodes together.
     pub fn request(&self) -> Request {
+        if let Some(layout) = self.layout() {
+            return self.request_of_job(layout);
+        }
         Request {
             resources: self.resources,
             gpu_share_milli: self.gpu_share_milli,

@@ -73,14 +73,17 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::DESTINATIONS
                 | Capabilities::WHOLE_DIRECTORY
                 | Capabilities::OVERLAYS
-                | Capabilities::FETCH_REPORTS,
+                | Capabilities::FETCH_REPORTS
+                | Capabilities::NODES,
         ),
         crate::wire::TENTH_VERSION => Capabilities::ALL.without(
-            Capabilities::WHOLE_DIRECTORY | Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS,
+            Capabilities::WHOLE_DIRECTORY
+                | Capabilities::OVERLAYS
+                | Capabilities::FETCH_REPORTS
+                | Capabilities::NODES,
         ),
-        ELEVENTH_VERSION => {
-            Capabilities::ALL.without(Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS)
-        }
+        ELEVENTH_VERSION => Capabilities::ALL
+            .without(Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS | Capabilities::NODES),
         _ => Capabilities::ALL,
     }
 }

@@ -57,6 +57,7 @@ pub mod legacy;
 pub mod limits;
 pub mod logs;
 pub mod machine;
+pub mod nodes;
 pub mod numbering;
 mod origin;
 pub mod os_text;

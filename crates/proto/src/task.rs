@@ -49,8 +49,10 @@ pub struct Template {
     pub inputs: Vec<InputFile>,
     /// Files that every task of the template returns.
     pub outputs: Vec<OutputFile>,
-    /// The resources of each task while it runs.
+    /// The resources of each task while it runs, on each of its nodes.
     pub resources: Resources,
+    /// The number of nodes that each task spans, or 0 for an ordinary task. See [`crate::nodes`].
+    pub nodes: u32,
     pub policy: Policy,
     /// Groups similar tasks, which share run-time statistics.
     pub category: String,
@@ -154,6 +156,7 @@ tagged_fields!(Template {
         excluded,
         direct_dir,
         excluded_paths,
+        nodes,
     ],
     ignorable: [
         allocation,

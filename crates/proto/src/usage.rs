@@ -195,13 +195,11 @@ impl Usage {
 impl RunCost {
     /// Returns the cost of an attempt whose task has the settings in `template`.
     pub fn of(template: &Template) -> RunCost {
+        let request = template.request();
         RunCost {
             person: template.submitter.as_deref().unwrap_or(OWNER).to_owned(),
-            cores_milli: template.resources.cores_milli,
-            gpus_milli: template
-                .resources
-                .gpus
-                .saturating_mul(template.request().milli_of_each_gpu()),
+            cores_milli: request.resources.cores_milli,
+            gpus_milli: request.resources.gpus.saturating_mul(request.milli_of_each_gpu()),
         }
     }
 }

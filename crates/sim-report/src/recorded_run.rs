@@ -79,7 +79,7 @@ impl RunStatistics {
             let site = statistics.sites.entry(outcome.site.to_string()).or_default();
             let share = site.entry(ran.worker.clone()).or_default();
             share.runs += 1;
-            share.core_s += seconds * f64::from(template.resources.cores_milli) / 1e3;
+            share.core_s += seconds * f64::from(template.request().resources.cores_milli) / 1e3;
         }
         for (name, category) in &mut statistics.categories {
             let (sum, squares) = sums.get(name.as_str()).copied().unwrap_or_default();

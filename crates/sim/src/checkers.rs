@@ -149,6 +149,8 @@ impl ActorsByRole {
             let path = master.and_then(|(master, _)| self.path_to(*worker, *master));
             path.is_some_and(|path| !path.iter().any(is_excluded))
                 && template.resources.fits(shape)
+                && template.layout()
+                    == self.counted.get(worker).and_then(muster_proto::nodes::JobLayout::of)
                 && (template.features.iter()).all(|feature| self.features[worker].contains(feature))
                 && (task.program.quirk != Quirk::NeedsProgram
                     || !self.lacking_program.contains(worker))

@@ -176,6 +176,8 @@ pub struct WorkSpec {
     pub cores: u32,
     /// GPUs per task.
     pub gpus: u32,
+    /// The number of nodes of each task, or 0 for an ordinary task.
+    pub nodes: u32,
     /// The run time after which a task fails.
     pub time_limit: Option<Duration>,
     /// The person who submits the tasks, or `None` for the project's owner.
@@ -234,6 +236,7 @@ impl WorkSpec {
             memory_bytes: self.memory.0,
             priority: 0,
             gpus: self.gpus,
+            nodes: self.nodes,
             time_limit: self.time_limit.map(|limit| limit.0),
             submitter: self.submitter.clone(),
         }

@@ -7,6 +7,7 @@
 //! The worker, not the wrapper, enforces limits, signals all processes of a cancelled job, and
 //! kills any processes that the script leaves behind.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs::{self, File};
 use std::io::Write;
@@ -15,6 +16,8 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use muster_node::host::without_slurm_links;
+use muster_node::pools::is_job_variable;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
 use muster_proto::{Resources, Span};
@@ -24,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::allocation::{Allocation, open_output};
-use crate::host::{host_name, now_s, os_string};
+use crate::host::{host_name, now_s, os_string, text_of};
 use crate::job::{Element, SbatchJob};
 use crate::spool::{ControlRequest, Run, SpooledJob};
 use crate::values::TimeLimitSignal;
@@ -118,7 +121,12 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let [input, output, error] = allocation.stream_paths();
     let (output, mut error) =
         (open_output(&output, &allocation.job)?, open_output(&error, &allocation.job)?);
-    let variables = launch.environment.into_iter().chain(allocation.variables()?);
+    let variables = if allocation.job.nodes > 1 {
+        variables_in_real_job(launch.environment, allocation.variables()?)
+    } else {
+        launch.environment.into_iter().chain(allocation.variables()?).collect()
+    };
+    let variables = variables.into_iter();
     let worker_variables =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     let mut command = Command::new(spooled_job.script());
@@ -138,11 +146,35 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     started.inspect_err(|cause| drop(writeln!(error, "sbatch: error: {cause:#}")))
 }
 
+/// Returns the environment of a script that spans nodes. Its launchers need the real batch job, so
+/// only the array's variables are emulated.
+fn variables_in_real_job(
+    mut submitted: BTreeMap<String, String>,
+    mut emulated: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let own = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
+    for (name, value) in own.filter(|(name, _)| is_job_variable(name) || name == "SLURM_CONF") {
+        // The user or `sbatch` has set these on purpose.
+        let is_chosen = name.starts_with("SLURM_") || name == "OMP_NUM_THREADS";
+        if !(is_chosen && submitted.contains_key(&name)) {
+            submitted.insert(name, value);
+        }
+    }
+    if let Some(path) = submitted.get_mut("PATH") {
+        *path = without_slurm_links(path);
+    }
+    emulated.retain(|name, _| name.starts_with("SLURM_ARRAY_"));
+    submitted.extend(emulated);
+    submitted
+}
+
 /// Returns whether the script inherits this variable from the worker. Only variables that describe
 /// the attempt or its devices are inherited.
 fn is_inherited(name: &str) -> bool {
-    matches!(name, "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE")
-        || name.ends_with("_VISIBLE_DEVICES")
+    matches!(
+        name,
+        "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE" | "MUSTER_NODE_FILE"
+    ) || name.ends_with("_VISIBLE_DEVICES")
 }
 
 /// Waits for the script and forwards requested signals. Returns its exit status, or `None` if the

@@ -38,8 +38,18 @@ pub fn memory(job: &SbatchJob) -> String {
 
 /// Formats a job's resources as a Slurm TRES (trackable resources) list: `cpu=4,mem=2G,node=1`.
 pub fn resources(job: &SbatchJob) -> String {
-    let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
-    format!("cpu={},mem={},node=1{}", job.cores(), memory(job), gpus.unwrap_or_default())
+    let nodes = job.node_count();
+    let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus.saturating_mul(nodes)));
+    let total = SbatchJob {
+        memory_mib: job.memory_mib.saturating_mul(nodes.into()),
+        ..SbatchJob::default()
+    };
+    format!(
+        "cpu={},mem={},node={nodes}{}",
+        job.total_cores(),
+        memory(&total),
+        gpus.unwrap_or_default()
+    )
 }
 
 pub fn or_null(text: &str) -> String {

@@ -43,6 +43,9 @@ pub struct SbatchJob {
     /// Whether output files are appended to instead of truncated.
     #[serde(skip_serializing_if = "is_default")]
     pub appends: bool,
+    /// The number of nodes, or 0 for one. The sizes below are those of each node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nodes: u32,
     /// The number of Slurm tasks (`--ntasks`), which are processes within one Muster task.
     #[serde(skip_serializing_if = "is_default")]
     pub tasks: Option<u32>,
@@ -94,6 +97,15 @@ impl SbatchJob {
         self.tasks.unwrap_or(1).saturating_mul(self.cpus_per_task.unwrap_or(1)).max(self.cores_min)
     }
 
+    pub fn node_count(&self) -> u32 {
+        self.nodes.max(1)
+    }
+
+    /// Returns the cores of all nodes.
+    pub fn total_cores(&self) -> u32 {
+        self.cores().saturating_mul(self.node_count())
+    }
+
     pub fn set_resources(&mut self, resources: Resources) {
         let cores = resources.cores_milli.div_ceil(1_000).max(1);
         if cores != self.cores() {
@@ -142,6 +154,7 @@ impl SbatchJob {
             // restart under the same ID.
             checkpoint: true,
             batch_job: Some(description),
+            nodes: self.nodes,
             resources: Resources {
                 gpus: self.gpus,
                 memory_bytes: self.memory_mib.saturating_mul(1 << 20),

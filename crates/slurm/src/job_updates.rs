@@ -67,7 +67,8 @@ fn add_change(changes: &mut TaskChanges, job: &SbatchJob, name: &str, value: &st
         "timelimit" => changes.time_limit = Some(time_limit(job, 0, value)?),
         "timelimit+" => changes.time_limit = Some(time_limit(job, 1, value)?),
         "timelimit-" => changes.time_limit = Some(time_limit(job, -1, value)?),
-        "numcpus" | "mincpusnode" => changes.cores_milli = cores(1)?,
+        "numcpus" => changes.cores_milli = cores(1)?.map(|all| all.div_ceil(job.node_count())),
+        "mincpusnode" => changes.cores_milli = cores(1)?,
         "cpuspertask" => changes.cores_milli = cores(job.tasks.unwrap_or(1))?,
         "minmemorynode" => changes.memory_bytes = Some(bytes()?),
         "minmemorycpu" => {

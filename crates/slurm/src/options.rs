@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::env;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use clap::Args;
+use muster_describe::task_options::values::parse_nodes;
+use muster_proto::nodes::NODES_MAX;
 use serde::Serialize;
 
 use crate::harmless_options::harmless_options;
@@ -37,7 +39,7 @@ pub struct JobOptions {
     /// Environment variables to pass on: ALL, NONE, NAME, NAME=VALUE
     #[arg(long)]
     pub export: Option<String>,
-    /// Number of nodes, which must be 1
+    /// Number of nodes; more than one needs sbatch, and a Slurm or PBS pool
     #[arg(short = 'N', long)]
     pub nodes: Option<String>,
     #[command(flatten)]
@@ -104,14 +106,7 @@ impl JobOptions {
     /// base name of `command`.
     pub fn job(&self, command: &str) -> Result<SbatchJob> {
         let size = &self.size.0;
-        // `--nodes` has the form `MIN[-MAX]`.
-        let min_nodes = self.nodes.as_deref().and_then(|nodes| nodes.split('-').next());
-        let needs_several_nodes =
-            size.ntasks_per_node.is_some_and(|per_node| size.ntasks > Some(per_node));
-        ensure!(
-            min_nodes.is_none_or(|least| least == "1") && !needs_several_nodes,
-            "--nodes: Muster runs each job on one node"
-        );
+        let nodes = self.node_count()?;
         // Convert `self.labels` to a map from option name to value, by way of JSON.
         let labels: BTreeMap<String, Option<String>> =
             serde_json::from_value(serde_json::to_value(&self.labels)?)?;
@@ -130,10 +125,10 @@ impl JobOptions {
             error: self.error.clone(),
             input: self.input.clone(),
             appends: self.open_mode.as_deref() == Some("append"),
-            // The argument 1 is the number of nodes.
-            tasks: size.tasks_on_node(1),
-            cpus_per_task: size.cpus_of_task(1),
-            gpus: size.gpus_on_node(1).unwrap_or(0),
+            nodes: if nodes > 1 { nodes } else { 0 },
+            tasks: size.ntasks.map(|tasks| tasks.div_ceil(nodes)).or(size.tasks_on_node(nodes)),
+            cpus_per_task: size.cpus_of_task(nodes),
+            gpus: size.gpus_on_node(nodes).unwrap_or(0),
             cores_min: size.mincpus.unwrap_or(0),
             limit_minutes: self.time.filter(|minutes| *minutes > 0),
             labels: labels
@@ -147,6 +142,43 @@ impl JobOptions {
             .mem_mib
             .unwrap_or(size.mem_per_cpu_mib.unwrap_or(0).saturating_mul(job.cores().into()));
         Ok(job)
+    }
+
+    /// Returns the number of nodes that the options ask for.
+    pub fn node_count(&self) -> Result<u32> {
+        let size = &self.size.0;
+        // `--nodes` has the form `MIN[-MAX]`.
+        let min_nodes = self.nodes.as_deref().and_then(|nodes| nodes.split('-').next());
+        let min_nodes = min_nodes.map(parse_nodes).transpose();
+        let min_nodes = min_nodes.map_err(|reason| anyhow!("--nodes: {reason}"))?;
+        let for_tasks = size.ntasks.zip(size.ntasks_per_node).map(|(all, each)| all.div_ceil(each));
+        let nodes = min_nodes.max(for_tasks).unwrap_or(1).max(1);
+        ensure!(nodes <= NODES_MAX, "a job can have at most {NODES_MAX} nodes");
+        Ok(nodes)
+    }
+
+    /// Returns the variables that make `srun` start the requested ranks in the real job of `job`,
+    /// which has one rank for each core.
+    pub fn rank_variables(&self, job: &SbatchJob) -> Vec<(String, String)> {
+        let (nodes, each) = (job.node_count(), job.tasks.unwrap_or(1));
+        let all = self.size.0.ntasks.unwrap_or(nodes.saturating_mul(each)).max(nodes);
+        if all == job.total_cores() {
+            return Vec::new();
+        }
+        let on_nodes =
+            (0..nodes).map(|node| (all / nodes + u32::from(node < all % nodes)).to_string());
+        let variables = [
+            ("NTASKS", all.to_string()),
+            ("NPROCS", all.to_string()),
+            ("NTASKS_PER_NODE", each.to_string()),
+            ("TASKS_PER_NODE", Vec::from_iter(on_nodes).join(",")),
+        ];
+        let cpus = job.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus.to_string()));
+        variables
+            .into_iter()
+            .chain(cpus)
+            .map(|(name, value)| (format!("SLURM_{name}"), value))
+            .collect()
     }
 
     /// Returns the `SLURM_*` variables that mirror the given options.

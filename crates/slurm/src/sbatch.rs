@@ -213,7 +213,11 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
     variables.retain(|name, _| !name.starts_with("SLURM") || name == "SLURM_CONF");
     variables.insert("MUSTER_PROJECT".to_owned(), project::name()?);
     variables.insert("SLURM_SUBMIT_DIR".to_owned(), text_of(env::current_dir()?));
-    variables.extend(args.options.variables());
+    if args.options.node_count()? > 1 {
+        variables.extend(args.options.rank_variables(&args.options.job("")?));
+    } else {
+        variables.extend(args.options.variables());
+    }
     let indexes: Vec<u32> = args.array.iter().flat_map(|array| &array.indexes).copied().collect();
     if let (Some(&first), Some(&last)) = (indexes.first(), indexes.last()) {
         let steps: BTreeSet<u32> = indexes.windows(2).map(|pair| pair[1] - pair[0]).collect();

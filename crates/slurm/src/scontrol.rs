@@ -153,8 +153,11 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
         (entry.state().0, entry.reason(), u8::from(!job.is_never_requeued));
     let [host, dependency] =
         [entry.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
-    let (cores, tasks, cpus_per_task) =
-        (job.cores(), job.tasks.unwrap_or(1), job.cpus_per_task.unwrap_or(1));
+    let (cores, tasks, cpus_per_task) = (
+        job.total_cores(),
+        job.tasks.unwrap_or(1).saturating_mul(job.node_count()),
+        job.cpus_per_task.unwrap_or(1),
+    );
     let (elapsed, limit) = (long_time(entry.elapsed_s()), time_limit(job, long_time));
     let (number, array) = (allocation.number, array.unwrap_or_default());
     let mut lines = vec![
@@ -168,7 +171,10 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
         format!("Partition={partition} ExcNodeList={excluded}"),
         format!("NodeList={host}"),
         format!("BatchHost={host}"),
-        format!("NumNodes=1 NumCPUs={cores} NumTasks={tasks} CPUs/Task={cpus_per_task}"),
+        format!(
+            "NumNodes={} NumCPUs={cores} NumTasks={tasks} CPUs/Task={cpus_per_task}",
+            job.node_count()
+        ),
         format!("TRES={}", resources(job)),
         format!("MinMemoryNode={} Features={features}", memory(job)),
         format!("Command={}", or_null(&job.command)),

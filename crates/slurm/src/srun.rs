@@ -69,6 +69,7 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
     // A step has the same options as a job, so both are an `SbatchJob`. The allocation is the
     // enclosing job, whose resources the step uses.
     let mut step = args.options.job(&args.command[0])?;
+    ensure!(step.nodes == 0, "--nodes: a step of several nodes needs a script under `sbatch -N`");
     let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
         Ok(allocation) => serde_json::from_str(&allocation)?,
         Err(_) if fits_enclosing_task(&step) => {

@@ -116,7 +116,7 @@ impl Worker {
         // The worker must have the task's required features, and enough of each counted resource
         // (such as licences) for one run.
         let meets_requirements = suffice(&self.config.features, &template)
-            && template.counted.times_in(&self.devices.counted) > 0;
+            && template.request().times_in_counted(&self.devices.counted) > 0;
         if !self.config.people.allow(&template) || !meets_requirements {
             // Report the attempt as lost instead of failed, because another worker may be able to
             // run it.

@@ -600,6 +600,7 @@ impl Machine for Worker {
                 self.is_changing_parent = is_changing;
                 self.link().into_iter().for_each(|link| self.send_offer(link, out));
             }
+            Input::Local(RunnerEvent::JobUnusable) => self.start_nothing_more(out),
             Input::Local(RunnerEvent::EndMoved(ends)) => {
                 self.config.ends = Some(ends);
                 self.send_time_left(now, out);

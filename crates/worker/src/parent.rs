@@ -35,7 +35,7 @@ impl Worker {
         send_results(link, &self.results, Gate::Now, out);
         let held = self.attempts.iter().map(|(key, attempt)| HeldAttempt {
             attempt: AttemptId { key: *key, attempt_no: attempt.attempt_no },
-            resources: attempt.template.resources,
+            resources: attempt.template.request().resources,
             basis: attempt.body.basis(),
             run_time: if attempt.has_started() { attempt.clock.read(now) } else { Span::ZERO },
         });
@@ -218,12 +218,26 @@ impl Worker {
         }
     }
 
-    /// Starts shutting down: withdraws the worker's offer and gives back every unfinished attempt.
-    pub(crate) fn drain(&mut self, out: &mut Vec<Effect>) {
+    /// Withdraws the worker's offer, and gives back the attempts that have not started.
+    pub(crate) fn start_nothing_more(&mut self, out: &mut Vec<Effect>) {
+        self.withdraw_offer(out);
+        let waiting = self.attempts.iter().filter(|(_, attempt)| !attempt.has_started());
+        for id in Vec::from_iter(waiting.map(|(key, attempt)| attempt.id(*key))) {
+            self.drop_attempt(id.key, out);
+            self.report(id, AttemptEnd::Lost(Loss::Returned));
+        }
+    }
+
+    fn withdraw_offer(&mut self, out: &mut Vec<Effect>) {
         self.is_draining = true;
         if let Some(link) = self.link() {
             self.send_offer(link, out);
         }
+    }
+
+    /// Starts shutting down: withdraws the worker's offer and gives back every unfinished attempt.
+    pub(crate) fn drain(&mut self, out: &mut Vec<Effect>) {
+        self.withdraw_offer(out);
         let attempts = self.attempts.iter();
         let attempts: Vec<AttemptId> = attempts
             .map(|(key, attempt)| AttemptId { key: *key, attempt_no: attempt.attempt_no })

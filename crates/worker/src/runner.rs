@@ -60,6 +60,9 @@ pub enum RunnerEvent {
     ChangingParent(bool),
     /// The batch system has postponed the end of the job, so the worker exits at this time instead.
     EndMoved(Time),
+    /// The worker owns a job of several nodes, which has lost a node or may hold ranks of a killed
+    /// task. The run's end follows, and then the worker's.
+    JobUnusable,
 }
 
 /// An attempt for the task runner to start.
@@ -89,7 +92,7 @@ pub struct StartRun {
     pub software: Option<InputFile>,
     /// Files to collect.
     pub outputs: Vec<OutputFile>,
-    /// The resources reserved for the run.
+    /// The resources reserved for the run, on all its nodes together.
     pub resources: Resources,
     /// The task's GPUs, as indices into the worker's list of GPUs.
     pub gpus: Vec<u32>,

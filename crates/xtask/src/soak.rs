@@ -163,13 +163,14 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
 /// The simulator's fault profiles as `(name, divisor)`. With `--seeds 20000`, a profile with the
 /// divisor 10 runs 2,000 seeds. The divisor is 10 if `default` already includes the profile's
 /// faults, and 100 if one seed takes a hundred times as long.
-const PROFILES: [(&str, u64); 11] = [
+const PROFILES: [(&str, u64); 12] = [
     ("default", 1),
     ("pairs", 10),
     ("crashes", 10),
     ("network", 10),
     ("disks", 10),
     ("away", 10),
+    ("nodes", 10),
     ("large", 100),
     ("fair", 100),
     ("sites", 10),

@@ -9,5 +9,5 @@ from federation import batch_system
 def slurm():
     if os.geteuid() != 0:
         pytest.skip("starting Slurm needs root")
-    with patch.dict(os.environ, BATCH_CPUS="2"), batch_system("slurm"):
+    with patch.dict(os.environ, BATCH_CPUS="2", SEPARATE_NODES="1"), batch_system("slurm"):
         yield

@@ -246,6 +246,12 @@ impl Task {
         self.with_option("gpus", number(gpus))
     }
 
+    /// Sets the number of nodes, for an MPI program. Cores, memory and GPUs then count for each
+    /// node. Such a task needs a project with a Slurm or PBS pool.
+    pub fn nodes(self, nodes: u32) -> Task {
+        self.with_option("nodes", number(nodes))
+    }
+
     /// Requests units of a custom resource, such as licences, that a worker or the project
     /// provides. A local queue ignores this requirement.
     pub fn resource(self, name: &str, amount: u32) -> Task {
@@ -628,6 +634,7 @@ mod tests {
             (new().keep_failed("1h"), "keep-failed 60m"),
             (new().priority(-2), "priority -2"),
             (new().retries(2), "retries 2"),
+            (new().nodes(2), "nodes 2"),
             (new().category("c"), "category c"),
             (new().fast_abort(1.5), "fast-abort 1.5"),
             (new().speculate(2.0), "speculate"),

@@ -10,6 +10,7 @@ use muster_frontend::FileError;
 use muster_node::pools::{pool_variables, run_command};
 use muster_pool::{BatchSystem, Definition, IDLE_DEFAULT_MS};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::nodes::NODES_MAX;
 use muster_proto::text::quantity::{parse_cores, parse_memory, parse_span};
 use muster_proto::{Resources, Span};
 use muster_transport::clock::wall_ms;
@@ -30,8 +31,12 @@ pub struct PoolOptions {
     max_workers: Option<u32>,
     /// Number of nodes per Slurm or PBS job. Each node runs a worker, and the job ends when all its
     /// workers are idle
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u32>,
+    /// Maximum number of nodes of a task with --nodes; 1 refuses such tasks. Each node of their jobs
+    /// counts as a worker [default: --max-workers]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
+    max_task_nodes: Option<u32>,
     /// Minimum number of workers, kept running even when no tasks are waiting
     #[arg(long, value_name = "N", default_value_t = 0)]
     min_workers: u32,
@@ -129,6 +134,7 @@ impl PoolOptions {
             nodes,
             // True if the node count came from the options after `--` rather than from `--nodes`.
             has_nodes_of_options: nodes != self.nodes,
+            max_task_nodes: self.max_task_nodes,
             min_workers: self.min_workers,
             max_workers: self
                 .max_workers
@@ -231,7 +237,5 @@ fn parse_scratch(text: &str) -> std::io::Result<String> {
     })
 }
 
-/// Upper limit for `--nodes`. It is more than the largest machines allocate to one job.
-const NODES_MAX: i64 = 16_384;
 /// The maximum length of a pool's name. Worker names append an identifier and a number to it.
 const NAME_BYTES_MAX: usize = 32;

@@ -22,6 +22,7 @@ pub fn pool_arguments(pool: &Definition, default_overlay: OverlayName) -> Vec<St
         ("min-workers", changed_number(pool.min_workers, default.min_workers)),
         ("backlog", changed_number(pool.backlog, default.backlog)),
         ("nodes", nodes.map(|nodes| nodes.to_string())),
+        ("max-task-nodes", pool.max_task_nodes.map(|nodes| nodes.to_string())),
         ("max-queue-time", changed_time(pool.queue_time_ms, default.queue_time_ms)),
         ("time-limit", pool.time_limit_ms.map(|ms| format_with_unit(ms, &TIME_UNITS))),
         (

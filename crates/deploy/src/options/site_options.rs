@@ -194,7 +194,7 @@ mod tests {
              --idle-timeout=2d --cores=4 --memory=1500M --gpus=1 --feature=a --feature=b --resource=r=2 \
              --disk=3G --prolog=a --epilog=b --wrap=c --job-dir=/ --scratch=$S --address=h \
              --overlay=never --for=carol --hide=/a --confine --allow-read=/ --allow-write=/ -- -p x",
-            "--no-memory --pin --hide-keys=never --max-workers=10 -- -N 2",
+            "--no-memory --pin --hide-keys=never --max-task-nodes=4 --max-workers=10 -- -N 2",
             "",
         ];
         for line in lines {

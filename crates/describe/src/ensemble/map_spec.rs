@@ -179,9 +179,10 @@ const FILLED_OPTIONS: [&str; 12] = [
     "env",
 ];
 
-const ROW_OPTIONS: [(&str, RowOption); 4] = [
+const ROW_OPTIONS: [(&str, RowOption); 5] = [
     ("cores", RowOption::Cores),
     ("memory", RowOption::Memory),
     ("gpus", RowOption::Gpus),
+    ("nodes", RowOption::Nodes),
     ("time_limit", RowOption::TimeLimit),
 ];

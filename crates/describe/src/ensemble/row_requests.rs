@@ -1,6 +1,6 @@
 //! Resource requests that differ from task to task. For example, `--cores {threads}` takes the
 //! number of cores from the task's *row* in the table of arguments. This works for cores, memory,
-//! GPUs and the time limit.
+//! GPUs, nodes and the time limit.
 
 use muster_proto::task::Template;
 use muster_proto::text::quantity::parse_cores;
@@ -9,7 +9,7 @@ use muster_proto::{Resources, Span, os_text};
 
 use super::{Ensemble, EnsembleError};
 use crate::arguments::{ArgumentSources, PlaceholderText, Row};
-use crate::task_options::values::{parse_gpus, parse_memory, parse_time};
+use crate::task_options::values::{parse_gpus, parse_memory, parse_nodes, parse_time};
 
 /// A resource or time option that may contain placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -23,12 +23,15 @@ pub enum RowOption {
     Gpus,
     /// `--time-limit`.
     TimeLimit,
+    /// `--nodes`.
+    Nodes,
 }
 
 /// The resources and the time limit of one row's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowRequest {
     pub resources: Resources,
+    nodes: u32,
     gpu_share_milli: u32,
     time_limit: Option<Span>,
 }
@@ -55,6 +58,14 @@ impl Ensemble {
         }
         // This cannot fail, because `Ensemble::new` has checked every row.
         self.fill_request(&self.sources.row(position)?).ok()
+    }
+
+    /// Returns whether any task spans several nodes.
+    pub fn spans_nodes(&self) -> bool {
+        if self.row_options.iter().all(|row_option| row_option.option != RowOption::Nodes) {
+            return self.settings.nodes > 1;
+        }
+        (0..).map_while(|position| self.request_of(position)).any(|request| request.nodes > 1)
     }
 
     /// Returns the per-row options of the task at `position` as command-line arguments.
@@ -85,6 +96,7 @@ impl Ensemble {
     fn fill_request(&self, row: &Row) -> Result<RowRequest, EnsembleError> {
         let mut request = RowRequest {
             resources: self.settings.resources,
+            nodes: self.settings.nodes,
             gpu_share_milli: self.settings.gpu_share_milli,
             time_limit: self.settings.policy.wall_max,
         };
@@ -112,6 +124,7 @@ impl RowRequest {
     pub fn apply(&self, template: &Template) -> Template {
         let mut row_template = template.clone();
         row_template.resources = self.resources;
+        row_template.nodes = self.nodes;
         row_template.gpu_share_milli = self.gpu_share_milli;
         row_template.policy.wall_max = self.time_limit;
         row_template
@@ -128,6 +141,7 @@ impl RowRequest {
                 let gpus = parse_gpus(value)?;
                 (self.resources.gpus, self.gpu_share_milli) = (gpus.devices, gpus.share_milli);
             }
+            RowOption::Nodes => self.nodes = parse_nodes(value)?,
             RowOption::TimeLimit => self.time_limit = Some(parse_time(value)?),
         }
         Ok(())
@@ -140,7 +154,7 @@ impl RowOption {
         match self {
             RowOption::Cores => changes.cores_milli.is_some(),
             RowOption::Memory => changes.memory_bytes.is_some(),
-            RowOption::Gpus => false,
+            RowOption::Gpus | RowOption::Nodes => false,
             RowOption::TimeLimit => changes.time_limit.is_some(),
         }
     }
@@ -151,6 +165,7 @@ impl RowOption {
             RowOption::Memory => "--memory",
             RowOption::Gpus => "--gpus",
             RowOption::TimeLimit => "--time-limit",
+            RowOption::Nodes => "--nodes",
         }
     }
 }

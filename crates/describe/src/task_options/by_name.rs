@@ -9,7 +9,8 @@ use muster_proto::{Span, os_text};
 use super::host_list::ExcludedNames;
 use super::values::{
     SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace, parse_jobs,
-    parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource, parse_time,
+    parse_memory, parse_multiple, parse_name, parse_named_url, parse_nodes, parse_resource,
+    parse_time,
 };
 use super::{InvalidOption, TaskOptions};
 use crate::arguments::Shell;
@@ -81,6 +82,7 @@ impl TaskOptions {
             "memory" => self.memory_bytes = value.bytes()?,
             "disk" => self.disk_bytes = value.bytes()?,
             "gpus" => self.gpus = parse_gpus(&value.number()?)?,
+            "nodes" => self.nodes = parse_nodes(&value.number()?)?,
             "resource" => {
                 let (name, amount) = value.named_amount()?;
                 self.resource.set(&name, amount);

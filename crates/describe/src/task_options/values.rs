@@ -4,6 +4,7 @@ use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::limits::COUNTED_MAX;
+use muster_proto::nodes::{NODES_MAX, is_reserved_name};
 use muster_proto::peer::is_name;
 use muster_proto::task::Algorithm;
 use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
@@ -95,11 +96,24 @@ pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
     }
 }
 
+/// Parses the number of nodes of a task. Returns 0 for one node, so that `--nodes 1` gives the same
+/// task as no option.
+pub fn parse_nodes(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(1) => Ok(0),
+        Ok(nodes @ 2..=NODES_MAX) => Ok(nodes),
+        _ => Err(format!("expected a whole number from 1 to {NODES_MAX}")),
+    }
+}
+
 /// Parses `NAME=N`, an amount of a counted resource such as a licence. `N` defaults to 1.
 pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
     let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
     if ["cores", "cpus", "gpu", "gpus", "memory", "mem", "disk"].contains(&name) {
         return Err("cores, GPUs, memory and disk have options of their own".to_owned());
+    }
+    if is_reserved_name(name) {
+        return Err("this name is reserved for --nodes".to_owned());
     }
     let amount = amount.parse().ok().filter(|amount| *amount > 0);
     let amount =

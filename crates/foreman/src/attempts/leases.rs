@@ -220,7 +220,7 @@ impl Lease {
 
     pub fn resources(&self) -> Resources {
         match &self.task {
-            LeasedTask::Assigned(task) => task.template.resources,
+            LeasedTask::Assigned(task) => task.template.request().resources,
             LeasedTask::Adopted(resources, _) => *resources,
         }
     }

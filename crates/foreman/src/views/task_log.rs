@@ -59,7 +59,7 @@ pub(crate) fn log_task(
         is_interrupted: task.template.checkpoint && run_result.is_interrupted(),
         wall: run_result.measured.wall,
         cpu: run_result.measured.cpu,
-        cores_milli: task.template.resources.cores_milli,
+        cores_milli: RunCost::of(&task.template).cores_milli,
         memory_bytes: run_result.measured.rss_bytes_max,
         master: Some(attempt.key.master),
         gpus_milli: RunCost::of(&task.template).gpus_milli,

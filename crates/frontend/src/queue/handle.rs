@@ -144,6 +144,12 @@ impl QueueHandle {
             let unknown_task = dependency.last.0;
             return Err(CallError::invalid(format!("task {unknown_task} is not in this queue")));
         }
+        if self.is_private && options.template().layout().is_some() {
+            return Err(CallError::invalid(format!(
+                "a local queue has no job for a task of several nodes: {}",
+                muster_proto::nodes::WAYS_TO_SPAN_NODES
+            )));
+        }
         options.add_files(&mut task)?;
         self.state.notes.add_submitted(number, options, &task, self.is_private);
         super::site_data::find_inputs(self, &mut task)?;

@@ -312,14 +312,14 @@ impl Attempts {
     /// Sets a task's requirements so that its next attempt gets a job as large as `last_job`, or
     /// larger, depending on `next`.
     fn require_job(&mut self, state: &DurableState, task: TaskId, last_job: JobEnd, next: NextJob) {
+        let nodes = state.task_with_template(task).map_or(1, |(template, _)| template.nodes.max(1));
+        let node_bytes = last_job.memory_bytes / u64::from(nodes);
         self.change_variant(state, task, |settings| {
             if last_job.cause == JobEndCause::Memory {
                 settings.resources.memory_bytes = match next {
-                    NextJob::Same | NextJob::None => last_job.memory_bytes,
-                    NextJob::Requested => last_job.memory_bytes.saturating_mul(2),
-                    NextJob::Offered => {
-                        last_job.memory_bytes.saturating_add(last_job.memory_bytes / 8)
-                    }
+                    NextJob::Same | NextJob::None => node_bytes,
+                    NextJob::Requested => node_bytes.saturating_mul(2),
+                    NextJob::Offered => node_bytes.saturating_add(node_bytes / 8),
                 };
             } else if next == NextJob::Same {
                 // Ask for nearly the whole job, because the task fails if it uses up this job too.

@@ -25,7 +25,7 @@ impl Attempts {
             return;
         };
         if task_state.outdated_attempts < task_state.attempts {
-            task_state.outdated_cores_milli = old_template.resources.cores_milli;
+            task_state.outdated_cores_milli = old_template.request().resources.cores_milli;
         }
         (task_state.variant, task_state.outdated_attempts) = (None, task_state.attempts);
         self.queues.job_ends.remove(task);
@@ -103,7 +103,7 @@ impl Leases {
         if let Some(task_state) = self.tasks.get(run.task())
             && run.attempt.attempt_no.n == task_state.outdated_attempts
             && let Some((template, _)) = state.task_with_template(run.task())
-            && template.resources.cores_milli != task_state.outdated_cores_milli
+            && template.request().resources.cores_milli != task_state.outdated_cores_milli
         {
             std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli =
                 task_state.outdated_cores_milli;

@@ -283,28 +283,27 @@ impl<'a> KnownWorkers<'a> {
             .filter(move |(_, capabilities)| !can_check_features(*capabilities))
             .map(|(shape, _)| shape);
         // A worker must also have the template's counted resources (named quantities, such as
-        // licences), unless they are counted for the whole project. `a.times_in(b)` is how many
-        // times `a` fits in `b`.
-        let (_, counted) = template.counted.split_by(self.sched.project_resources());
-        let needed = counted.clone();
+        // licences), unless they are counted for the whole project.
+        let mut request = template.request();
+        (_, request.counted) = request.counted.split_by(self.sched.project_resources());
+        let (needed, resources) = (request.clone(), request.resources);
         let workers_with_features =
             self.children.featured_workers().filter(move |(child, worker)| {
                 !template.features.is_empty()
                     && !self.sched.is_excluded(*child, &template.excluded)
                     && suffice(&worker.features, template)
-                    && needed.times_in(&worker.counted) > 0
+                    && needed.times_in_counted(&worker.counted) > 0
             });
         let has_counted = move |shape: &&Resources| {
-            counted.is_empty()
-                || self
-                    .sched
-                    .counted_workers()
-                    .any(|worker| worker.shape == **shape && counted.times_in(&worker.counted) > 0)
+            let workers = self.sched.counted_workers().filter(|worker| worker.shape == **shape);
+            let mut fits = workers.map(|worker| request.times_in_counted(&worker.counted) > 0);
+            // Workers without counted resources are not listed.
+            if request.counted.is_empty() { fits.all(|fits| fits) } else { fits.any(|fits| fits) }
         };
         unchecked_shapes
             .filter(has_counted)
             .chain(workers_with_features.map(|(_, worker)| &worker.shape))
-            .filter(|shape| template.resources.times_in(shape) > 0)
+            .filter(move |shape| resources.times_in(shape) > 0)
     }
 }
 

@@ -223,6 +223,18 @@ impl Explainer<'_> {
             return Some(WaitCause::NoLargerJob { job });
         }
         Some(match reason {
+            WaitReason::NoChild
+            | WaitReason::NothingFits { .. }
+            | WaitReason::NoCountedResources
+                if template.layout().is_some() =>
+            {
+                let notes = pool_notes_of(self.pools, &self.leases.sched, self.state.key(task));
+                if self.pools.is_starting_workers() && notes.is_empty() {
+                    WaitCause::PoolStarting
+                } else {
+                    WaitCause::NoJobOfNodes { nodes: template.nodes }
+                }
+            }
             WaitReason::Excluded => WaitCause::Excluded { names: template.excluded.clone() },
             WaitReason::HostsFail { until } => WaitCause::HostsFail { wait: until.since(now) },
             WaitReason::NoChild if self.leases.children.connected().next().is_some() => {

@@ -169,7 +169,7 @@ impl TaskWithOutcome {
         record.category.clone_from(&self.template.category);
         record.submitter.clone_from(&self.template.submitter);
         record.set_batch_job(&self.template);
-        record.cores_milli = self.template.resources.cores_milli;
+        record.cores_milli = self.template.request().resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
         if let OutcomeKind::Ran { ran: run_result, .. } = &self.outcome.kind {
             record.cores_milli = used_cores_milli(&self.template, run_result);
@@ -188,7 +188,7 @@ impl TaskWithOutcome {
 
 fn used_cores_milli(template: &Template, run_result: &muster_proto::outcome::RunResult) -> u32 {
     match run_result.measured.cores_milli {
-        0 => template.resources.cores_milli,
+        0 => template.request().resources.cores_milli,
         measured_cores => measured_cores,
     }
 }

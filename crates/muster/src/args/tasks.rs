@@ -12,8 +12,8 @@ use muster_describe::sandbox_path::is_current_dir;
 use muster_describe::task_options::host_list::ExcludedNames;
 use muster_describe::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
-    parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource,
-    parse_time,
+    parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_nodes,
+    parse_resource, parse_time,
 };
 use muster_describe::task_options::{TaskHosts, TaskOptions};
 use muster_proto::Span;
@@ -201,6 +201,12 @@ pub struct TaskArgs {
     /// GPUs per task; a fraction such as 0.25 lets tasks share a GPU; may contain placeholders
     #[arg(long, default_value = "0", value_parser = RowValue::parser(parse_gpus), help_heading = "Resources")]
     gpus: RowValue<GpuAmount>,
+    /// Nodes per task, for MPI programs; may contain placeholders
+    ///
+    /// --cores, --memory and --gpus then count for each node. A Slurm or PBS pool submits a job of
+    /// this size with one rank per core, and the command starts the ranks with srun or mpirun.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = RowValue::parser(parse_nodes), help_heading = "Resources")]
+    nodes: RowValue<u32>,
     /// Amount of a counted resource that each task needs, for example a licence; may be repeated
     ///
     /// Define the resource for one worker with `muster worker --resource`, or for the whole project
@@ -382,6 +388,7 @@ impl TaskArgs {
             (RowOption::Cores, self.cores.text()),
             (RowOption::Memory, self.memory.as_ref().and_then(RowValue::text)),
             (RowOption::Gpus, self.gpus.text()),
+            (RowOption::Nodes, self.nodes.text()),
             (RowOption::TimeLimit, self.time_limit.as_ref().and_then(RowValue::text)),
         ];
         let keep_if_set =
@@ -418,6 +425,7 @@ impl TaskArgs {
             memory_bytes: self.memory.as_ref().and_then(RowValue::fixed).unwrap_or(0),
             disk_bytes: self.disk.unwrap_or(0),
             gpus: self.gpus.fixed().unwrap_or_default(),
+            nodes: self.nodes.fixed().unwrap_or(0),
             resource: self.resource.iter().cloned().collect(),
             allocation: self.allocation,
             time_limit: self.time_limit.as_ref().and_then(RowValue::fixed),
@@ -500,7 +508,7 @@ mod tests {
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
              side-effects prefer=o exclude=p[1-2] exclude=q env=P* env-all shell=zsh",
-            "cores=1 in-place fast-abort=1.5 gpus=0.25 resource=a=2 resource=b",
+            "cores=1 in-place fast-abort=1.5 gpus=0.25 nodes=2 resource=a=2 resource=b",
         ];
         for line in lines {
             let mut options = TaskOptions::default();

@@ -31,10 +31,11 @@ use muster_node::daemon::{
     WorkerOptions,
 };
 use muster_node::host::{self, Pinning, gpu_features, host_features};
-use muster_node::task_runner::{EnvSource, Gpus, TaskProtection};
+use muster_node::task_runner::{EnvSource, Gpus, OwnedJob, TaskProtection};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::{RESULT_HOLD_MAX, WORKER_DISK_BYTES};
+use muster_proto::nodes::{JobLayout, OWNED_JOB_IDLE_MAX};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Span};
 use muster_transport::certificates::redeem_worker_token;
@@ -100,6 +101,9 @@ pub struct WorkerArgs {
     /// unknown
     #[arg(long, value_name = "CORES,MIB,GPUS", value_parser = parse_request, hide = true)]
     requested: Option<Resources>,
+    /// Own the whole batch job, and run only tasks that span its nodes
+    #[arg(long, value_name = "NODESxCORESxGPUS", requires = "identity", hide = true)]
+    job_layout: Option<JobLayout>,
     /// Amount of a counted resource that this worker has, such as licences or cards; may be repeated
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
     resource: Vec<(String, u32)>,
@@ -188,6 +192,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let exit_time = args.exit_time(clock, &grant);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
+    let owned_job = args.owned_job(&state_dir)?;
     let parent_state = args.start_timers();
     let exits_at = exit_time.map(|exit_time| timed_exit::exit_at(clock, exit_time));
 
@@ -195,9 +200,17 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
     fork_server.arg(FORK_SERVER);
-    let shape = args.offered_resources(&grant, &gpus);
+    let mut shape = args.offered_resources(&grant, &gpus);
     let cores = shape.cores_milli.div_ceil(1_000);
     let pinning = if args.pin { Pinning::Always } else { Pinning::OnRequest };
+    let mut topology = host::detect_topology(cores, &gpus, pinning);
+    let mut counted = counted_resources(&args.resource)?;
+    if let Some(job) = &owned_job {
+        shape = job.layout.total(&shape);
+        counted = job.layout.added_to(&counted, job.has_shared_sandbox);
+        // The launcher binds the ranks.
+        topology.cpus.clear();
+    }
     let (options, protection) = args.daemon_options(state_dir, &parent)?;
     daemon::run_worker(WorkerOptions {
         protection,
@@ -207,13 +220,14 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         name: args.name.clone(),
         identity,
         parent_state,
-        counted: counted_resources(&args.resource)?,
+        counted,
+        owned_job,
         parent,
         shape,
         cache_bytes_max,
         source: args.file_source,
         features: args.all_features(gpus.count()),
-        topology: host::detect_topology(cores, &gpus, pinning),
+        topology,
         // Cores that the batch job was granted on this node, but that the worker does not offer.
         unoffered_cores: args.requested.map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
@@ -258,6 +272,14 @@ impl WorkerArgs {
             memory_bytes: self.memory.unwrap_or_else(|| grant.usable_memory_bytes()),
             disk_bytes: self.disk.unwrap_or(WORKER_DISK_BYTES),
         }
+    }
+
+    /// Checks the nodes of the job, if the worker owns them. A pool keeps the worker's identity in a
+    /// directory that all nodes see.
+    fn owned_job(&self, state_dir: &Path) -> Result<Option<Arc<OwnedJob>>, DaemonError> {
+        let job_dir = self.identity.as_deref().and_then(Path::parent);
+        let open = |(layout, job_dir)| OwnedJob::open(layout, job_dir, state_dir).map(Arc::new);
+        self.job_layout.zip(job_dir).map(open).transpose().map_err(DaemonError::System)
     }
 
     /// Creates a temporary state directory, if the worker belongs to a pool or a batch job.
@@ -342,6 +364,17 @@ impl WorkerArgs {
                     || timed_exit::has_task()
             });
         }
+        if self.job_layout.is_some() {
+            let state = Arc::clone(&parent_state);
+            timed_exit::exit_after(
+                || OWNED_JOB_IDLE_MAX,
+                move || {
+                    !(state.is_connected.load(Ordering::Relaxed)
+                        && state.is_idle.load(Ordering::Relaxed))
+                        || timed_exit::has_task()
+                },
+            );
+        }
         if let Some(timeout) = self.parent_timeout {
             let parent_state = Arc::clone(&parent_state);
             timed_exit::exit_after(extend_for_results(timeout), move || {
@@ -360,6 +393,7 @@ impl WorkerArgs {
             );
         }
         (self.single_shot
+            || self.job_layout.is_some()
             || self.stay_while_connected
             || self.parent_timeout.or(self.result_timeout).is_some())
         .then_some(parent_state)

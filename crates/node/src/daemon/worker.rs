@@ -39,7 +39,8 @@ use crate::driver::{
 };
 use crate::host::is_in_batch_job;
 use crate::task_runner::{
-    BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
+    BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, OwnedJob, RESULTS_DIR, TaskProtection,
+    TaskRunner,
 };
 
 #[derive(Debug)]
@@ -60,6 +61,8 @@ pub struct WorkerOptions {
     pub shape: Resources,
     /// The worker's countable resources, such as licences.
     pub counted: Counted,
+    /// The job of several nodes that the worker owns. `shape` and `counted` then describe the job.
+    pub owned_job: Option<Arc<OwnedJob>>,
     /// If given, the worker publishes the state of its connection to the parent here.
     pub parent_state: Option<Arc<ParentState>>,
     /// Maximum cache size, not counting files that running and waiting tasks need.
@@ -224,7 +227,11 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
         results_dir: (options.env_source == EnvSource::Command && !is_in_batch_job())
             .then(|| state_dir.join(RESULTS_DIR)),
         kept_dir: options.kept_dir.clone(),
-        confinement: Confinement::MountNamespace,
+        // Other nodes would not see the mounts in a sandbox.
+        confinement: match options.owned_job {
+            Some(_) => Confinement::Subreaper,
+            None => Confinement::MountNamespace,
+        },
         user_namespace: options.user_namespace,
         cache_bytes_max: options.cache_bytes_max,
     };
@@ -295,6 +302,8 @@ pub struct ParentState {
     pub was_lost: AtomicBool,
     /// Whether the worker holds results that its parent has not acknowledged.
     pub has_results: AtomicBool,
+    /// Whether the worker has neither attempts nor results.
+    pub is_idle: AtomicBool,
 }
 
 /// Wraps `inner` in an observer that also keeps `parent_state` up to date.
@@ -309,6 +318,7 @@ fn observe_parent(
         state.was_lost.store(worker.has_lost_parent(), Ordering::Relaxed);
         state.is_connected.store(worker.has_parent(), Ordering::Relaxed);
         state.has_results.store(worker.has_results(), Ordering::Relaxed);
+        state.is_idle.store(worker.is_idle(), Ordering::Relaxed);
         if let Some(inner) = &mut inner {
             (inner.observe)(worker);
         }
@@ -327,7 +337,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     super::store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
     let worker = new_worker(options, &credentials, files);
-    let base_env = BaseEnv::new(&options.site, options.env_source);
+    let base_env = BaseEnv::new(&options.site, options.env_source, options.owned_job.clone());
     let fork_server = start_fork_server(options)?;
     runtime()?.block_on(async {
         let acceptor = open_acceptor(

@@ -4,7 +4,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
@@ -23,11 +23,28 @@ pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf
     }
     let search_path =
         search_path.map(OsString::from).or_else(|| env::var_os("PATH")).unwrap_or_default();
-    let this_executable = env::current_exe()?;
-    let is_real = |path: &PathBuf| {
-        path.canonicalize()
-            .is_ok_and(|program| program != this_executable && !program.ends_with("muster"))
-    };
+    let is_real = |path: &PathBuf| path.exists() && !is_link_to_muster(path);
     let program = env::split_paths(&search_path).map(|dir| dir.join(name)).find(is_real);
     program.ok_or_else(|| Errno::NOENT.into())
+}
+
+/// Returns a search path that finds Slurm's own commands. A directory with Muster's links is
+/// removed, or moves to the end if it also has other programs.
+pub fn without_slurm_links(search_path: &str) -> String {
+    let has_links = |dir: &&str| {
+        SLURM_COMMANDS.iter().any(|name| is_link_to_muster(&Path::new(dir).join(name)))
+    };
+    let has_other_files = |dir: &&str| {
+        let mut entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        entries.any(|entry| SLURM_COMMANDS.iter().all(|name| entry.file_name() != *name))
+    };
+    let (with_links, mut dirs): (Vec<_>, Vec<_>) = search_path.split(':').partition(has_links);
+    dirs.extend(with_links.into_iter().filter(has_other_files));
+    dirs.join(":")
+}
+
+fn is_link_to_muster(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|program| {
+        program.ends_with("muster") || env::current_exe().is_ok_and(|own| own == program)
+    })
 }

@@ -45,9 +45,8 @@ pub(super) fn diagnose_start_failures(
     }
     // In a multi-node job, the prolog may have failed on only some of the nodes.
     if definition.prolog.is_some() && definition.checks_prolog && definition.nodes.is_some() {
-        let lacks_worker = |job: &Job| {
-            job.has_connected && job.connected_workers() < definition.nodes.unwrap_or(1)
-        };
+        let lacks_worker =
+            |job: &Job| job.has_connected && job.connected_workers() < definition.workers_of(job);
         let mut incomplete_jobs = pool.jobs.iter().filter(|(_, job)| lacks_worker(job));
         let warning = incomplete_jobs.find_map(|(number, _)| {
             let output = local_output(dir, definition, *number);

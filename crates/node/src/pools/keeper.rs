@@ -287,14 +287,15 @@ fn execute_plan(
             let nodes = excluded_nodes(definition, &excluded_hosts);
             (excluded_hosts, nodes)
         });
+        let for_job = pool.jobs.get(number).map(|job| definition.for_job(job));
         let submitter = Submitter {
             parent,
             dir,
-            definition,
+            definition: for_job.as_deref().unwrap_or(definition),
             excluded: nodes.clone(),
             unfinished: pool.jobs.keys().copied().collect(),
         };
-        submit(&submitter, pool, *number);
+        submit(&submitter, definition, pool, *number);
         dir.save_state(definition, pool)?;
     }
     for (numbers, should_kill) in [(&plan.cancel, false), (&plan.kill, true)] {
@@ -317,7 +318,7 @@ fn execute_plan(
 
 /// Submits a job. The pool's first job, and any job with a non-default request, is first tested
 /// with a dry run (a trial), so that a rejection is noticed at once.
-fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
+fn submit(submitter: &Submitter<'_>, definition: &Definition, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {
         return;
@@ -333,7 +334,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
         }) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");
-                return pool.record_refusal(wall_ms(), submitter.definition, number, &refusal);
+                return pool.record_refusal(wall_ms(), definition, number, &refusal);
             }
             Ok(Some(Ok(())) | None) => submitter.dir.mark_trial_passed(),
             Err(error) => {

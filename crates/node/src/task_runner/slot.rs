@@ -7,22 +7,26 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_executor::{
-    Confinement, Decoder, ExitReason, ForkServer, FromSupervisor, RunSpec, SharedSpec,
+    Confinement, Decoder, ExitReason, FinishedRun, ForkServer, FromSupervisor, RunSpec, SharedSpec,
     ToSupervisor, UserNamespace, encode,
 };
 use muster_proto::Digest;
+use muster_proto::limits::RESULT_HOLD_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_transport::runtime::ThreadPool;
 use muster_worker::{RunId, RunnerEvent};
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
 use super::overlay::{KnownConfinements, OverlayRule};
+use super::owned_job::{JobCondition, OwnedJob};
 use super::translate::run_end;
 
 /// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
@@ -39,6 +43,7 @@ pub(super) struct SlotTask {
     pub(super) finished_runs: mpsc::Sender<RunId>,
     pub(super) event_sender: mpsc::Sender<RunnerEvent>,
     pub(super) overlay: OverlayRule,
+    pub(super) owned_job: Option<Arc<OwnedJob>>,
     pub(super) threads: ThreadPool,
     pub(super) store: StoreHandle,
     pub(super) confinements: KnownConfinements,
@@ -118,6 +123,11 @@ impl SlotTask {
                     };
                     let loss = self.diagnose_supervisor_death(fork_server_id).await;
                     tracing::warn!(slot = self.number, lost = runs.len(), %loss, %error, "a slot supervisor died");
+                    let condition = match self.owned_job {
+                        Some(_) => JobCondition::MayHoldRanks,
+                        None => JobCondition::Usable,
+                    };
+                    self.end_job_unless_usable(condition).await;
                     if self.report_lost(runs, loss).await.is_err() {
                         return;
                     }
@@ -223,7 +233,12 @@ impl SlotTask {
                             "the slot supervisor reported the end of an unknown run",
                         ));
                     };
+                    let (finished, condition) = self.check_job(finished).await?;
+                    self.end_job_unless_usable(condition).await;
                     let (mut end, missing_inputs) = run_end(*finished, &assigned.inputs);
+                    if condition == JobCondition::LostNode {
+                        end = Some(AttemptEnd::Lost(Loss::Evicted));
+                    }
                     if let Some(AttemptEnd::Ran(run_result)) = &mut end
                         && connection.is_for_overlay
                         && run_result.result.is_err()
@@ -240,6 +255,35 @@ impl SlotTask {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// Returns `finished`, and the condition in which it has left the job that the worker owns.
+    async fn check_job(
+        &self,
+        finished: Box<FinishedRun>,
+    ) -> io::Result<(Box<FinishedRun>, JobCondition)> {
+        let Some(job) = self.owned_job.clone() else {
+            return Ok((finished, JobCondition::Usable));
+        };
+        let check = move || {
+            let condition = job.condition_after(&finished);
+            (finished, condition)
+        };
+        Ok(self.threads.run(check).await?)
+    }
+
+    /// Keeps further runs out of an unusable job, and makes the worker exit. The exit waits for the
+    /// hold of the last result, which would otherwise count as interrupted.
+    async fn end_job_unless_usable(&self, condition: JobCondition) {
+        if condition == JobCondition::Usable {
+            return;
+        }
+        // Ignore the errors, which mean that the worker has stopped.
+        self.event_sender.send(RunnerEvent::JobUnusable).await.ok();
+        muster_transport::runtime::limits::spawn_thread(|| {
+            std::thread::sleep(Duration::from_micros(2 * RESULT_HOLD_MAX.0));
+            kill_process(getpid(), Signal::TERM).ok();
+        });
     }
 
     /// Reports the runs of a dead supervisor as lost. Any of them may have started, or ended

@@ -22,7 +22,10 @@ use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
 use muster_worker::{StartRun, binding};
 use rustix::io::Errno;
 
+use super::OwnedJob;
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
+use crate::host::without_slurm_links;
+use crate::pools::is_job_variable;
 
 /// The variables that every program needs.
 const ESSENTIAL_VARIABLES: [&str; 8] =
@@ -37,6 +40,8 @@ pub struct BaseEnv {
     launchers: Launchers,
     variables: Vec<(String, String)>,
     source: EnvSource,
+    /// The worker's job, if its tasks span several nodes. They then get the job's variables unchanged.
+    pub(super) owned_job: Option<Arc<OwnedJob>>,
 }
 
 /// Which of the worker's environment variables its tasks inherit.
@@ -54,7 +59,7 @@ pub enum EnvSource {
 
 impl BaseEnv {
     /// Returns the variables for tasks at `site`.
-    pub fn new(site: &str, source: EnvSource) -> Self {
+    pub fn new(site: &str, source: EnvSource, owned_job: Option<Arc<OwnedJob>>) -> Self {
         let text = |text: OsString| os_text::encode(text.as_encoded_bytes()).into_owned();
         let worker_variables = env::vars_os().map(|(name, value)| (text(name), text(value)));
         let is_inherited = |name: &str| match source {
@@ -69,15 +74,15 @@ impl BaseEnv {
         }
         variables.retain(|(name, _)| name != "MUSTER_SITE");
         variables.push(("MUSTER_SITE".to_owned(), site.to_owned()));
-        let launchers = if source == EnvSource::Clean {
+        let launchers = if source == EnvSource::Clean || owned_job.is_some() {
             Launchers::default()
         } else {
             Launchers::detect(source == EnvSource::Worker)
         };
-        if source == EnvSource::Worker {
+        if source == EnvSource::Worker && owned_job.is_none() {
             remove_launcher(&mut variables);
         }
-        Self { launchers, variables, source }
+        Self { launchers, variables, source, owned_job }
     }
 
     /// Returns whether the worker serves a site, as opposed to a single user command.
@@ -107,7 +112,7 @@ pub(super) fn shared_spec(
         user_environment: start.template.variables(),
         keep_failed: start.template.keep_failed,
         prefers_bash: start.template.prefers_bash,
-        cores_milli: start.resources.cores_milli,
+        cores_milli: own_node(start).cores_milli,
         processors: start.cpus.clone(),
         // A command exchanges files with its own workers through `direct_dir`. A site's worker
         // ignores the setting, because submitters must not choose directories on the site's hosts.
@@ -116,6 +121,10 @@ pub(super) fn shared_spec(
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
         file_access: None,
     };
+    if let Some(job) = &base_env.owned_job {
+        prepare_for_job(&mut shared, start, job);
+        return shared;
+    }
     binding::confine(&mut shared.environment, &start.cpus);
     binding::confine(&mut shared.user_environment, &start.cpus);
     // Put the wrapper that keeps Slurm's `srun` on this node into `PATH`. Skip tasks that were
@@ -134,6 +143,33 @@ pub(super) fn shared_spec(
         }
     }
     shared
+}
+
+/// Lets the launchers of a task that spans nodes work as they do in a job script.
+fn prepare_for_job(shared: &mut SharedSpec, start: &StartRun, job: &OwnedJob) {
+    let user_environment = &mut shared.user_environment;
+    if start.in_place.is_some() {
+        // The user's shell may list all GPUs, and may itself run in another job.
+        let is_from_job =
+            user_environment.iter().any(|(name, _)| name == "SLURM_JOB_ID" || name == "PBS_JOBID");
+        user_environment.retain(|(name, _)| {
+            !(name.ends_with("_VISIBLE_DEVICES") || is_from_job && is_job_variable(name))
+        });
+    } else if user_environment.iter().all(|(name, _)| name != "TMPDIR") {
+        // Launchers keep their sockets there, so each node needs its own directory.
+        user_environment.push(("TMPDIR".to_owned(), env::temp_dir().display().to_string()));
+    }
+    set_variable(user_environment, "MUSTER_NODE_FILE", job.node_file().display().to_string());
+    for (name, path) in shared.environment.iter_mut().chain(user_environment) {
+        if name == "PATH" {
+            *path = without_slurm_links(path);
+        }
+    }
+}
+
+/// Returns the resources that an attempt has on the worker's node.
+fn own_node(start: &StartRun) -> Resources {
+    start.template.layout().map_or(start.resources, |layout| layout.each_node(&start.resources))
 }
 
 /// Builds the request that makes a slot supervisor execute `start`.
@@ -167,7 +203,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
     run.outputs.clone_from(&start.outputs);
     run.wall_max = start.wall_max;
     run.disk_bytes_max = Some(start.resources.disk_bytes).filter(|bytes| *bytes > 0);
-    run.memory_bytes_max = Some(start.resources.memory_bytes).filter(|bytes| *bytes > 0);
+    run.memory_bytes_max = Some(own_node(start).memory_bytes).filter(|bytes| *bytes > 0);
     run
 }
 
@@ -175,7 +211,8 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
 /// resource variables take precedence, except that an in-place task keeps the values that the user
 /// has set.
 fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
-    let Resources { cores_milli, gpus, memory_bytes, disk_bytes } = start.resources;
+    let Resources { cores_milli, gpus, memory_bytes, disk_bytes } = own_node(start);
+    let spans_nodes = base_env.owned_job.is_some();
     let cores = cores_milli.div_ceil(1_000).max(1).to_string();
     let resource_variables = [
         ("MUSTER_CORES", cores.clone()),
@@ -194,17 +231,17 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
         // job's variables.
         let uses_srun_wrapper = base_env.launchers.has_srun() && start.template.batch_job.is_none();
         let is_in_job = base_env.launchers.is_in_job && start.template.batch_job.is_none();
-        let is_job_variable = |name: &str| {
-            is_in_job && crate::pools::is_job_variable(name) && name != "OMP_NUM_THREADS"
+        let describes_job = |name: &str| {
+            is_job_variable(name) && (spans_nodes || is_in_job && name != "OMP_NUM_THREADS")
         };
         merged.retain(|(name, _)| {
             name == "MUSTER_SITE"
-                || is_job_variable(name)
-                || uses_srun_wrapper && name.starts_with("SLURM")
+                || describes_job(name)
+                || (uses_srun_wrapper || spans_nodes) && name.starts_with("SLURM")
         });
     }
     // Limit inherited thread counts to the task's cores, unless they are the user's own settings.
-    if start.in_place.is_none() || base_env.belongs_to_site() {
+    if !spans_nodes && (start.in_place.is_none() || base_env.belongs_to_site()) {
         let counts = merged.iter_mut().filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
         counts.for_each(|(_, count)| count.clone_from(&cores));
     }
@@ -215,7 +252,9 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     }
     // Remove inherited attempt variables, in case this worker itself runs as a task.
     merged.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
-    for (name, value) in resource_variables {
+    // The cores of a task that spans nodes belong to its ranks, and not to the threads of each rank.
+    let is_set = |(name, _): &(&str, String)| !(spans_nodes && *name == "OMP_NUM_THREADS");
+    for (name, value) in resource_variables.into_iter().filter(is_set) {
         let keeps_user_value = start.in_place.is_some() && !name.starts_with("MUSTER_");
         match merged.iter_mut().find(|(existing, _)| existing == name) {
             Some(_) if keeps_user_value => {}

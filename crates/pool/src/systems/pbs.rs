@@ -119,7 +119,7 @@ impl Handler for Pbs {
     ) -> Vec<CommandLine> {
         let (busy, others): (Vec<_>, Vec<_>) = jobs.iter().cloned().partition(|(_, job)| {
             !at_once
-                && definition.nodes.is_none()
+                && !definition.launches_workers(job)
                 && job.connected_ms.is_some()
                 && job.live.idle_since_ms.is_none()
         });
@@ -247,7 +247,8 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let is_given = |name: &str| definition.pbs_resource(name).is_some();
     let unspecified =
         amounts.into_iter().filter(|(name, amount, _)| *amount > 0 && !is_given(name));
-    let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
+    let request = submission.job.request();
+    let (nodes, mut resources) = (u64::from(definition.nodes_of(&request)), Vec::new());
     if definition.requested_chunks().is_none() {
         // PBS refuses `select` if the user's options request a resource such as `mem=` for the
         // whole job. Request the other resources as totals for the whole job too.
@@ -257,9 +258,10 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
                 .collect();
         }
         let chunk = unspecified.map(|(name, amount, unit)| format!(":{name}{amount}{unit}"));
-        resources.push(format!("select={nodes}{}", String::from_iter(chunk)));
+        let ranks = request.layout().map(|layout| format!(":mpiprocs={}", layout.cores));
+        resources.push(format!("select={nodes}{}", String::from_iter(chunk.chain(ranks))));
     }
-    if definition.nodes.is_some() && !is_given("place=") && !is_given("nodes=") {
+    if (definition.nodes.is_some() || nodes > 1) && !is_given("place=") && !is_given("nodes=") {
         let sharing = if definition.has_whole_nodes() { ":excl" } else { "" };
         resources.push(format!("place=scatter{sharing}"));
     }
@@ -267,7 +269,7 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
 }
 
 /// If one of these resources is requested for the whole job, PBS refuses `select` and `place`.
-const CHUNK_RESOURCES: &str = "ncpus= mem= ngpus= vmem= host= vnode= arch=";
+pub(super) const CHUNK_RESOURCES: &str = "ncpus= mem= ngpus= vmem= host= vnode= arch=";
 
 /// Parses a job id of the form `NUMBER.SERVER`.
 fn job_id(line: &str) -> Option<JobId> {

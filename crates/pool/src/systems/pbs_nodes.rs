@@ -68,6 +68,50 @@ impl Definition {
         })
     }
 
+    /// Returns the submit options for a job of `nodes` nodes. A PBS request for chunks keeps the size
+    /// of a chunk, and each chunk gets its own node.
+    pub(crate) fn options_for_nodes(&self, nodes: u32) -> Vec<String> {
+        let rewrite = |resource: &str| {
+            let Some((name, value)) = resource.split_once('=') else {
+                return resource.to_owned();
+            };
+            let parts = value.trim_matches(['"', '\'']).split(':');
+            let (first, rest): (String, Vec<&str>) = match name.trim_start_matches("-l").trim() {
+                "select" | "nodes" => {
+                    (nodes.to_string(), parts.filter(|part| part.parse::<u32>().is_err()).collect())
+                }
+                "place" => {
+                    let is_kept =
+                        |part: &&str| !["free", "pack", "scatter", "vscatter"].contains(part);
+                    ("scatter".to_owned(), parts.filter(is_kept).collect())
+                }
+                _ => return resource.to_owned(),
+            };
+            format!("{name}={}", [vec![first.as_str()], rest].concat().join(":"))
+        };
+        let mut options = self.options.clone();
+        for (index, option) in options.iter_mut().enumerate() {
+            let is_list = option.starts_with("-l") || index > 0 && self.options[index - 1] == "-l";
+            if is_list && self.system == BatchSystem::Pbs {
+                *option = Vec::from_iter(option.split(',').map(rewrite)).join(",");
+            }
+        }
+        options
+    }
+
+    /// Checks that the options leave room for a job of several equal nodes.
+    pub(crate) fn check_options_for_nodes(&self) -> Result<(), String> {
+        let chunks = self.pbs_resource("select=").or_else(|| self.pbs_resource("nodes="));
+        let is_for_whole_job =
+            super::pbs::CHUNK_RESOURCES.split(' ').any(|name| self.pbs_resource(name).is_some());
+        if is_for_whole_job || chunks.is_some_and(|chunks| chunks.contains('+')) {
+            return Err("tasks span nodes, so its options must describe one node, as in \
+                `-l select=1:ncpus=4:mpiprocs=4`"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// Returns the chunks that the options ask for.
     pub(super) fn requested_chunks(&self) -> Option<Chunks> {
         let statement = (self.pbs_resource("select=")).or_else(|| self.pbs_resource("nodes="));
@@ -91,7 +135,10 @@ impl Pool {
         }
         let workers = definition.workers_per_job();
         for (name, nodes) in listed_nodes(stdout) {
-            if definition.job_number(&name).is_some() && nodes > workers {
+            let is_owned = |number| self.jobs.get(&number).is_some_and(|job| job.owned_nodes > 0);
+            if definition.job_number(&name).is_some_and(|number| !is_owned(number))
+                && nodes > workers
+            {
                 self.unused_nodes = format!(
                     "job {name} has {nodes} nodes and workers on {workers}; remove the pool, and add \
                      it with --nodes {nodes}"

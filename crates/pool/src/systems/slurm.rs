@@ -213,6 +213,10 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
         args.push(format!("--exclude={}", submission.excluded.join(",")));
     }
     args.extend(definition.options.iter().cloned());
+    // This follows the user's options, which may include `--nodes=1`.
+    args.extend(
+        submission.job.request().layout().map(|layout| format!("--nodes={}", layout.nodes)),
+    );
     // Add this after the user's options, because the last `--job-name` wins and the pool needs the
     // name to find a job whose id it missed.
     args.push(format!("--job-name={}", submission.files.name));
@@ -224,18 +228,36 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 /// Returns options for the resources that the user's options do not specify.
 fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
     let (definition, requested) = (submission.definition, &submission.job.shape);
-    let (user_shape, size) = (Slurm.job_shape(definition), SlurmSize::parse(&definition.options));
-    // Always give a node count, because Slurm could otherwise spread the cores over nodes that have
-    // no worker.
-    let mut args = vec![format!("--nodes={}", definition.workers_per_job())];
-    if user_shape.ranks.or(size.ntasks_per_gpu).is_none() {
-        args.push(definition.nodes.map_or("--ntasks=1", |_| "--ntasks-per-node=1").to_owned());
+    let (layout, size) = (submission.job.request().layout(), SlurmSize::parse(&definition.options));
+    let user_shape = layout
+        .map_or_else(|| Slurm.job_shape(definition), |layout| definition.job_shape_for(layout));
+    let has_ranks = user_shape.ranks.or(size.ntasks_per_gpu).is_some();
+    let mut args = Vec::new();
+    if layout.is_none() {
+        // Always give a node count, because Slurm could otherwise spread the cores over nodes that
+        // have no worker.
+        args.push(format!("--nodes={}", definition.workers_per_job()));
     }
-    // Keep a multi-node job running when one node fails.
+    if !has_ranks {
+        args.push(match (layout, definition.nodes) {
+            (Some(layout), _) => {
+                format!(
+                    "--ntasks-per-node={}",
+                    layout.cores.div_ceil(size.cpus_per_task.unwrap_or(1))
+                )
+            }
+            (None, Some(_)) => "--ntasks-per-node=1".to_owned(),
+            (None, None) => "--ntasks=1".to_owned(),
+        });
+    }
+    // Keep a job with a worker on each node running when one node fails.
     args.extend(definition.nodes.map(|_| "--no-kill".to_owned()));
     if definition.has_whole_nodes() {
         args.push("--exclusive".to_owned());
-    } else if requested.cores_milli > 0 && size.cpus_per_task.or(size.cpus_per_gpu).is_none() {
+    } else if requested.cores_milli > 0
+        && size.cpus_per_task.or(size.cpus_per_gpu).is_none()
+        && (has_ranks || layout.is_none())
+    {
         let cpus = submission.cores().div_ceil(user_shape.ranks.unwrap_or(1));
         args.push(format!("--cpus-per-task={cpus}"));
     }
@@ -306,7 +328,7 @@ fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLi
         // The signal must reach the workers. In a single-node job, the worker runs in the batch
         // script, which `--batch` selects. In a multi-node job, the workers run under `srun`, which
         // `scancel` signals by default.
-        line.words.extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
+        line.words.extend((!definition.launches_workers(job)).then(|| "--batch".to_owned()));
         line.words.push("--signal=TERM".to_owned());
     }
     line.words.push(job.id.clone()?);

@@ -4,6 +4,7 @@ mod ec2_lists;
 mod job_sizes;
 mod limits_of_sites;
 mod own_jobs;
+mod owned_jobs;
 mod prologs;
 mod state;
 mod systems;

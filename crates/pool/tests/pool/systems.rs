@@ -18,7 +18,7 @@ fn definition(system: BatchSystem) -> Definition {
 }
 
 fn request(cores: u32) -> JobRequest {
-    JobRequest { shape: Resources::cores(cores), time_limit_ms: None }
+    JobRequest { owned_nodes: 0, shape: Resources::cores(cores), time_limit_ms: None }
 }
 
 /// Parses `stdout` for a pool that knows one job: `muster-p-0a-4`, with the id `12.head`. Returns

@@ -102,6 +102,8 @@ pub enum WaitCause {
     InputUnreadable { input: RelPath },
     /// This site has not reported since the master was away, and may have run the task.
     SiteLate { site: String },
+    /// The task spans this number of `nodes`, and no worker owns a suitable job.
+    NoJobOfNodes { nodes: u32 },
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

@@ -59,6 +59,11 @@ impl Display for WaitCause {
                 f,
                 "no worker offers resources, and the task asks for {request}; start a worker"
             ),
+            WaitCause::NoJobOfNodes { nodes } => write!(
+                f,
+                "the task needs a batch job of {nodes} nodes: {}",
+                crate::nodes::WAYS_TO_SPAN_NODES
+            ),
             WaitCause::NoCountedResources { needed } => write!(
                 f,
                 "the task needs {needed}, which no large enough worker has; see --resource of `muster worker` and `muster master`"

@@ -277,7 +277,8 @@ impl Bounded for Template {
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
             && self.features.iter().all(is_text)
             && are_excluded_names(&self.excluded)
-            && self.counted.is_within()
+            && self.nodes <= crate::nodes::NODES_MAX
+            && self.request().counted.is_within()
             && is_gpu_share(self.gpu_share_milli, &self.resources)
             && self.submitter.as_deref().is_none_or(is_name)
             && self

@@ -137,6 +137,10 @@ impl PoolLimit {
     /// specify its workers' cores or GPUs, each worker is assumed to have enough for
     /// `default_slots` tasks.
     pub fn slots(&self, request: &Request, default_slots: u32) -> u64 {
+        // Only its workers show that a site can run a task of several nodes.
+        if crate::nodes::JobLayout::of(&request.counted).is_some() {
+            return 0;
+        }
         let task = request.resources;
         let shape = Resources {
             cores_milli: self.cores_milli.unwrap_or(task.cores_milli.saturating_mul(default_slots)),

@@ -199,6 +199,7 @@ impl Draw {
             resources.gpus = 1;
         }
         Template {
+            nodes: 0,
             failure_limit: None,
             submitted_options: None,
             first_template: None,

@@ -78,7 +78,7 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::StoreUnreadable { path: text("/scratch/segment-1"), error: text("I/O error"), others: 2 },
         NoteKind::StoreAbsent { dir: text("/scratch/files") },
         NoteKind::SiteLate { site: text("b"), wait: Span::secs(290) },
-        NoteKind::PaidBudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME, is_paid: true }, used: TIME, contact: None },
+        NoteKind::PaidBudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME, is_paid: false }, used: TIME, contact: None },
     ]
 }
 

@@ -63,7 +63,7 @@ class Ensemble:
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude``, ``exclude_input``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input``, ``nodes``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
 

@@ -28,7 +28,7 @@ _SWITCHES = ("allow_unchanged", "in_place", "env_all", "side_effects")
 #: The options that the core reads, except ``env``.
 NAMES = (
     *REPEATED, *_SWITCHES, "software", "output_dir", "cores", "memory", "disk", "gpus", "allocation", "time_limit", "grace", "jobs",
-    "checkpoint_every", "delay", "keep_failed", "priority", "retries", "category", "fast_abort", "speculate", "algorithm",
+    "checkpoint_every", "delay", "keep_failed", "priority", "retries", "category", "fast_abort", "speculate", "algorithm", "nodes",
 )  # fmt: skip
 
 

@@ -114,6 +114,8 @@ class Task(_files.Maker):
         transferred, and ``output`` only checks that the outputs were written.
     :param cores: CPU cores that the task needs. Request other resources with ``memory``, ``disk``
         and ``gpus``. A fraction such as ``gpus=0.25`` lets tasks share a GPU.
+    :param nodes: Number of nodes, for an MPI program. ``cores``, ``memory`` and ``gpus`` then count
+        for each node. Such a task needs a project with a Slurm or PBS pool.
     :param resource: Counted resources that the task needs from its worker or project, for example
         ``{"matlab": 1}``. A local federation ignores this requirement.
     :param allocation: ``fixed`` uses the resources that you request. ``max``, ``min-waste`` and
@@ -201,6 +203,7 @@ class Task(_files.Maker):
         memory: Size | None = None,
         disk: Size | None = None,
         gpus: float = 0,
+        nodes: int | str | None = None,
         resource: Amounts = (),
         allocation: str | None = None,
         time_limit: Seconds | None = None,
@@ -253,6 +256,7 @@ class Task(_files.Maker):
         self.memory = memory
         self.disk = disk
         self.gpus = gpus
+        self.nodes = nodes
         self.resource = _options.amounts(resource)
         self.allocation = allocation
         self.time_limit = time_limit

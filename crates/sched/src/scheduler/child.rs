@@ -19,6 +19,7 @@ use muster_proto::fit::{Request, names_host};
 use muster_proto::limits::{
     LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX, RESULT_HOLD_MAX,
 };
+use muster_proto::nodes::JobLayout;
 use muster_proto::task::FileRef;
 use muster_proto::{Capabilities, Resources, Role, Span, Time};
 use rustc_hash::{FxBuildHasher, FxHashSet};
@@ -451,7 +452,7 @@ impl Child {
         // Clear the exclusions, because a foreman may have different workers now.
         self.excluded.clear();
         (self.host_records.iter_mut()).for_each(|(_, record)| record.end_exclusion());
-        self.core_slots = self.slots(&Resources::cores(1).into());
+        self.core_slots = slots(&self.shapes, &[], &Resources::cores(1).into());
         self.total = ResourceSum::default();
         for (shape, count) in &self.shapes {
             self.total.add(&(*shape).into(), *count);
@@ -670,7 +671,11 @@ fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request:
         shapes.iter().map(|(shape, count)| request.times_in_shape(shape).saturating_mul(*count));
     let by_shapes = slot_counts.fold(0, u32::saturating_add);
     if request.counted.is_empty() {
-        return by_shapes;
+        // `shapes` includes the workers that own jobs of several nodes, and run no other task.
+        let owners = counted.iter().filter(|(worker, _)| JobLayout::of(&worker.counted).is_some());
+        let their_slots = owners
+            .map(|(worker, count)| request.times_in_shape(&worker.shape).saturating_mul(*count));
+        return their_slots.fold(by_shapes, u32::saturating_sub);
     }
     let slot_counts = counted.iter().map(|(worker, count)| {
         request.times_in(&worker.shape, &worker.counted).saturating_mul(*count)

@@ -326,6 +326,10 @@ impl Scheduler {
 /// Returns why a request fits none of these children.
 fn explain_misfit<'a>(request: &Request, children: impl Iterator<Item = &'a Child>) -> WaitReason {
     match nearest_shape(&request.resources, children) {
+        // The only workers that are large enough own jobs of several nodes.
+        Some(nearest) if request.resources.fits(&nearest) && request.counted.is_empty() => {
+            WaitReason::NothingFits { nearest: None }
+        }
         Some(nearest) if request.resources.fits(&nearest) => WaitReason::NoCountedResources,
         nearest => WaitReason::NothingFits { nearest },
     }

@@ -13,6 +13,7 @@ use std::fmt;
 use muster_foreman::SiteRules;
 use muster_proto::counted::Counted;
 use muster_proto::features::PROCESSOR;
+use muster_proto::nodes::JobLayout;
 use muster_proto::rng::Rng;
 use muster_proto::{MasterId, Peer, Resources, Role, Span};
 use muster_sched::SiteGrace;
@@ -124,6 +125,13 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         focus,
     }
 }
+
+/// The layouts of tasks that span nodes. The last two have equally many cores.
+const LAYOUTS: [JobLayout; 3] = [
+    JobLayout { nodes: 2, cores: 1, gpus: 0 },
+    JobLayout { nodes: 2, cores: 2, gpus: 0 },
+    JobLayout { nodes: 4, cores: 1, gpus: 0 },
+];
 
 /// The maximum number of actors listed in a world's description.
 const DESCRIBED_ACTORS_MAX: usize = 40;
@@ -260,6 +268,27 @@ impl TopologyBuilder {
             if worker.0 % 3 == 2 {
                 self.actors_by_role.lacking_program.insert(worker);
             }
+        }
+        for (n, parent) in parents.iter().enumerate().filter(|_| profile.spans_nodes) {
+            // Each master can run every layout, and a foreman can run some.
+            for layout in LAYOUTS {
+                if n < self.masters.len() || rng.permille(500) {
+                    self.add_job_owner(rng, *parent, layout);
+                }
+            }
+        }
+    }
+
+    /// Adds a worker that owns a job of several nodes.
+    fn add_job_owner(&mut self, rng: &mut Rng, parent: ActorId, layout: JobLayout) {
+        let node =
+            Resources { memory_bytes: 8 << 30, disk_bytes: 100 << 30, ..Resources::default() };
+        let features =
+            BTreeSet::from([LICENCE.to_owned(), format!("{PROCESSOR}2"), format!("{PROCESSOR}3")]);
+        let worker = self.add_worker(rng, parent, layout.total(&node), features);
+        if let RoleConfig::Worker { counted, .. } = &mut self.actors[worker.0].config {
+            *counted = layout.added_to(counted, true);
+            self.actors_by_role.counted.insert(worker, counted.clone());
         }
     }
 

@@ -28,6 +28,8 @@ pub struct Profile {
     pub is_steered: bool,
     /// Whether users update and hold tasks, and operators set budgets.
     pub has_updates: bool,
+    /// Whether some tasks span nodes, and some workers own jobs for them.
+    pub spans_nodes: bool,
     /// A deliberately injected bug, to verify that a checker detects it.
     pub mutant: Option<Mutant>,
 }
@@ -62,7 +64,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 13] {
+    pub fn all() -> [Profile; 14] {
         let base = Profile::default;
         [
             base(),
@@ -143,6 +145,7 @@ impl Profile {
             Profile::shared_sites(),
             Profile::absent_masters(),
             Profile::task_updates(),
+            Profile { name: "nodes", spans_nodes: true, workers_max: 4, ..base() },
             Profile::with_topology("catalog", Topology::Catalog),
             Profile::with_topology("standby", Topology::Standby),
         ]
@@ -226,6 +229,7 @@ impl Default for Profile {
             allowed_faults: AllowedFaults::ALL,
             is_steered: false,
             has_updates: false,
+            spans_nodes: false,
             mutant: None,
         }
     }

@@ -34,7 +34,7 @@ fn unknown_profile_error_lists_the_valid_names() {
     let message = result.expect_err("the profile name is unknown").to_string();
     assert_eq!(
         message,
-        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, files, large, fair, sites, away, updates, catalog, standby"
+        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, files, large, fair, sites, away, updates, nodes, catalog, standby"
     );
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, WHOLE_GPU};
+use muster_proto::nodes::JobLayout;
 use muster_proto::{AttemptId, Resources};
 
 use crate::actor::{ActorId, Observation};
@@ -61,12 +62,17 @@ impl CapacityChecker {
     /// Describes how a worker's running attempts exceed its resources, if they do.
     fn find_excess(&self, worker: ActorId) -> Option<String> {
         let capacity = self.capacities.get(&worker)?;
+        let available = self.counted_capacities.get(&worker).cloned().unwrap_or_default();
         let (mut used_resources, mut counted) = (Resources::default(), Counted::NONE);
         // Thousandths in use, by GPU index. GPUs are counted separately because runs can share one.
         let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
         for Occupied { request, gpus } in self.running.get(&worker)?.values() {
             if gpus.len() != request.resources.gpus as usize {
                 return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
+            }
+            let (needed, owned) = (JobLayout::of(&request.counted), JobLayout::of(&available));
+            if needed != owned {
+                return Some(format!("owns the job {owned:?}, and runs a task for {needed:?}"));
             }
             used_resources = used_resources.plus(&Resources { gpus: 0, ..request.resources });
             counted.add(&request.counted, 1);
@@ -75,7 +81,6 @@ impl CapacityChecker {
             }
         }
         let gpus_fit = gpu_use.iter().all(|(gpu, used)| *gpu < capacity.gpus && *used <= WHOLE_GPU);
-        let available = self.counted_capacities.get(&worker).cloned().unwrap_or_default();
         // `times_in` is how many times the used units fit into the available units, so 0 means that
         // too many are in use.
         (!used_resources.fits(capacity) || !gpus_fit || counted.times_in(&available) == 0).then(|| {

@@ -392,7 +392,8 @@ fn features_from_history(
         ),
         (
             Feature::Allocation,
-            exhausted_limit.is_none() && run.resources != entry.description.template.resources,
+            exhausted_limit.is_none()
+                && run.resources != entry.description.template.request().resources,
         ),
         (
             // After a SIGILL, a newer CPU is added to the worker labels that the task requires.

@@ -69,8 +69,9 @@ impl IdleFitChecker {
         let waiting = Vec::from_iter(waiting);
         // While a task waits for more than a single core, a worker may hold back free cores for it,
         // so only completely idle workers count as free.
-        let is_large =
-            |task: &BookedTask| task.description.template.resources != Resources::cores(1);
+        let is_large = |task: &BookedTask| {
+            task.description.template.request().resources != Resources::cores(1)
+        };
         let may_hold_back_cores = waiting.iter().any(|(_, task)| is_large(task));
         // The free resources of each worker that has been inactive for longer than the bound.
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());

@@ -274,6 +274,7 @@ impl LoggedRun {
                     memory_bytes: settings.memory_bytes,
                     priority: settings.policy.priority,
                     gpus: settings.gpus,
+                    nodes: 0,
                     time_limit: settings.policy.wall_max,
                     submitter: record.submitter.clone(),
                 },

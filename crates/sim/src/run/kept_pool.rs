@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use muster_pool::{
     BatchSystem, Definition, JobListing, JobTime, ListedJob, ListedState, Pool, PoolPlan, WorkerUse,
 };
+use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::fit::{WorkerLimits, usable_time};
+use muster_proto::nodes::OWNED_JOB_IDLE_MAX;
 use muster_proto::rng::Rng;
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span, Time};
@@ -49,8 +51,8 @@ pub(super) struct PilotState {
 /// What the batch system is asked to do.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// The jobs to queue, as `(job number, granted resources)`.
-    pub submit: Vec<(u64, Resources)>,
+    /// The jobs to queue, each with its number and what its worker offers.
+    pub submit: Vec<(u64, CountedWorker)>,
     /// Jobs to cancel.
     pub cancel: Vec<u64>,
 }
@@ -156,9 +158,13 @@ impl OnDemandPool {
     fn report_new_workers(&mut self, now: u64, pilots_by_job: &BTreeMap<u64, PilotState>) {
         let time = self.definition.time_limit_ms.map(|ms| usable_time(Span::millis(ms)));
         let new = self.planner.jobs.iter().filter(|(_, job)| job.connected_ms == Some(now));
-        let samples = Vec::from_iter(new.filter_map(|(number, _)| {
+        let samples = Vec::from_iter(new.filter_map(|(number, job)| {
+            let layout = job.request().layout();
             let limits = WorkerLimits {
                 shape: pilots_by_job.get(number)?.shape,
+                counted: layout
+                    .map(|layout| layout.added_to(&Counted::NONE, true))
+                    .unwrap_or_default(),
                 time,
                 ..WorkerLimits::default()
             };
@@ -203,7 +209,14 @@ impl OnDemandPool {
             };
             let is_refused = self.draw_chance(self.refusal_chance);
             if !is_refused {
-                requests.submit.push((*job, shape));
+                let worker = match self.planner.jobs[job].request().layout() {
+                    Some(layout) => CountedWorker {
+                        shape: layout.total(&shape),
+                        counted: layout.added_to(&Counted::NONE, true),
+                    },
+                    None => CountedWorker { shape, counted: Counted::NONE },
+                };
+                requests.submit.push((*job, worker));
             }
             // The planner sees the same error whether the job was refused, or was queued and the
             // reply was lost.
@@ -253,9 +266,11 @@ impl OnDemandPool {
         self.planner.time()
     }
 
-    /// Returns how long a worker may be idle before it leaves.
-    pub fn idle_ms(&self) -> u64 {
-        self.definition.idle_ms
+    /// Returns how long a job's worker may be idle before it leaves.
+    pub fn idle_ms(&self, job: u64) -> u64 {
+        let is_owned = self.planner.jobs.get(&job).is_some_and(|job| job.owned_nodes > 0);
+        let limit_ms = if is_owned { OWNED_JOB_IDLE_MAX.0 / 1_000 } else { u64::MAX };
+        self.definition.idle_ms.min(limit_ms)
     }
 }
 

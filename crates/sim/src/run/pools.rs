@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_pool::JobTime;
+use muster_proto::counted::Counted;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{Peer, Resources, Role, Span, Time};
@@ -100,6 +101,7 @@ struct Pilot {
     actor: ActorId,
     /// The worker's size.
     shape: Resources,
+    counted: Counted,
     /// When the pool first saw the worker idle.
     idle_since: Option<Time>,
     /// The pilot is restarted after an eviction until this time.
@@ -378,9 +380,10 @@ impl Pools {
         }
         let requests = on_demand.decide(now, &waiting, &states);
         self.pools[pool].report_retired(world);
-        for (job, shape) in requests.submit {
+        for (job, worker) in requests.submit {
             let pilot = self.enqueue_pilot(pool, now);
-            self.pools[pool].pilots[pilot].shape = shape;
+            self.pools[pool].pilots[pilot].shape = worker.shape;
+            self.pools[pool].pilots[pilot].counted = worker.counted;
             if let Some(on_demand) = &mut self.pools[pool].on_demand_pool {
                 on_demand.pilot_indices.insert(job, pilot);
             }
@@ -407,7 +410,7 @@ impl Pools {
             let worker = worker.and_then(|actor| world.state_machine(actor));
             let is_idle = worker.is_some_and(RoleMachine::is_idle);
             pilot_state.idle_since = pilot_state.idle_since.or(Some(now)).filter(|_| is_idle);
-            let has_timed_out = |since: Time| now.since(since).0 / 1_000 >= on_demand.idle_ms();
+            let has_timed_out = |since: Time| now.since(since).0 / 1_000 >= on_demand.idle_ms(*job);
             if pilot_state.idle_since.is_some_and(has_timed_out) && on_demand.leaves_when_idle(*job)
             {
                 idle.push(*pilot);
@@ -451,6 +454,7 @@ impl Pools {
         pool_state.pilots.push(Pilot {
             actor: NOT_STARTED,
             shape: pool_state.spec.shape(),
+            counted: Counted::NONE,
             idle_since: None,
             restarts_until: restart_period.map_or(at, |period| at + period),
             latest_session: 0,
@@ -678,7 +682,7 @@ impl Pool {
             host: format!("{}-m{}", self.spec.name, machine + 1),
             shape: self.pilots[pilot].shape,
             features: std::collections::BTreeSet::new(),
-            counted: muster_proto::counted::Counted::NONE,
+            counted: self.pilots[pilot].counted.clone(),
             cache_bytes_max: self.cache_bytes_max,
             time_limit: self.spec.walltime.map(|walltime| usable_time(walltime.0)),
         }

@@ -252,6 +252,7 @@ fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
             memory_bytes: kind.memory_bytes,
             disk_bytes: 0,
         },
+        nodes: kind.nodes,
         policy: Policy {
             priority: work.priority.saturating_add(kind.priority),
             wall_max: kind.time_limit,

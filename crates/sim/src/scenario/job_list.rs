@@ -61,6 +61,8 @@ pub struct JobKind {
     /// Added to the priority of the `[[work]]` table.
     pub priority: i32,
     pub gpus: u32,
+    /// The number of nodes, each with the resources above, or 0 for an ordinary task.
+    pub nodes: u32,
     /// The run time after which a job fails.
     pub time_limit: Option<Span>,
     /// The person who submits the jobs, or `None` for the project's owner.

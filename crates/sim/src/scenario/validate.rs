@@ -312,8 +312,11 @@ impl Validator<'_, '_> {
             shared_bytes.saturating_add(work.own_input_bytes.0).saturating_add(work.output_bytes.0);
         let largest =
             |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
+        let nodes_max =
+            |pool: &PoolSpec| pool.on_demand.as_ref().map_or(0, |spec| spec.max_workers.into());
         for (requested, largest, unit) in [
             (u64::from(kind.cores), largest(|pool| u64::from(pool.cores)), "cores"),
+            (kind.nodes.into(), largest(nodes_max), "nodes (`max_workers` of a pool)"),
             (kind.gpus.into(), largest(|pool| pool.gpus.into()), "GPUs"),
             (kind.memory_bytes, largest(|pool| pool.memory.0), "bytes of memory"),
             (bytes, largest(|pool| pool.disk.0), "bytes of disk for its files"),

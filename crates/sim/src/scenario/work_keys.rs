@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::limits::PREFERRED_MAX;
+use muster_proto::nodes::NODES_MAX;
 use muster_proto::served_people::OWNER;
 use muster_proto::task::Algorithm;
 
@@ -41,7 +42,11 @@ pub(super) fn read(
             Some(list) => list,
             None => keys.require("list", |keys, key| keys.inline_jobs(key, &defaults))?,
         };
-        list.split_by_node(&|kind| pools.iter().any(|pool| has_resources_for(pool, kind)));
+        if keys.boolean("whole_jobs")? == Some(true) {
+            list.span_nodes();
+        } else {
+            list.split_by_node(&|kind| pools.iter().any(|pool| has_resources_for(pool, kind)));
+        }
         notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
         (spec.tasks, spec.jobs) = (list.jobs.len() as u64, Some(Arc::new(list)));
         notes.extend(notes_on_files(&spec));
@@ -62,9 +67,13 @@ pub(super) fn read(
     keys.finish().map(|()| (spec, notes))
 }
 
-/// Whether a worker of a pool has the cores, GPUs and memory for a job.
+/// Whether a pool has the nodes, cores, GPUs and memory for a job.
 pub(super) fn has_resources_for(pool: &PoolSpec, kind: &JobKind) -> bool {
-    pool.cores >= kind.cores && pool.gpus >= kind.gpus && pool.memory.0 >= kind.memory_bytes
+    let nodes_max = pool.on_demand.as_ref().map_or(0, |on_demand| on_demand.max_workers);
+    nodes_max >= kind.nodes
+        && pool.cores >= kind.cores
+        && pool.gpus >= kind.gpus
+        && pool.memory.0 >= kind.memory_bytes
 }
 
 /// Whether a job's time limit is too long for every pool that has the resources for the job.
@@ -106,6 +115,7 @@ fn read_settings(
         category,
         cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
         gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
+        nodes: keys.count("nodes", 1..=NODES_MAX)?.filter(|nodes| *nodes > 1).unwrap_or(0),
         time_limit: keys.nonzero_duration("time_limit")?,
         submitter: keys.name("submitter")?.filter(|name| name != OWNER),
         memory: keys.bytes("memory")?.unwrap_or_default(),

@@ -5,5 +5,6 @@
 mod causes;
 mod common;
 mod files;
+mod nodes;
 mod small;
 mod traces;

@@ -57,6 +57,11 @@ fn many_seeds_of_shared_sites_waste_no_slot() {
 }
 
 #[test]
+fn many_seeds_with_tasks_that_span_nodes_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS / 5, &Profile::named("nodes").unwrap());
+}
+
+#[test]
 fn many_seeds_with_absent_masters_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS / 5, &Profile::named("away").unwrap());
 }

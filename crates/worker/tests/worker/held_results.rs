@@ -90,6 +90,21 @@ fn a_provisional_snapshot_is_dropped_if_no_signal_follows() {
     assert!(!has_checkpoint(&frames));
 }
 
+#[test]
+fn an_unusable_job_reports_its_last_result_and_starts_nothing_more() {
+    let (mut harness, link) = worker(true);
+    // A task that requests nothing takes the whole worker.
+    harness.assign(link, &template(0, &[]), &[first(1), first(2)]);
+
+    harness.input(Input::Local(RunnerEvent::JobUnusable));
+    end_run(&mut harness, ran(Err(Failure::TimeLimit), 5));
+
+    let (ran, lost) = summarize_reports(&harness.take_frames(link));
+    assert_eq!(ran, [(first(1), Err(Failure::TimeLimit))]);
+    assert_eq!(lost, [(first(2), Loss::Returned)]);
+    assert_eq!(harness.take_started(), []);
+}
+
 fn worker(is_in_job: bool) -> (Harness, LinkId) {
     let (harness, link) = Harness::linked();
     let harness = harness.configure(|worker| worker.with_shutdown_signals(vec![15]));

@@ -195,6 +195,7 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         "queued": jobs().filter(|job| job.is_queued()).count(),
         "jobs": pool.jobs.iter().map(job_json).collect::<Vec<_>>(),
         "nodes": definition.nodes,
+        "max_task_nodes": definition.max_task_nodes,
         "min_workers": definition.min_workers,
         "max_workers": definition.max_workers,
         "seconds": {

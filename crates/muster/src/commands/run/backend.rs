@@ -12,6 +12,7 @@ use muster_history::paths::local_path;
 use muster_local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_node::host::{Pinning, is_in_batch_job};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::nodes::WAYS_TO_SPAN_NODES;
 use muster_proto::task::Template;
 use muster_report::amounts::counted;
 
@@ -21,6 +22,7 @@ use super::supervisor::{Completion, SILENCE_TIMEOUT};
 use crate::allocation::Allocation;
 use crate::allocation::node_plan::is_same_on_all_nodes;
 use crate::args::RECONNECT_TIMEOUT;
+use crate::error::InvalidOptions;
 use crate::output::print_warnings;
 
 const CHECKPOINTS_END_WITH_JOB: &str = "the checkpoints of sandboxes end with this job, so --resume in \
@@ -47,6 +49,11 @@ impl RunArgs {
             let client = master.connect(RECONNECT_TIMEOUT).await?;
             crate::output::warn_of_excluded(&client, run_plan.ensemble.excluded()).await;
             return Ok(Backend::RunningMaster(client));
+        }
+        if run_plan.ensemble.spans_nodes() {
+            let text =
+                format!("a local run has no job for a task with --nodes: {WAYS_TO_SPAN_NODES}");
+            return Err(InvalidOptions(text).into());
         }
         if run_plan.ensemble.has_sandbox_checkpoints() && is_in_batch_job() {
             print_warnings([CHECKPOINTS_END_WITH_JOB.to_owned()]);

@@ -22,7 +22,7 @@ pub struct ChaosArgs {
     /// First seed
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Kind of federations and faults: default, pairs, crashes, network, disks, files, large, fair, sites, away, updates, catalog or standby
+    /// Kind of federations and faults: default, pairs, crashes, network, disks, files, large, fair, sites, away, updates, nodes, catalog or standby
     #[arg(long, value_name = "NAME", default_value = "default", value_parser = parse_profile)]
     profile: Profile,
     /// Print the parameters of each seed before it runs

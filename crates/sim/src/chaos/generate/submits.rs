@@ -40,6 +40,8 @@ pub(super) struct SubmitContext {
     /// elsewhere, so the submit can still finish.
     pub excludable: Option<String>,
     pub tasks_max: u64,
+    /// Whether tasks may span nodes.
+    pub spans_nodes: bool,
     /// A file that is available in a site's data directories.
     pub site_data: Option<RelPath>,
     /// The sites whose storage can receive outputs.
@@ -177,7 +179,7 @@ pub(super) fn draw_template(
     }
     let resources = draw_request(rng, context.worker_resources);
     let counted = draw_counted(rng);
-    Template {
+    let template = Template {
         command: draw_command(rng, is_in_place),
         environment: vec![("SUBMIT".to_owned(), submit_number.to_string())],
         inputs,
@@ -220,6 +222,20 @@ pub(super) fn draw_template(
         output_dir: draw_output_dir(rng),
         submit: rng.permille(700).then(|| SubmitKey(u128::from(submit_number).to_le_bytes())),
         ..Template::default()
+    };
+    if context.spans_nodes && rng.permille(500) { spanning(rng, template) } else { template }
+}
+
+/// Makes the tasks of `template` span nodes.
+fn spanning(rng: &mut Rng, template: Template) -> Template {
+    let layout = rng.pick(&super::LAYOUTS);
+    Template {
+        nodes: layout.nodes,
+        resources: Resources { cores_milli: layout.cores * 1_000, gpus: 0, ..template.resources },
+        gpu_share_milli: 0,
+        allocation: AllocationMode::Fixed,
+        excluded: Vec::new(),
+        ..template
     }
 }
 

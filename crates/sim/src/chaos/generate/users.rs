@@ -98,6 +98,7 @@ impl TopologyBuilder {
                 .map(|first_worker| first_worker.shape)
                 .unwrap_or_default(),
             tasks_max: profile.tasks_max,
+            spans_nodes: profile.spans_nodes,
             site_data: None,
             sites: sites.clone(),
             earlier: Vec::new(),

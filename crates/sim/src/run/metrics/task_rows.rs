@@ -77,8 +77,9 @@ impl SubmittedRows {
         let template = &*self.template;
         row.master.clone_from(&self.master_name);
         row.category = text_cell(template.category.clone());
-        row.cores = f64::from(template.resources.cores_milli) / 1e3;
-        (row.memory_bytes, row.gpus) = (template.resources.memory_bytes, template.resources.gpus);
+        let resources = template.request().resources;
+        row.cores = f64::from(resources.cores_milli) / 1e3;
+        (row.memory_bytes, row.gpus) = (resources.memory_bytes, resources.gpus);
         row.time_limit_s = template.policy.wall_max.map(|limit| limit.as_secs_f64());
         let work = TaskModel::index_of(template).and_then(|number| scenario.work.get(number));
         let mut person = work.and_then(|work| work.submitter.as_deref());

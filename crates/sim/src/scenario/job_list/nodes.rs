@@ -1,9 +1,22 @@
-//! Splits recorded multi-node jobs into one task per node, because a Muster task runs on a single
-//! worker.
+//! Turns recorded multi-node jobs into tasks: one for each node, or one that spans the nodes.
 
 use super::{JobKind, JobList, ListedTask};
 
 impl JobList {
+    /// Makes each multi-node job a task with as many nodes. Each node gets the largest share of the
+    /// job's resources.
+    pub(in crate::scenario) fn span_nodes(&mut self) {
+        let kinds = std::mem::take(&mut self.kinds);
+        let tasks = std::mem::take(&mut self.jobs).into_iter().map(|job| {
+            let kind = &kinds[job.kind];
+            match job.nodes.min(kind.cores) {
+                0 | 1 => (kind.clone(), job),
+                nodes => (JobKind { nodes, ..share_of_node(kind, 0, nodes) }, job),
+            }
+        });
+        self.fill(tasks);
+    }
+
     /// Splits each multi-node job that is too large for a worker into one task per node. `fits`
     /// tells whether a job fits a worker. The new tasks keep the job's ID and its place in the
     /// list, and divide its resources among them.

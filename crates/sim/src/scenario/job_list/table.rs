@@ -248,6 +248,7 @@ impl Columns {
             },
             cores: cores.unwrap_or(defaults.cores),
             gpus: gpus.unwrap_or(defaults.gpus),
+            nodes: defaults.nodes,
             memory_bytes: memory.unwrap_or(defaults.memory_bytes),
             time_limit: time_limit.or(defaults.time_limit).filter(|limit| limit.0 > 0),
             priority: priority.unwrap_or(0),
