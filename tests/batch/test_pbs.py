@@ -180,7 +180,8 @@ def test_a_task_of_several_nodes_without_a_pool_is_explained(site):
     recipe = "muster run --in-place 'srun -N2 PROGRAM'"
     with pytest.raises(AssertionError, match=f"(?s)ended with 2.*{recipe}"):
         site.muster("run --nodes 2 true")
-    site.muster("pool add local")
     site.muster("submit --project p --nodes 2 true")
-    until("the pool has refused", lambda: "it is no Slurm or PBS pool" in site.muster("explain --project p 1"))
+    assert recipe in site.muster("explain --project p 1")
+    site.muster("pool add local")
+    until("the pool has refused", lambda: "it runs no task of 2 nodes" in site.muster("explain --project p 1"))
     assert recipe in site.muster("explain --project p 1")

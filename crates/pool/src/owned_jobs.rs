@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use muster_proto::nodes::JobLayout;
+use muster_proto::nodes::{JobLayout, WAYS_TO_SPAN_NODES};
 
 use crate::systems::JobShape;
 use crate::{BatchSystem, Definition, Job, JobRequest, Pool, WallMs};
@@ -54,7 +54,7 @@ impl Definition {
             Err(format!("tasks need {nodes} nodes, and its {option} is {most}"))
         };
         if !matches!(self.system, BatchSystem::Slurm | BatchSystem::Pbs) {
-            return Err(format!("tasks need {nodes} nodes, and it is no Slurm or PBS pool"));
+            return Err(format!("it runs no task of {nodes} nodes: {WAYS_TO_SPAN_NODES}"));
         } else if let Some(most) = self.max_task_nodes.filter(|most| nodes > *most) {
             return too_many("--max-task-nodes", most);
         } else if nodes > self.max_workers {

@@ -63,6 +63,11 @@ impl PoolTracker {
         self.capacities.links().any(|link| self.is_ready(link))
     }
 
+    /// Returns whether any pool is connected.
+    pub fn has_pools(&self) -> bool {
+        self.capacities.links().next().is_some()
+    }
+
     /// Returns how many workers all pools can still start.
     pub fn total_spare_capacity(&self) -> u32 {
         self.capacities.total()

@@ -303,6 +303,11 @@ impl Worker {
         self.is_draining && self.slots.is_empty() && self.results.is_empty() && !self.needs_tick
     }
 
+    /// Returns whether the worker has ended its last attempt, and takes no other.
+    pub fn has_stopped_working(&self) -> bool {
+        self.is_draining && self.attempts.is_empty() && self.slots.is_empty()
+    }
+
     /// Handles the tick that follows a batch of inputs: starts runs, sends reports and evicts
     /// files.
     fn handle_tick(&mut self, now: Time, out: &mut Vec<Effect>) {

@@ -60,8 +60,7 @@ pub enum RunnerEvent {
     ChangingParent(bool),
     /// The batch system has postponed the end of the job, so the worker exits at this time instead.
     EndMoved(Time),
-    /// The worker owns a job of several nodes, which has lost a node or may hold ranks of a killed
-    /// task. The run's end follows, and then the worker's.
+    /// The worker's job of several nodes must run no further task. The end of the current run follows.
     JobUnusable,
 }
 

@@ -107,7 +107,8 @@ def test_a_script_of_musters_sbatch_uses_the_real_job(site):
         (links / name).symlink_to(site.program)
     site.muster("pool add slurm")
     site.env.update(PATH=f"{links}:{site.env['PATH']}", MUSTER_PROJECT="p")
-    site.run(str(links / "sbatch"), "--wait", "-N2", "-c2", "--output=output", "--wrap", "srun hostname; echo $PATH")
-    first, second, path = (site.place / "output").read_text().split()
-    assert first != second and str(links) not in path
-    assert site.run(str(links / "sacct"), "-nPX", "-o", "nnodes,alloccpus") == "2|4\n"
+    script = "(srun hostname; echo $PATH) > result.$SLURM_JOB_ID"
+    site.run(str(links / "sbatch"), "--wait", "-N2", "-c2", "--array=1-3", "--wrap", script)
+    results = [file.read_text().split() for file in site.place.glob("result.*")]
+    assert len(results) == 3 and all(first != second and str(links) not in path for first, second, path in results)
+    assert site.run(str(links / "sacct"), "-nPX", "-o", "nnodes,alloccpus") == "2|4\n" * 3

@@ -226,14 +226,11 @@ impl Explainer<'_> {
             WaitReason::NoChild
             | WaitReason::NothingFits { .. }
             | WaitReason::NoCountedResources
+            | WaitReason::NoFeatures
+            | WaitReason::NoDirectory
                 if template.layout().is_some() =>
             {
-                let notes = pool_notes_of(self.pools, &self.leases.sched, self.state.key(task));
-                if self.pools.is_starting_workers() && notes.is_empty() {
-                    WaitCause::PoolStarting
-                } else {
-                    WaitCause::NoJobOfNodes { nodes: template.nodes }
-                }
+                WaitCause::NoJobOfNodes { nodes: template.nodes, has_pool: self.pools.has_pools() }
             }
             WaitReason::Excluded => WaitCause::Excluded { names: template.excluded.clone() },
             WaitReason::HostsFail { until } => WaitCause::HostsFail { wait: until.since(now) },

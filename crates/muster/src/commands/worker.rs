@@ -367,6 +367,11 @@ impl WorkerArgs {
         if self.job_layout.is_some() {
             let state = Arc::clone(&parent_state);
             timed_exit::exit_after(
+                || Span::millis(1),
+                move || !state.has_stopped_working.load(Ordering::Relaxed),
+            );
+            let state = Arc::clone(&parent_state);
+            timed_exit::exit_after(
                 || OWNED_JOB_IDLE_MAX,
                 move || {
                     !(state.is_connected.load(Ordering::Relaxed)

@@ -304,6 +304,8 @@ pub struct ParentState {
     pub has_results: AtomicBool,
     /// Whether the worker has neither attempts nor results.
     pub is_idle: AtomicBool,
+    /// Whether the worker has ended its last attempt, and takes no other.
+    pub has_stopped_working: AtomicBool,
 }
 
 /// Wraps `inner` in an observer that also keeps `parent_state` up to date.
@@ -318,6 +320,7 @@ fn observe_parent(
         state.was_lost.store(worker.has_lost_parent(), Ordering::Relaxed);
         state.is_connected.store(worker.has_parent(), Ordering::Relaxed);
         state.has_results.store(worker.has_results(), Ordering::Relaxed);
+        state.has_stopped_working.store(worker.has_stopped_working(), Ordering::Relaxed);
         state.is_idle.store(worker.is_idle(), Ordering::Relaxed);
         if let Some(inner) = &mut inner {
             (inner.observe)(worker);

@@ -10,8 +10,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_executor::{ExitReason, FinishedRun};
+use muster_executor::{ExitReason, FinishedRun, SharedSpec};
 use muster_proto::nodes::JobLayout;
+use muster_proto::task::variables::BATCH_JOB;
 use muster_transport::host::{read_output, variable};
 use tempfile::NamedTempFile;
 
@@ -40,8 +41,8 @@ pub struct OwnedJob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JobCondition {
     Usable,
-    /// Ranks of the last task may have survived.
-    MayHoldRanks,
+    /// Ranks of the last task may have survived, or its script has used the job's id as its own.
+    Spent,
     /// A node does not answer, which explains the failure of the last task.
     LostNode,
 }
@@ -75,7 +76,13 @@ impl OwnedJob {
 
     /// Returns the condition in which a run has left the job. Blocks after a failure, to ask the
     /// other nodes.
-    pub(super) fn condition_after(&self, finished: &FinishedRun) -> JobCondition {
+    pub(super) fn condition_after(
+        &self,
+        finished: &FinishedRun,
+        shared: &SharedSpec,
+    ) -> JobCondition {
+        // Scripts for `sbatch` name their files after `SLURM_JOB_ID`, so two must not share a job.
+        let is_script = shared.user_environment.iter().any(|(name, _)| name == BATCH_JOB);
         // A shell exits with 128 + N if its child was killed by signal N.
         let has_ended_by_itself = matches!(
             finished.reason,
@@ -95,10 +102,10 @@ impl OwnedJob {
         if has_failed && let Err(error) = self.all_nodes_see(Path::new("/")) {
             tracing::warn!(%error, "the job has lost a node");
             JobCondition::LostNode
-        } else if has_ended_by_itself && finished.killed_processes.is_empty() {
+        } else if has_ended_by_itself && !is_script && finished.killed_processes.is_empty() {
             JobCondition::Usable
         } else {
-            JobCondition::MayHoldRanks
+            JobCondition::Spent
         }
     }
 

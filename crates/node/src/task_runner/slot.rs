@@ -7,20 +7,17 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_executor::{
     Confinement, Decoder, ExitReason, FinishedRun, ForkServer, FromSupervisor, RunSpec, SharedSpec,
     ToSupervisor, UserNamespace, encode,
 };
 use muster_proto::Digest;
-use muster_proto::limits::RESULT_HOLD_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_transport::runtime::ThreadPool;
 use muster_worker::{RunId, RunnerEvent};
-use rustix::process::{Signal, getpid, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -124,7 +121,7 @@ impl SlotTask {
                     let loss = self.diagnose_supervisor_death(fork_server_id).await;
                     tracing::warn!(slot = self.number, lost = runs.len(), %loss, %error, "a slot supervisor died");
                     let condition = match self.owned_job {
-                        Some(_) => JobCondition::MayHoldRanks,
+                        Some(_) => JobCondition::Spent,
                         None => JobCondition::Usable,
                     };
                     self.end_job_unless_usable(condition).await;
@@ -233,7 +230,8 @@ impl SlotTask {
                             "the slot supervisor reported the end of an unknown run",
                         ));
                     };
-                    let (finished, condition) = self.check_job(finished).await?;
+                    let (finished, condition) =
+                        self.check_job(finished, &connection.shared).await?;
                     self.end_job_unless_usable(condition).await;
                     let (mut end, missing_inputs) = run_end(*finished, &assigned.inputs);
                     if condition == JobCondition::LostNode {
@@ -261,29 +259,25 @@ impl SlotTask {
     async fn check_job(
         &self,
         finished: Box<FinishedRun>,
+        shared: &Arc<SharedSpec>,
     ) -> io::Result<(Box<FinishedRun>, JobCondition)> {
         let Some(job) = self.owned_job.clone() else {
             return Ok((finished, JobCondition::Usable));
         };
+        let shared = Arc::clone(shared);
         let check = move || {
-            let condition = job.condition_after(&finished);
+            let condition = job.condition_after(&finished, &shared);
             (finished, condition)
         };
         Ok(self.threads.run(check).await?)
     }
 
-    /// Keeps further runs out of an unusable job, and makes the worker exit. The exit waits for the
-    /// hold of the last result, which would otherwise count as interrupted.
+    /// Keeps further runs out of an unusable job. The worker exits after the last one.
     async fn end_job_unless_usable(&self, condition: JobCondition) {
-        if condition == JobCondition::Usable {
-            return;
+        if condition != JobCondition::Usable {
+            // Ignore the error, which means that the worker has stopped.
+            self.event_sender.send(RunnerEvent::JobUnusable).await.ok();
         }
-        // Ignore the errors, which mean that the worker has stopped.
-        self.event_sender.send(RunnerEvent::JobUnusable).await.ok();
-        muster_transport::runtime::limits::spawn_thread(|| {
-            std::thread::sleep(Duration::from_micros(2 * RESULT_HOLD_MAX.0));
-            kill_process(getpid(), Signal::TERM).ok();
-        });
     }
 
     /// Reports the runs of a dead supervisor as lost. Any of them may have started, or ended

@@ -49,7 +49,7 @@ fn a_job_has_one_rank_for_each_core_unless_the_options_fix_the_layout() {
 fn a_pool_says_why_it_cannot_submit_a_job() {
     let slurm = || definition(BatchSystem::Slurm, "");
     for (definition, reason) in [
-        (definition(BatchSystem::Local, ""), "no Slurm or PBS pool"),
+        (definition(BatchSystem::Local, ""), "a Slurm or PBS pool submits"),
         (Definition { max_workers: 2, ..slurm() }, "--max-workers is 2"),
         (Definition { max_task_nodes: Some(1), ..slurm() }, "--max-task-nodes is 1"),
         (Definition { cores_milli: Some(2_000), ..slurm() }, "it asks for 2"),

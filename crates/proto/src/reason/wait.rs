@@ -102,8 +102,9 @@ pub enum WaitCause {
     InputUnreadable { input: RelPath },
     /// This site has not reported since the master was away, and may have run the task.
     SiteLate { site: String },
-    /// The task spans this number of `nodes`, and no worker owns a suitable job.
-    NoJobOfNodes { nodes: u32 },
+    /// The task spans this number of `nodes`, and no worker owns a suitable job. If any site
+    /// `has_pool`, the pools' notes say what keeps them from submitting one.
+    NoJobOfNodes { nodes: u32, has_pool: bool },
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

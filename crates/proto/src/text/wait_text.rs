@@ -59,7 +59,10 @@ impl Display for WaitCause {
                 f,
                 "no worker offers resources, and the task asks for {request}; start a worker"
             ),
-            WaitCause::NoJobOfNodes { nodes } => write!(
+            WaitCause::NoJobOfNodes { nodes, has_pool: true } => {
+                write!(f, "it waits until a pool has a job of {nodes} nodes for it")
+            }
+            WaitCause::NoJobOfNodes { nodes, has_pool: false } => write!(
                 f,
                 "the task needs a batch job of {nodes} nodes: {}",
                 crate::nodes::WAYS_TO_SPAN_NODES

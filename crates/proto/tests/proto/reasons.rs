@@ -64,7 +64,7 @@ fn newest_wait_causes_format_and_round_trip() {
             WaitCause::PoolStarting,
             WaitCause::InputUnreadable { input: muster_proto::RelPath::new("a").unwrap() },
             WaitCause::SiteLate { site: "b".to_owned() },
-            WaitCause::NoJobOfNodes { nodes: 2 },
+            WaitCause::NoJobOfNodes { nodes: 2, has_pool: true },
         ]
         .map(line)
         .into(),

@@ -328,7 +328,7 @@ fn explain_misfit<'a>(request: &Request, children: impl Iterator<Item = &'a Chil
     match nearest_shape(&request.resources, children) {
         // The only workers that are large enough own jobs of several nodes.
         Some(nearest) if request.resources.fits(&nearest) && request.counted.is_empty() => {
-            WaitReason::NothingFits { nearest: None }
+            WaitReason::NoChild
         }
         Some(nearest) if request.resources.fits(&nearest) => WaitReason::NoCountedResources,
         nearest => WaitReason::NothingFits { nearest },
