@@ -147,7 +147,7 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
 }
 
 /// Returns the environment of a script that spans nodes. Its launchers need the real batch job, so
-/// only the array's variables are emulated.
+/// only the job's name and the array's variables are emulated.
 fn variables_in_real_job(
     mut submitted: BTreeMap<String, String>,
     mut emulated: BTreeMap<String, String>,
@@ -163,7 +163,7 @@ fn variables_in_real_job(
     if let Some(path) = submitted.get_mut("PATH") {
         *path = without_slurm_links(path);
     }
-    emulated.retain(|name, _| name.starts_with("SLURM_ARRAY_"));
+    emulated.retain(|name, _| name.starts_with("SLURM_ARRAY_") || name == "SLURM_JOB_NAME");
     submitted.extend(emulated);
     submitted
 }

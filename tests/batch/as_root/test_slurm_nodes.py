@@ -107,8 +107,8 @@ def test_a_script_of_musters_sbatch_uses_the_real_job(site):
         (links / name).symlink_to(site.program)
     site.muster("pool add slurm")
     site.env.update(PATH=f"{links}:{site.env['PATH']}", MUSTER_PROJECT="p")
-    script = "(srun hostname; echo $PATH) > result.$SLURM_JOB_ID"
-    site.run(str(links / "sbatch"), "--wait", "-N2", "-c2", "--array=1-3", "--wrap", script)
+    script = "(srun hostname; echo $PATH) > $SLURM_JOB_NAME.$SLURM_JOB_ID"
+    site.run(str(links / "sbatch"), "--wait", "-N2", "-c2", "-Jresult", "--array=1-3", "--wrap", script)
     results = [file.read_text().split() for file in site.place.glob("result.*")]
     assert len(results) == 3 and all(first != second and str(links) not in path for first, second, path in results)
     assert site.run(str(links / "sacct"), "-nPX", "-o", "nnodes,alloccpus") == "2|4\n" * 3
