@@ -53,7 +53,8 @@ pub fn with_v9_capabilities(mut frame: Frame) -> Frame {
                 | Capabilities::DESTINATIONS
                 | Capabilities::WHOLE_DIRECTORY
                 | Capabilities::OVERLAYS
-                | Capabilities::FETCH_REPORTS,
+                | Capabilities::FETCH_REPORTS
+                | Capabilities::NODES,
         );
     }
     frame
