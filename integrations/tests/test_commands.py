@@ -81,6 +81,8 @@ def test_a_held_job_is_updated_and_released():
 def test_an_array_is_held_and_cancelled_verbosely():
     first = submit("-H --wrap true")
     array = submit(f"-a 1-3 -d afterany:{first} --wrap true")
+    sh(f"scontrol hold {array}_3")
+    assert sh(f"squeue -h -j {array} -o '%i %r'").splitlines() == [f"{array}_[1-2] Dependency", f"{array}_[3] JobHeldUser"]
     sh(f"scontrol uhold {array}")
     assert sh(f"squeue -h -r -j {array} -o %r").split() == ["JobHeldUser"] * 3
     assert f"scancel: Terminating job {first}" in sh(f"scancel -v {array} {first} 2>&1")
