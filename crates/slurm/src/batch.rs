@@ -126,14 +126,13 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     } else {
         launch.environment.into_iter().chain(allocation.variables()?).collect()
     };
-    let variables = variables.into_iter();
     let worker_variables =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     let mut command = Command::new(spooled_job.script());
     command.args(launch.arguments.iter().map(os_string)).process_group(0);
     command
         .env_clear()
-        .envs(variables.map(|(name, value)| (os_string(name), os_string(value))))
+        .envs(variables.into_iter().map(|(name, value)| (os_string(name), os_string(value))))
         .envs(worker_variables);
     command
         .env("PWD", env::current_dir()?)

@@ -142,10 +142,15 @@ fn tasks(cores: u32) -> WaitingTasks {
 
 /// Returns the submit command for a pool's first job, given tasks that need 100 MiB each.
 fn submit_line(system: BatchSystem, options: &str, task_cores: u32) -> String {
-    let (definition, mut pool) = (definition(system, options), Pool::default());
-    pool.plan(NOW, &definition, &[tasks(task_cores)]);
+    first_submit_line(&definition(system, options), tasks(task_cores))
+}
+
+/// Returns the submit command for the first job that a pool plans for `tasks`.
+pub fn first_submit_line(definition: &Definition, tasks: WaitingTasks) -> String {
+    let mut pool = Pool::default();
+    pool.plan(NOW, definition, &[tasks]);
     let submission = JobSubmission {
-        definition: &definition,
+        definition: &definition.for_job(&pool.jobs[&1]),
         job: &pool.jobs[&1],
         files: &JobFiles::default(),
         script: "",

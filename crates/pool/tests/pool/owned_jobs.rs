@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use muster_pool::systems::JobSubmission;
-use muster_pool::{BatchSystem, Definition, JobFiles, Pool, WorkerUse};
+use muster_pool::{BatchSystem, Definition, Pool, WorkerUse};
 use muster_proto::Resources;
 use muster_proto::task::Template;
 use muster_proto::wire::WaitingTasks;
+
+use crate::job_sizes::first_submit_line;
 
 const NOW: u64 = 1_700_000_000_000;
 
@@ -26,20 +27,7 @@ fn a_job_has_one_rank_for_each_core_unless_the_options_fix_the_layout() {
     ] {
         // The pool's own number of nodes is that of its ordinary jobs.
         let definition = Definition { nodes: Some(2), ..definition(system, options) };
-        let mut pool = Pool::default();
-        let job = pool.plan(NOW, &definition, &[tasks(3, 4, 1)]).submit[0];
-        let job = &pool.jobs[&job];
-        let submission = JobSubmission {
-            definition: &definition.for_job(job),
-            job,
-            files: &JobFiles::default(),
-            script: "",
-            identity: "",
-            excluded: &[],
-            unfinished: &[],
-            machine: "",
-        };
-        let line = definition.system.submit(&submission, "")[0].words.join(" ");
+        let line = first_submit_line(&definition, tasks(3, 4, 1));
         let sizes = line.split_once("append ").or(line.split_once("pbs-output ")).unwrap().1;
         assert_eq!(sizes.split(" --job-name").next().unwrap().split(" -N ").next(), Some(expected));
     }
