@@ -98,6 +98,12 @@ pub enum Notice {
     #[error("muster: warning: no worker can start on {count} of the hosts at present:\n{answers}")]
     HostsRefuse { count: usize, answers: String },
     #[error(
+        "muster: warning: the pool is added untested, because its test pod has not run: {reason}"
+    )]
+    PoolUntested { reason: String },
+    #[error("muster: warning: the pool cannot list its jobs, and keeps trying: {error}")]
+    JobsNotListed { error: String },
+    #[error(
         "muster: warning: the foreman's only known address is {parent}, which other hosts \
          cannot reach; give a reachable one with --address"
     )]

@@ -4,9 +4,11 @@
 //! `muster site add` parses them on the remote host.
 
 pub mod counted;
+pub mod kubernetes;
 pub mod offered_data;
 pub mod overlay;
 pub mod people;
 pub mod pool;
 pub mod pool_words;
+pub mod program;
 pub mod site_options;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use muster_frontend::connect::site_keys::SiteKeys;
 use muster_history::dirs;
 use muster_node::pools::{
-    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
+    PoolDir, PoolParent, Ran, Submitter, TestRun, describe, finish_removal, pools_of, test_run,
+    trial,
 };
 use muster_pool::{BatchSystem, Definition, Desired, Job, JobRequest};
 use muster_proto::Role;
@@ -42,6 +43,16 @@ impl Site {
     /// holds the lock.
     pub fn lock(&self) -> Option<DirLock> {
         DirLock::acquire(&self.pools_dir()).ok()
+    }
+
+    /// Returns whether a foreman is running the site's pools.
+    pub fn has_running_foreman(&self) -> bool {
+        // Check twice, because a foreman that has just started needs a moment to take the lock.
+        let is_locked = || self.lock().is_none();
+        is_locked() || {
+            thread::sleep(2 * POLL_INTERVAL);
+            is_locked()
+        }
     }
 
     /// Describes the foreman, which is the parent of the pools' workers. With this description, a
@@ -111,6 +122,32 @@ pub fn dry_run_job(
     answers.collect()
 }
 
+/// Makes a test run in a pool that was just saved, and removes the pool if no worker could start.
+pub fn confirm_new_pool(
+    site: &Site,
+    dir: &PoolDir,
+    definition: &Definition,
+) -> Result<(), CommandError> {
+    // Only a Kubernetes pool has test runs. Their pods need the foreman.
+    let parent = site.parent()?;
+    if !matches!(definition.system, BatchSystem::Kubernetes(_)) || !site.has_running_foreman() {
+        return Ok(());
+    }
+    let waiting = Waiting::for_event("a test pod to start, for up to a minute");
+    let (excluded, unfinished) = Default::default();
+    let result = test_run(&Submitter { parent: &parent, dir, definition, excluded, unfinished })?;
+    drop(waiting);
+    match result {
+        TestRun::Passed => {}
+        TestRun::Undecided(reason) => notify(&Notice::PoolUntested { reason }),
+        TestRun::Failed(reason) => {
+            remove_pools(site, std::slice::from_ref(dir))?;
+            return Err(PoolError::CannotStart(reason).into());
+        }
+    }
+    Ok(())
+}
+
 /// Warns if workers on other hosts would be given a loopback address for the foreman.
 pub fn warn_if_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
     let parent = site.parent()?.addresses_for_workers(definition);
@@ -139,7 +176,12 @@ pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, Comma
 pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
     let _waiting =
         Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");
+    let mut has_warned = false;
     while dir.exists() {
+        let error = dir.state().map(|pool| pool.list_error).unwrap_or_default();
+        if !error.is_empty() && !std::mem::replace(&mut has_warned, true) {
+            notify(&Notice::JobsNotListed { error });
+        }
         match site.lock() {
             None => thread::sleep(POLL_INTERVAL),
             Some(_lock) => finish_removal(&site.parent()?, dir)?,
@@ -167,6 +209,8 @@ pub enum PoolError {
     BadOption(String),
     #[error("the pool is not added, because the batch system would refuse its jobs:\n{0}")]
     Refused(String),
+    #[error("the pool is not added, because its workers cannot start: {0}")]
+    CannotStart(String),
     #[error("pool {pool} has no job {job}; `muster pool log {pool}` lists the last ones")]
     NoJob { pool: String, job: String },
 }
@@ -178,7 +222,7 @@ impl Diagnostic for PoolError {
 
     fn exit_code(&self) -> ExitCode {
         match self {
-            PoolError::Refused(_) => ExitCode::Failed,
+            PoolError::Refused(_) | PoolError::CannotStart(_) => ExitCode::Failed,
             PoolError::Unknown(_)
             | PoolError::Ambiguous(_)
             | PoolError::Exists(_)

@@ -160,7 +160,8 @@ impl TaskRunner {
         }
         handle.unfinished_runs += 1;
         self.slot_by_run.insert(start.run, slot);
-        let run = translate::run_spec(start, self.shared_spec(start, slot));
+        let shared = self.shared_spec(start, slot);
+        let run = translate::run_spec(start, &self.base_env, shared);
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
 

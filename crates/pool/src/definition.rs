@@ -7,6 +7,8 @@ use muster_proto::Resources;
 use muster_proto::counted::Counted;
 use serde::{Deserialize, Serialize};
 
+use crate::systems::{CommandSettings, KubernetesSettings};
+
 /// A pool as its user has defined it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::struct_excessive_bools, reason = "they are separate options")]
@@ -129,14 +131,8 @@ pub enum BatchSystem {
     /// The host on which the pool itself runs.
     Local,
     /// Any other batch system, driven by shell commands with `{}` placeholders.
-    Command {
-        /// Submits `{script}` and prints the job id.
-        submit: String,
-        /// Prints one line per job, containing its name or id.
-        list: String,
-        /// Cancels the job `{id}`.
-        cancel: String,
-    },
+    Command(CommandSettings),
+    Kubernetes(Box<KubernetesSettings>),
 }
 
 /// The launch settings of EC2 instances, other than the options for `aws ec2 run-instances`.
@@ -150,6 +146,14 @@ pub struct Ec2Settings {
     pub is_spot: bool,
     /// Tags of the instances and their volumes, in addition to the pool's own tags.
     pub tags: BTreeMap<String, String>,
+}
+
+/// A URL of the `muster` executable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramUrl {
+    pub url: String,
+    /// The executable's SHA-256, in hexadecimal.
+    pub sha256: String,
 }
 
 /// The state that the user wants a pool to be in.
@@ -172,6 +176,7 @@ impl Definition {
         Definition {
             name: name.to_owned(),
             id: id.to_owned(),
+            idle_ms: system.default_idle_ms(),
             system,
             person: None,
             protection: Vec::new(),
@@ -189,7 +194,6 @@ impl Definition {
             queue_time_ms: 86_400_000,
             time_limit_ms: None,
             asks_for_time: false,
-            idle_ms: IDLE_DEFAULT_MS,
             has_idle_timeout: false,
             cores_milli: None,
             memory_bytes: None,
@@ -223,7 +227,7 @@ impl Definition {
     /// Returns whether the user set the idle timeout. Older releases did not store
     /// `has_idle_timeout`, so a non-default `idle_ms` counts too.
     pub fn has_own_idle_timeout(&self) -> bool {
-        self.has_idle_timeout || self.idle_ms != IDLE_DEFAULT_MS
+        self.has_idle_timeout || self.idle_ms != self.system.default_idle_ms()
     }
 
     /// Returns the prefix of the pool's job names.
@@ -244,6 +248,11 @@ impl Definition {
 }
 
 impl BatchSystem {
+    /// Returns whether jobs download the executable from the foreman.
+    pub fn fetches_from_foreman(&self) -> bool {
+        matches!(self, BatchSystem::Kubernetes(settings) if settings.program.is_none())
+    }
+
     /// Returns the hosts on which the pool starts workers directly, without a batch queue.
     pub fn hosts(&self) -> Option<Vec<&str>> {
         if let BatchSystem::Ssh { hosts } = self {
@@ -257,5 +266,5 @@ impl BatchSystem {
 const MAX_WORKERS: u32 = 10;
 /// Lower bound for `parent_timeout_ms`, long enough for a foreman to restart.
 const PARENT_TIMEOUT_MIN_MS: u64 = 30_000;
-/// The default for `idle_ms`.
+/// The default for `idle_ms` in most batch systems.
 pub const IDLE_DEFAULT_MS: u64 = 300_000;

@@ -92,8 +92,10 @@ impl Pool {
         } else if inquiry.checks_since_stop >= CHECKS_SINCE_STOP_MAX {
             // Do not infer a time limit if a user cancelled the job or it was requeued. A job that
             // has stopped but is still in `jobs` was requeued.
-            let is_explained =
-                job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
+            // A system that keeps ended jobs would have named a time limit.
+            let is_explained = job.reason.starts_with("cancelled")
+                || self.jobs.contains_key(&number)
+                || definition.system.keeps_ended_jobs();
             // Idle timeouts also produce equal lifetimes, so ignore idle workers.
             let idle_ms = inquiry.opened_ms.saturating_sub(job.live.busy_ms);
             let lifetime_ms =
@@ -237,7 +239,7 @@ impl Definition {
     /// `None` if it can raise neither, or is not running.
     pub fn growable(&self) -> Option<GrowablePool> {
         // A custom submit command can request memory only if it contains `{memory}`.
-        let can_request_memory = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
+        let can_request_memory = !matches!(&self.system, BatchSystem::Command(commands) if !commands.submit.contains("{memory}"));
         let pool = GrowablePool {
             name: self.name.clone(),
             time: self.may_ask_for_time(),

@@ -9,7 +9,7 @@ use muster_proto::nodes::JobLayout;
 use muster_proto::wire::WaitingTasks;
 use serde::{Deserialize, Serialize};
 
-use crate::{BatchSystem, Definition};
+use crate::Definition;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
@@ -75,19 +75,14 @@ impl JobRequest {
         } else {
             task.memory_bytes.saturating_mul(parallel_tasks)
         };
-        // Always request memory and disk from HTCondor, which enforces defaults that are too small
-        // for a worker.
-        let is_condor = definition.system == BatchSystem::HtCondor;
-        let memory = if is_condor && memory == 0 && !user_options.fixes_memory {
-            CONDOR_BYTES_PER_CORE * u64::from(cores_milli / 1_000).max(1)
-        } else {
-            memory
+        let default = definition.system.default_size(u64::from(cores_milli / 1_000).max(1));
+        let memory = match default {
+            Some(default) if memory == 0 && !user_options.fixes_memory => default.memory_bytes,
+            Some(_) | None => memory,
         };
-        let disk = if is_condor {
-            task.disk_bytes.saturating_mul(parallel_tasks).max(CONDOR_BYTES_PER_CORE)
-        } else {
-            0
-        };
+        let disk = default.map_or(0, |default| {
+            task.disk_bytes.saturating_mul(parallel_tasks).max(default.disk_bytes)
+        });
         // Round the cores up to a multiple of the number of ranks (Slurm's `--ntasks` per node),
         // because Slurm gives each rank the same number of cores.
         let cores_granularity = user_options.ranks.unwrap_or(1).saturating_mul(1_000);
@@ -132,8 +127,6 @@ fn round_up_to_mib(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20).saturating_mul(1 << 20)
 }
 
-/// Default memory per core, and minimum disk space, for an HTCondor job.
-const CONDOR_BYTES_PER_CORE: u64 = 2 << 30;
 /// Extra time that a job requests beyond its task's time limit.
 const MARGIN_MINUTES: u64 = 5;
 /// A generous allowance for a worker's start-up and shutdown.

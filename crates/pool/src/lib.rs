@@ -46,7 +46,7 @@ pub mod ssh;
 mod submit_backoff;
 pub mod systems;
 
-pub use definition::{BatchSystem, Definition, Desired, Ec2Settings, IDLE_DEFAULT_MS};
+pub use definition::{BatchSystem, Definition, Desired, Ec2Settings, IDLE_DEFAULT_MS, ProgramUrl};
 pub use event::{JobChange, JobEvent};
 pub use job::{EndedJob, Job, JobState, JobTime};
 pub use job_ends::JobToInvestigate;

@@ -32,7 +32,8 @@ pub struct ListedJob {
 }
 
 /// A job's state as reported by the batch system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ListedState {
     /// Queued or held.
     Waiting,
@@ -57,6 +58,7 @@ impl Pool {
             Err(text) => return self.list_error = text,
         };
         self.list_error.clear();
+        let has_leftovers = definition.system.keeps_ended_jobs() && !listing.jobs.is_empty();
         let mut present = BTreeSet::new();
         let mut ended_jobs = Vec::new();
         self.jobs.values_mut().for_each(|job| job.live.is_listed = false);
@@ -99,7 +101,7 @@ impl Pool {
         }
         // The ceiling is the number of jobs that the batch system is assumed to accept at most.
         self.clear_exceeded_ceiling();
-        self.is_empty = present.is_empty();
+        self.is_empty = present.is_empty() && !has_leftovers;
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
     }
 

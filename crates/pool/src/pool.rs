@@ -303,7 +303,7 @@ impl Pool {
         } else if !job.excluded.is_empty() && job.time_limit_ms.is_none() {
             self.record_refused_exclusion(now, &job, reason);
         } else if !self.back_off_request(now, definition, job.request(), reason) {
-            self.hold.record_refusal(now, reason);
+            self.hold.record_refusal_of(now, &definition.system, reason);
         }
     }
 
@@ -339,7 +339,7 @@ impl Pool {
                 // Count only one refusal, because jobs that were submitted together are all refused
                 // together.
                 if !backoff.is_blocking(now) {
-                    backoff.record_refusal(now, reason);
+                    backoff.record_refusal_of(now, &definition.system, reason);
                 }
             })
             .is_some()

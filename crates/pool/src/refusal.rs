@@ -48,6 +48,8 @@ impl Pool {
             Some(format!("it waits for `muster pool resume {name}`: {reason}"))
         } else if self.hold.is_blocking(now) {
             Some(format!("it tries again later: {reason}"))
+        } else if !self.list_error.is_empty() {
+            Some(format!("it cannot list its jobs: {}", self.list_error))
         } else if let Some(error) = self.connect_error() {
             Some(error.to_owned())
         } else if !self.last_failure.is_empty() {

@@ -132,6 +132,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     );
     args.extend(options.iter().map(|option| quote(option)));
     args.extend(size_options(definition, job));
+    args.extend(definition.system.worker_arguments(job));
     definition.wrap.iter().cloned().chain(args).collect::<Vec<_>>().join(" ")
 }
 

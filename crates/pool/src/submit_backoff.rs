@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::WallMs;
+use crate::{BatchSystem, WallMs};
 
 /// The back-off state of a pool whose job submissions were refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +30,15 @@ impl SubmitBackoff {
             None => self.is_final = true,
         }
         self.refusals += 1;
+    }
+
+    /// Records that `system` has refused a job.
+    pub(crate) fn record_refusal_of(&mut self, now: WallMs, system: &BatchSystem, reason: &str) {
+        if system.has_only_temporary_refusals() {
+            self.record_temporary_refusal(now, reason);
+        } else {
+            self.record_refusal(now, reason);
+        }
     }
 
     /// Records a temporary refusal, which delays the next job but never pauses the pool.

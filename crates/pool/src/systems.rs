@@ -10,6 +10,7 @@ mod handler;
 mod hosts;
 mod htcondor;
 mod job_shape;
+mod kubernetes;
 mod options;
 mod pbs;
 mod pbs_nodes;
@@ -20,10 +21,12 @@ mod templates;
 
 pub(crate) use ec2::may_be_unlisted;
 pub use ec2::sign_program_url;
-pub use handler::{DetectionHints, Handler};
+pub use handler::{Delivery, DetectionHints, Handler, PROGRAM_PATH, SECRET_DIR};
 pub use job_shape::JobShape;
+pub use kubernetes::KubernetesSettings;
 pub use slurm::SRUN_ON_EACH_NODE;
 pub use slurm_size::{SizeOption, SlurmSize};
+pub use templates::CommandSettings;
 
 use crate::{BatchSystem, Definition, Job, JobFiles};
 
@@ -88,8 +91,18 @@ pub struct JobSubmission<'a> {
     pub excluded: &'a [String],
     /// The numbers of the pool's unfinished jobs, whose files must not be removed.
     pub unfinished: &'a [u64],
-    /// The architecture of the `muster` executable, as `uname -m` prints it.
-    pub machine: &'a str,
+    pub program: &'a Program,
+}
+
+/// Describes the running `muster` executable.
+#[derive(Clone, Debug, Default)]
+pub struct Program {
+    /// A short hash, which names the executable's copies.
+    pub version: String,
+    /// The CPU architecture, as `uname -m` prints it.
+    pub machine: String,
+    /// The SHA-256 in hexadecimal, if jobs download the executable from the foreman.
+    pub sha256: Option<String>,
 }
 
 impl JobSubmission<'_> {
@@ -149,7 +162,8 @@ impl std::ops::Deref for BatchSystem {
             BatchSystem::Ec2(settings) => settings,
             BatchSystem::Ssh { .. } => &hosts::Hosts { is_local: false },
             BatchSystem::Local => &hosts::Hosts { is_local: true },
-            BatchSystem::Command { .. } => &templates::Templates,
+            BatchSystem::Command(settings) => settings,
+            BatchSystem::Kubernetes(settings) => &**settings,
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod outputs;
 pub mod sentences;
 pub mod task;
 pub(crate) mod v11;
+pub(crate) mod v12;
 pub(crate) mod v9;
 
 use crate::Capabilities;
@@ -30,6 +31,8 @@ pub const LAST_VERSION: u16 = 8;
 const TAGGED_VERSION: u16 = 9;
 /// The wire version of release 0.5.
 pub(crate) const ELEVENTH_VERSION: u16 = 11;
+/// The wire version of release 0.6.
+pub(crate) const TWELFTH_VERSION: u16 = 12;
 
 /// Returns the version to use with a peer that supports versions up to `newest`. Versions 2 to 7
 /// were never released, so they fall back to version 1.
@@ -84,6 +87,7 @@ pub fn capabilities_of(version: u16) -> Capabilities {
         ),
         ELEVENTH_VERSION => Capabilities::ALL
             .without(Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS | Capabilities::NODES),
+        TWELFTH_VERSION => Capabilities::ALL.without(Capabilities::NODES),
         _ => Capabilities::ALL,
     }
 }

@@ -100,7 +100,7 @@ use crate::peer::Role;
 ///
 /// Versions 1 and 8 are implemented in [`crate::legacy`], and 2 to 7 were never released. Later
 /// versions use [`crate::tagged`] fields, which a reader can skip if it does not know them.
-pub const VERSIONS: (u16, u16) = (1, 12);
+pub const VERSIONS: (u16, u16) = (1, 13);
 
 /// The first version with task idempotency keys, several templates in a submit, and
 /// [`RetryChanged`].

@@ -145,7 +145,7 @@ impl JobEnds {
         let may_grow = pool.is_some_and(|pool| match cause {
             JobEndCause::TimeLimit => pool.time,
             JobEndCause::Memory => pool.memory,
-            JobEndCause::Preempted | JobEndCause::NodeFailure => false,
+            JobEndCause::Preempted | JobEndCause::NodeFailure | JobEndCause::Disk => false,
         });
         let mut by_master: BTreeMap<MasterId, Vec<CutAttempt>> = BTreeMap::new();
         for (master, attempt) in &departed.attempts {

@@ -19,7 +19,11 @@ pub use grant::Grant;
 /// Returns this host's name, shortened to a valid Muster name.
 pub fn host_name() -> String {
     let uname = rustix::system::uname();
-    let name = uname.nodename().to_string_lossy().into_owned();
+    short_host_name(&uname.nodename().to_string_lossy())
+}
+
+/// Shortens a host's name to a valid Muster name.
+pub fn short_host_name(name: &str) -> String {
     let short: String = name.chars().take(48).collect();
     if muster_proto::peer::is_name(&short) { short } else { "host".to_owned() }
 }

@@ -137,6 +137,9 @@ fn run_all(
     let mut check = Command::new("python3");
     runner.set_variables(check.arg("tests/batch/check.py"));
     steps.run("workers on batch systems", &mut check)?;
+    let mut pods = Command::new("python3");
+    runner.set_variables(pods.arg("tests/batch/kubernetes_node.py"));
+    steps.run("workers on Kubernetes", &mut pods)?;
     let packages = ["--package", suite::END_TO_END_PACKAGE, "--package", suite::PYTHON_EXTENSION];
     let selection = [packages, ["--test", "quick", "--test", "slow"]].concat();
     let tests = RustTests { name: "tests", selection: &selection, fault_length: FaultLength::Long };

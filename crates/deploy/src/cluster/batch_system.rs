@@ -26,14 +26,22 @@ pub enum PoolChoice {
     Gridengine,
     #[value(alias = "condor")]
     Htcondor,
+    #[value(alias = "k8s")]
+    Kubernetes,
     Local,
     None,
 }
 
 impl PoolChoice {
-    /// Returns the chosen batch system, or `None` for `auto` and `none`.
+    /// Returns the chosen batch system, or `None` for `auto`, `none` and a system that has settings.
     pub fn system(self) -> Option<BatchSystem> {
         BatchSystem::named(self.to_possible_value()?.get_name())
+    }
+
+    /// Returns whether a pool of `system` satisfies this choice.
+    pub fn admits(self, system: &BatchSystem) -> bool {
+        PoolChoice::from_str(system.name(), false)
+            .is_ok_and(|named| [PoolChoice::Auto, PoolChoice::None, named].contains(&self))
     }
 
     /// Returns whether `system` is one of the values that `--pool` accepts.

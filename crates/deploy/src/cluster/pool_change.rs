@@ -12,7 +12,7 @@ use muster_proto::text::shell::quote_line;
 use muster_transport::clock::Clock;
 
 use crate::notice::{Notice, notify};
-use crate::pool_site::{POLL_INTERVAL, Site, wait_for_removal};
+use crate::pool_site::{POLL_INTERVAL, Site, confirm_new_pool, wait_for_removal};
 use crate::step::{PoolChangeKind, Step};
 use crate::waiting::Waiting;
 
@@ -72,6 +72,9 @@ impl PoolChange {
         // No further trial submission is needed: if the jobs changed, the caller has already
         // checked that the batch system accepts them.
         dir.mark_trial_passed();
+        if self.kind == PoolChangeKind::New {
+            confirm_new_pool(site, dir, &self.target)?;
+        }
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);
         let before = before.filter(|before| *before != description);
@@ -129,7 +132,12 @@ fn describe(pool: &Definition) -> String {
     } else {
         format!(", with {}", quote_line(&pool.options))
     };
-    format!("{system}, up to {workers}{options}")
+    let place = if let BatchSystem::Kubernetes(settings) = &pool.system {
+        format!(" ({} in the namespace {})", settings.image, settings.namespace)
+    } else {
+        String::new()
+    };
+    format!("{system}{place}, up to {workers}{options}")
 }
 
 /// How long to wait for queued jobs to be cancelled: enough for the foreman to poll the batch

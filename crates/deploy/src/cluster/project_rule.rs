@@ -17,7 +17,7 @@ use crate::step::Step;
 /// Returns whether a pool's batch jobs have options that might charge an account or allocation.
 pub fn has_batch_options(pool: &Definition) -> bool {
     !pool.options.is_empty()
-        || matches!(pool.system, BatchSystem::Command { .. })
+        || matches!(pool.system, BatchSystem::Command(_) | BatchSystem::Kubernetes(_))
         || pool.system == BatchSystem::Slurm && pool.environment.contains_key("SBATCH_ACCOUNT")
 }
 

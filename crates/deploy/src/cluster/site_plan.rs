@@ -62,11 +62,7 @@ impl SiteKind {
             .collect::<Result<_, _>>()?;
         let is_main = |pool: &Definition| match self {
             SiteKind::OfProject => pool.name == site.name,
-            SiteKind::Joined => {
-                pool.name == pool.system.name()
-                    && PoolChoice::can_name(&pool.system)
-                    && choice.system().is_none_or(|system| system == pool.system)
-            }
+            SiteKind::Joined => pool.name == pool.system.name() && choice.admits(&pool.system),
         };
         Ok(pools.into_iter().filter(is_main).min_by_key(|pool| pool.system == BatchSystem::Local))
     }
@@ -125,6 +121,10 @@ impl SitePlan {
         // `--pool auto` keeps the existing batch system, or an earlier `--pool none`. Otherwise it
         // detects the system. `None` means that the site gets no pool.
         let system = match (self.choice, existing_system) {
+            (PoolChoice::Kubernetes, previous)
+            | (PoolChoice::Auto, previous @ Some(BatchSystem::Kubernetes(_))) => {
+                Some(options.kubernetes(previous.as_ref())?)
+            }
             (PoolChoice::Auto, Some(existing_system)) => Some(existing_system),
             (PoolChoice::Auto, None)
                 if site.state_dir.join(NO_POOL_FILE).exists() && !needs_batch =>
@@ -135,6 +135,7 @@ impl SitePlan {
                 .filter(|system| *system != BatchSystem::Local || self.kind == SiteKind::OfProject),
             (choice, _) => choice.system(),
         };
+        options.check_system(system.as_ref()).map_err(PoolError::BadOption)?;
         if needs_batch && system.as_ref().is_none_or(|system| *system == BatchSystem::Local) {
             return Err(ClusterError::NoBatchSystem.into());
         }

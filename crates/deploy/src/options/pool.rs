@@ -8,7 +8,7 @@ use clap::Args;
 use muster_describe::task_options::values::{parse_name, parse_resource};
 use muster_frontend::FileError;
 use muster_node::pools::{pool_variables, run_command};
-use muster_pool::{BatchSystem, Definition, IDLE_DEFAULT_MS};
+use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::nodes::NODES_MAX;
 use muster_proto::text::quantity::{parse_cores, parse_memory, parse_span};
@@ -17,8 +17,10 @@ use muster_transport::clock::wall_ms;
 
 use crate::notice::{Notice, notify};
 use crate::options::counted::counted_resources;
+use crate::options::kubernetes::KubernetesOptions;
 use crate::options::overlay::OverlayName;
 use crate::options::people::PersonArgs;
+use crate::options::program::ProgramOptions;
 use crate::task_protection::ProtectionArgs;
 
 /// Options that describe the jobs and workers of a pool.
@@ -49,7 +51,7 @@ pub struct PoolOptions {
     /// Time limit of each job
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Stop a worker after it has been idle for this long [default: 5m, and up to one further hour
+    /// Stop a worker after it has been idle for this long [default: 5m, or 1m in a pod, and up to one further hour
     /// while the worker holds results that it cannot deliver]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     idle_timeout: Option<Span>,
@@ -58,7 +60,7 @@ pub struct PoolOptions {
     #[arg(long, value_parser = parse_cores)]
     cores: Option<u32>,
     /// Memory per worker [default: as much as waiting tasks request; all memory in a local, ssh or
-    /// ec2 pool]
+    /// ec2 pool; in a pod, 1 GiB per core if they request none]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
     /// GPUs per worker [default: as many as a waiting task needs; all GPUs in a local, ssh or ec2
@@ -71,7 +73,7 @@ pub struct PoolOptions {
     /// Amount of a counted resource that each worker has; may be repeated
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
     resource: Vec<(String, u32)>,
-    /// Disk space per worker [default: 100 GiB; with HTCondor, as much as waiting tasks request]
+    /// Disk space per worker [default: 100 GiB; with HTCondor or Kubernetes, as much as waiting tasks request]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     disk: Option<u64>,
     /// Pin each task to its own CPUs
@@ -108,10 +110,14 @@ pub struct PoolOptions {
     #[arg(long, value_name = "WHEN", value_enum)]
     overlay: Option<OverlayName>,
     #[command(flatten)]
+    pub program: ProgramOptions,
+    #[command(flatten)]
+    kubernetes: KubernetesOptions,
+    #[command(flatten)]
     person: PersonArgs,
     #[command(flatten)]
     protection: ProtectionArgs,
-    /// Options for sbatch, qsub, condor_submit, `aws ec2 run-instances` or ssh
+    /// Options for sbatch, qsub, condor_submit, `aws ec2 run-instances`, kubectl or ssh
     #[arg(last = true, value_name = "OPTION")]
     options: Vec<String>,
 }
@@ -144,10 +150,10 @@ impl PoolOptions {
             backlog: self.backlog,
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
-            idle_ms: self.idle_timeout.map_or(IDLE_DEFAULT_MS, to_ms),
-            // Distinguishes an explicit `--idle-timeout 5m` from the default, which is also 5
-            // minutes. Other values need no flag, because `idle_ms` shows that the user chose them.
-            has_idle_timeout: self.idle_timeout.map(to_ms) == Some(IDLE_DEFAULT_MS),
+            idle_ms: self.idle_timeout.map_or(defaults.idle_ms, to_ms),
+            // Distinguishes an explicit `--idle-timeout` from the default that it equals.
+            // Other values need no flag, because `idle_ms` shows that the user chose them.
+            has_idle_timeout: self.idle_timeout.map(to_ms) == Some(defaults.idle_ms),
             // The unit is thousandths of a core. Round up to whole cores.
             cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
             memory_bytes: self.memory,
@@ -176,6 +182,34 @@ impl PoolOptions {
             notify(&Notice::LargerThanJob { option });
         }
         Ok(definition)
+    }
+
+    /// Returns the system of a Kubernetes pool. Omitted options are taken from the `previous` system,
+    /// so that a repeated command does not move the pool to the shell's current context.
+    pub fn kubernetes(&self, previous: Option<&BatchSystem>) -> Result<BatchSystem, CommandError> {
+        let mut options = self.kubernetes.clone();
+        let mut program = self.program.url()?;
+        if let Some(BatchSystem::Kubernetes(previous)) = previous {
+            options = options.or(KubernetesOptions::of(previous));
+            program = program.or_else(|| previous.program.clone());
+        }
+        options.system(program, &self.options)
+    }
+
+    /// Rejects the options of other systems than `system`, which is `None` if there is no pool.
+    pub fn check_system(&self, system: Option<&BatchSystem>) -> Result<(), String> {
+        let kubernetes_option = self.kubernetes.to_arguments().into_iter().next();
+        match (system, kubernetes_option) {
+            (Some(BatchSystem::Kubernetes(_)), _) | (Some(BatchSystem::Ec2(_)), None) => Ok(()),
+            (_, Some(option)) => Err(format!(
+                "only a Kubernetes pool takes {}; choose it with `--pool kubernetes` or `pool add kubernetes`",
+                option.split('=').next().unwrap_or_default()
+            )),
+            _ if self.program.is_given() => {
+                Err("only ec2 and kubernetes take --program-url and --program-sha256".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Rejects options that conflict with each other or that the batch system does not support.

@@ -1,7 +1,8 @@
 //! Converts a pool's stored definition back into the command-line arguments that would create it.
 
-use muster_pool::{BatchSystem, Definition};
+use muster_pool::{BatchSystem, Definition, ProgramUrl};
 
+use crate::options::kubernetes::KubernetesOptions;
 use crate::options::overlay::OverlayName;
 
 /// Returns the pool options that differ from their defaults, as `--name=value`. `default_overlay`
@@ -44,6 +45,13 @@ pub fn pool_arguments(pool: &Definition, default_overlay: OverlayName) -> Vec<St
     let mut arguments = Vec::from_iter(
         values.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))),
     );
+    if let BatchSystem::Kubernetes(settings) = &pool.system {
+        arguments.extend(KubernetesOptions::of(settings).to_arguments());
+        if let Some(ProgramUrl { url, sha256 }) = &settings.program {
+            arguments
+                .extend([format!("--program-url={url}"), format!("--program-sha256={sha256}")]);
+        }
+    }
     arguments.extend(flags_and_lists(pool, default_overlay));
     arguments
 }
@@ -73,12 +81,17 @@ pub fn pool_add_arguments(site: &str, pool: &Definition) -> Vec<String> {
     let mut arguments = vec![pool.system.name().to_owned()];
     if let BatchSystem::Ssh { hosts } = &pool.system {
         arguments.extend(hosts.clone());
-    } else if let BatchSystem::Command { submit, list, cancel } = &pool.system {
+    } else if let BatchSystem::Command(commands) = &pool.system {
         arguments.extend([
-            format!("--submit={submit}"),
-            format!("--list={list}"),
-            format!("--cancel={cancel}"),
+            format!("--submit={}", commands.submit),
+            format!("--list={}", commands.list),
+            format!("--cancel={}", commands.cancel),
         ]);
+        arguments.extend(commands.logs.iter().map(|logs| format!("--logs={logs}")));
+        for (word, state) in &commands.states {
+            arguments.push(format!("--state={word}={}", format!("{state:?}").to_lowercase()));
+        }
+        arguments.extend(commands.is_relocatable.then(|| "--relocatable".to_owned()));
     } else if let BatchSystem::Ec2(ec2) = &pool.system {
         arguments.push(format!("--program-url={}", ec2.program_url));
         arguments.push(format!("--program-sha256={}", ec2.program_sha256));

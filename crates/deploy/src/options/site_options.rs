@@ -171,7 +171,8 @@ fn long_flag(option: &Arg) -> String {
 mod tests {
     use std::path::Path;
 
-    use muster_pool::{BatchSystem, Definition};
+    use muster_pool::systems::KubernetesSettings;
+    use muster_pool::{BatchSystem, Definition, ProgramUrl};
 
     use super::*;
     use crate::options::overlay::OverlayName;
@@ -204,12 +205,43 @@ mod tests {
                 pool
             );
         }
+        let covered = lines.concat() + &KUBERNETES_OPTIONS.concat();
         for option in PoolOptions::augment_args(Command::new("")).get_arguments().map(long_flag) {
             assert!(
-                option == "--for-me" || lines.concat().contains(&option),
+                option == "--for-me" || covered.contains(&option),
                 "no test line covers {option}"
             );
         }
+    }
+
+    const KUBERNETES_OPTIONS: [&str; 7] = [
+        "--image=i",
+        "--init-image=b",
+        "--context=c",
+        "--namespace=n",
+        "--pod-template=spec: {}\n",
+        "--program-url=http://h/muster",
+        "--program-sha256=0000000000000000000000000000000000000000000000000000000000000000",
+    ];
+
+    #[test]
+    fn every_option_of_a_kubernetes_pool_is_restored_from_its_definition() {
+        let program = ProgramUrl { url: "http://h/muster".to_owned(), sha256: "0".repeat(64) };
+        let settings = KubernetesSettings {
+            image: "i".to_owned(),
+            init_image: "b".to_owned(),
+            context: Some("c".to_owned()),
+            namespace: "n".to_owned(),
+            program: Some(program),
+            template: Some("spec: {}\n".to_owned()),
+            pod: KubernetesSettings::default_pod(),
+        };
+        let pool = Definition::new("p", "0", BatchSystem::Kubernetes(Box::new(settings)));
+
+        let arguments = pool_arguments(&pool, OverlayName::Auto);
+
+        assert_eq!(arguments, KUBERNETES_OPTIONS);
+        assert!(GivenOptions::from_words(arguments).parse().is_ok());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! therefore requests a larger job, and fails a task that no job can finish (guarantee S2).
 //!
 //! A task *uses up* a job if it saved no new checkpoint, although it had at least three quarters of
-//! the job's time or all of its memory.
+//! the job's time or all of its memory or disk space.
 //!
 //! 1. After the first used-up job, the master requests a larger job from the pools, which submit
 //!    the batch jobs. If they cannot provide one, the task gets another job of the same size.
@@ -250,7 +250,7 @@ impl Attempts {
                 });
                 return None;
             }
-            JobEndCause::TimeLimit | JobEndCause::Memory => {
+            JobEndCause::TimeLimit | JobEndCause::Memory | JobEndCause::Disk => {
                 self.queues.job_ends.record_used_up_job(state, interruption)
             }
         };
@@ -312,6 +312,10 @@ impl Attempts {
     /// Sets a task's requirements so that its next attempt gets a job as large as `last_job`, or
     /// larger, depending on `next`.
     fn require_job(&mut self, state: &DurableState, task: TaskId, last_job: JobEnd, next: NextJob) {
+        // The master does not know a job's disk space.
+        if last_job.cause == JobEndCause::Disk {
+            return;
+        }
         let nodes = state.task_with_template(task).map_or(1, |(template, _)| template.nodes.max(1));
         let node_bytes = last_job.memory_bytes / u64::from(nodes);
         self.change_variant(state, task, |settings| {

@@ -4,15 +4,15 @@
 //! runs the pools.
 
 mod add;
+mod commands;
 mod ec2;
 mod list;
 mod log;
 
 use std::path::PathBuf;
-use std::thread;
 
 use clap::{Args, Subcommand};
-use muster_deploy::pool_site::{POLL_INTERVAL, PoolError, Site, dry_run_job, wait_for_removal};
+use muster_deploy::pool_site::{PoolError, Site, dry_run_job, wait_for_removal};
 use muster_frontend::FileError;
 use muster_history::dirs;
 use muster_node::pools::{PoolDir, describe};
@@ -21,8 +21,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::print;
 
-/// Manage pools, which start workers on demand on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts
-/// or this host
+/// Manage pools, which start workers on demand on Slurm, PBS, Grid Engine, HTCondor, Kubernetes,
+/// EC2, ssh hosts or this host
 #[derive(Subcommand, Debug)]
 pub enum PoolCommand {
     Add(Box<add::AddArgs>),
@@ -135,14 +135,7 @@ impl PoolArgs {
 
 /// Prints a note if no foreman is running the site's pools.
 fn note_missing_foreman(site: &Site) {
-    // A running foreman holds the site's lock, so there is no foreman if this command can take it.
-    // Check twice, because a foreman that has just started needs a moment to take the lock.
-    let is_unlocked = || site.lock().is_some();
-    let is_missing = is_unlocked() && {
-        thread::sleep(2 * POLL_INTERVAL);
-        is_unlocked()
-    };
-    if is_missing {
+    if !site.has_running_foreman() {
         let name = &site.name;
         eprintln!(
             "muster: no foreman of site {name} runs on this host, so its pools start no workers; \

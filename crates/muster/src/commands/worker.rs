@@ -40,7 +40,7 @@ use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Span};
 use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
-use muster_transport::host::Grant;
+use muster_transport::host::{Grant, host_name, short_host_name};
 use muster_transport::identity::{Credentials, IdentityError, Token};
 use muster_transport::keys::block_on;
 
@@ -101,6 +101,12 @@ pub struct WorkerArgs {
     /// unknown
     #[arg(long, value_name = "CORES,MIB,GPUS", value_parser = parse_request, hide = true)]
     requested: Option<Resources>,
+    /// Limit a task that states no memory or disk space to its cores' share of the worker's
+    #[arg(long, hide = true)]
+    limit_all_tasks: bool,
+    /// Name of the worker's host, if the host name is that of a container
+    #[arg(long, value_name = "NAME", hide = true)]
+    host: Option<String>,
     /// Own the whole batch job, and run only tasks that span its nodes
     #[arg(long, value_name = "NODESxCORESxGPUS", requires = "identity", hide = true)]
     job_layout: Option<JobLayout>,
@@ -224,6 +230,8 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         owned_job,
         parent,
         shape,
+        limits_all_tasks: args.limit_all_tasks,
+        host: args.host.as_deref().map_or_else(host_name, short_host_name),
         cache_bytes_max,
         source: args.file_source,
         features: args.all_features(gpus.count()),

@@ -27,6 +27,7 @@ use super::{
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
 use crate::driver::{self, DriverConfig, Parents, ProjectRules, listen_for_prompt_shutdown};
+use crate::pools::serve_for_pools;
 use crate::pools::{OwnPools, PoolParent};
 use crate::storage::{DataOffer, SiteStorage};
 
@@ -177,6 +178,10 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let shutdown = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let mut tasks = Tasks::new();
+        if let Some((listener, parent)) = listener.zip(options.pools.as_ref()) {
+            let server = serve_for_pools(parent.pools.clone(), listener.divert_http());
+            tasks.spawn("executable for pods", server);
+        }
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);

@@ -21,7 +21,6 @@ use muster_store::{ContentStore, DirLock};
 use muster_transfer::{SitePeers, StoreHandle};
 use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::clock::Clock;
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
 use muster_transport::runtime::stalls;
@@ -59,6 +58,10 @@ pub struct WorkerOptions {
     pub parent: ParentSource,
     /// The resources that the worker offers.
     pub shape: Resources,
+    /// Whether a task that states no memory or disk space is limited to its cores' share of `shape`.
+    pub limits_all_tasks: bool,
+    /// The name under which the worker's host is known.
+    pub host: String,
     /// The worker's countable resources, such as licences.
     pub counted: Counted,
     /// The job of several nodes that the worker owns. `shape` and `counted` then describe the job.
@@ -340,7 +343,8 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     super::store_dir::warn_if_on_network_fs(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
     let worker = new_worker(options, &credentials, files);
-    let base_env = BaseEnv::new(&options.site, options.env_source, options.owned_job.clone());
+    let base_env = BaseEnv::new(&options.site, options.env_source, options.owned_job.clone())
+        .with_hard_limits(options.limits_all_tasks.then_some(options.shape));
     let fork_server = start_fork_server(options)?;
     runtime()?.block_on(async {
         let acceptor = open_acceptor(
@@ -411,7 +415,7 @@ fn new_worker(
 ) -> Worker {
     let config = WorkerConfig {
         name: credentials.peer().name.clone(),
-        host: host_name(),
+        host: options.host.clone(),
         shape: options.shape,
         cache_bytes_max: options.cache_bytes_max,
         ends: options.exits_at.as_ref().map(|exits_at| *exits_at.borrow()),

@@ -20,7 +20,19 @@ pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job
         return local_output(dir, definition, number);
     };
     let command_result = run_command(&command, &definition.environment);
-    command_result.result().map_or_else(|error| error, ToOwned::to_owned)
+    // The batch system may have forgotten an ended job, whose output is then in its directory.
+    let local = local_output(dir, definition, number);
+    match command_result.result() {
+        Ok("") | Err(_) if !local.is_empty() => local,
+        result => result.map_or_else(|error| error, ToOwned::to_owned),
+    }
+}
+
+/// Copies a job's output from the batch system to the job's directory.
+pub(super) fn save_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job) {
+    let output = job_output(dir, definition, number, job);
+    // The file only serves diagnosis, so an error is ignored.
+    std::fs::write(output_path(dir, definition, number), output).ok();
 }
 
 /// Records in `pool` which prologs failed, and why jobs ended before their worker connected.

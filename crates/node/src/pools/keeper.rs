@@ -17,6 +17,7 @@ use std::{fs, thread};
 use muster_pool::systems::ListCommand;
 use muster_pool::{
     BatchSystem, Definition, Desired, Job, JobListing, JobRequest, ListedJob, Pool, PoolPlan,
+    TRIAL_JOB,
 };
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
@@ -26,7 +27,7 @@ use muster_transport::catalog::addresses::{addresses_for_nodes, same_host_addres
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
 
-use super::job_output::diagnose_start_failures;
+use super::job_output::{diagnose_start_failures, save_output};
 use super::job_watch::JobWatch;
 use super::pace::Pace;
 use super::site_state::SiteLoad;
@@ -311,9 +312,36 @@ fn execute_plan(
     }
     if plan.list {
         let listing = list_jobs(definition, pool);
+        let names = listing.iter().flat_map(|listing| &listing.jobs).map(|job| &job.name);
+        let listed = Vec::from_iter(names.filter_map(|name| definition.job_number(name)));
         pool.apply_listing(wall_ms(), definition, listing);
+        if definition.system.keeps_ended_jobs() {
+            remove_ended_jobs(dir, definition, pool, &listed);
+        }
     }
     Ok(())
+}
+
+/// Saves the output of the `listed` jobs that have ended, and removes them from the batch system.
+fn remove_ended_jobs(dir: &PoolDir, definition: &Definition, pool: &Pool, listed: &[u64]) {
+    // The command that has submitted a test run may still be waiting for it.
+    let is_needed = |number: &u64| {
+        pool.jobs.contains_key(number)
+            || *number == TRIAL_JOB && definition.desired != Desired::Removed
+    };
+    let job = Job::new(0, JobRequest::default(), None);
+    let mut ended = Vec::new();
+    for number in listed.iter().filter(|number| !is_needed(number)) {
+        // Only the directories of the last jobs are kept.
+        if pool.ended.iter().any(|ended| ended.number == *number) {
+            save_output(dir, definition, *number, &job);
+        }
+        ended.push((definition.job_name(*number), &job));
+    }
+    for command in definition.system.cancel(definition, &ended, false) {
+        // After a failure, the next listing shows the jobs again.
+        run_command(&command, &definition.environment);
+    }
 }
 
 /// Submits a job. The pool's first job, and any job with a non-default request, is first tested
@@ -348,7 +376,7 @@ fn submit(submitter: &Submitter<'_>, definition: &Definition, pool: &mut Pool, n
 }
 
 /// Asks the batch system for the jobs of a pool.
-fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
+pub(super) fn list_jobs(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
     let system = &definition.system;
     let mut listing = JobListing::default();
     for ListCommand { line, host, cluster } in

@@ -6,10 +6,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use muster_pool::systems::JobSubmission;
+use muster_pool::systems::{CommandLine, Delivery, JobSubmission, Program, SECRET_DIR};
 use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobId, job_script};
 use muster_pool::{ENVIRONMENT_FILE, TRIAL_JOB};
 use muster_proto::diagnostic::CommandError;
@@ -18,6 +17,7 @@ use muster_store::{FileError, create_private};
 use muster_transport::identity::{Credentials, issue_worker_token};
 use muster_transport::keys::Keys;
 
+use super::program::EXECUTABLE;
 use super::{PoolDir, PoolParent, Ran, run_command};
 
 /// Submits the jobs of a pool.
@@ -39,10 +39,7 @@ struct PreparedJob {
     script: String,
     /// The worker's identity, as returned by `issue_identities`.
     identity: String,
-    /// A short hash of the `muster` executable.
-    program_hash: String,
-    /// This host's CPU architecture, such as `x86_64`.
-    architecture: String,
+    program: Program,
 }
 
 impl Submitter<'_> {
@@ -50,29 +47,30 @@ impl Submitter<'_> {
     pub fn submit(&self, number: u64, job: &Job) -> Result<JobId, String> {
         let prepared = self.prepare(number, job).map_err(|error| error.to_string())?;
         let submission = self.submission(job, &prepared);
-        let mut log = String::new();
-        let mut stdout = String::new();
-        let mut failure = None;
         let system = &self.definition.system;
-        for command in system.submit(&submission, &prepared.program_hash) {
-            let command_result = run_command(&command, &self.definition.environment);
-            log += &describe(&command_result);
-            match command_result.result() {
-                Ok(text) => text.clone_into(&mut stdout),
-                Err(error) => {
-                    failure = Some(error);
-                    break;
-                }
-            }
-        }
+        let mut log = String::new();
+        let mut run = |command: &CommandLine| {
+            let ran = run_command(command, &self.definition.environment);
+            log += &describe(&ran);
+            ran.result().map(str::to_owned)
+        };
+        let commands = system.submit(&submission);
+        let result = commands.iter().try_fold(String::new(), |_, command| run(command));
+        let result = result.and_then(|stdout| {
+            system.after_submit(&submission, &stdout).as_ref().map(run).transpose()?;
+            (system.job_id(&stdout))
+                .ok_or_else(|| format!("the submit command printed no job ID: {stdout}"))
+        });
         // Only `muster pool log` needs this file, so errors are ignored.
         fs::write(self.job_dir(&prepared.files.name).join(SUBMISSION), log).ok();
-        match failure {
-            Some(error) => Err(error),
-            None => system
-                .job_id(&stdout)
-                .ok_or_else(|| format!("the submit command printed no job ID: {stdout}")),
-        }
+        result
+    }
+
+    /// Returns the command that submits a test run, if the batch system has test runs.
+    pub(super) fn test_run_command(&self, job: &Job) -> Result<Option<CommandLine>, CommandError> {
+        let prepared = self.prepare(TRIAL_JOB, job)?;
+        fs::remove_dir_all(&prepared.files.directory).ok();
+        Ok(self.definition.system.test_run(&self.submission(job, &prepared)))
     }
 
     fn job_dir(&self, name: &str) -> PathBuf {
@@ -88,7 +86,7 @@ impl Submitter<'_> {
             identity: &prepared.identity,
             excluded: &self.excluded,
             unfinished: &self.unfinished,
-            machine: &prepared.architecture,
+            program: &prepared.program,
         }
     }
 
@@ -104,37 +102,38 @@ impl Submitter<'_> {
             None => create_private(&job_dir),
         };
         created.map_err(|source| FileError::new(&job_dir, source))?;
-        let is_ec2 = matches!(definition.system, BatchSystem::Ec2(_));
-        let program = if is_ec2 {
-            PathBuf::new()
-        } else if number == TRIAL_JOB && definition.system != BatchSystem::HtCondor {
-            // Use a placeholder path: a trial runs nothing, and the scratch directory that would
-            // hold the copy of the executable may not exist yet.
-            self.dir.job_files_dir(definition).join("muster-trial")
-        } else {
-            self.ensure_program_copy()?
+        let program = super::program::describe(&definition.system)?;
+        let delivery = definition.system.delivery();
+        let copy = self.program_copy_path(&program);
+        // A trial runs nothing, and the scratch directory that would hold the copy may not exist yet.
+        if delivery == Delivery::Directory || delivery == Delivery::Shared && number != TRIAL_JOB {
+            self.ensure_program_copy(&copy)?;
+        }
+        let (program_path, identity) = match delivery {
+            Delivery::Shared => (path_to_string(&copy), path_to_string(&job_dir.join(IDENTITY))),
+            Delivery::Directory | Delivery::Token => ("./muster".to_owned(), IDENTITY.to_owned()),
+            Delivery::Ssh => (format!("../muster-{}", program.version), format!("./{IDENTITY}")),
+            Delivery::Secret => ("./muster".to_owned(), format!("{SECRET_DIR}/{IDENTITY}")),
         };
-        let program_hash = program.file_name().unwrap_or_default().to_string_lossy();
-        let program_hash = program_hash.trim_start_matches("muster-").to_owned();
-        // Without a shared file system, the job gets its own copies of these two files.
-        let (program, identity) = match definition.system.own_files(&program_hash) {
-            Some(remote_paths) => remote_paths,
-            None => (path_to_string(&program), path_to_string(&job_dir.join(IDENTITY))),
+        let hidden = if delivery == Delivery::Secret {
+            vec![SECRET_DIR.to_owned()]
+        } else {
+            [&self.parent.keys, &self.dir.job_files_dir(definition)]
+                .into_iter()
+                .filter_map(|path| Some(path_to_string(&std::path::absolute(path).ok()?)))
+                .collect()
         };
         let files = JobFiles {
             // A fallback in case `program` links to a scratch disk that the job's host lacks.
             installed_program: std::env::current_exe()
                 .ok()
-                .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
+                .filter(|_| delivery == Delivery::Shared && copy.is_symlink())
                 .map(|path| path_to_string(&path)),
             site: self.parent.site.clone(),
             parent: self.parent.addresses_for_workers(definition),
             directory: path_to_string(&job_dir),
-            hidden: [&self.parent.keys, &self.dir.job_files_dir(definition)]
-                .into_iter()
-                .filter_map(|path| Some(path_to_string(&std::path::absolute(path).ok()?)))
-                .collect(),
-            program,
+            hidden,
+            program: program_path,
             identity,
             name,
         };
@@ -145,13 +144,7 @@ impl Submitter<'_> {
             self.issue_identities(&job_dir, &files.name, job)?
         };
         let script = job_script(definition, job, &files);
-        let prepared = PreparedJob {
-            files,
-            script,
-            identity,
-            program_hash,
-            architecture: rustix::system::uname().machine().to_string_lossy().into_owned(),
-        };
+        let prepared = PreparedJob { files, script, identity, program };
         self.write_files(&job_dir, job, &prepared)
             .map_err(|source| FileError::new(&job_dir, source))?;
         Ok(prepared)
@@ -164,9 +157,9 @@ impl Submitter<'_> {
         if let Some(script) = super::job_environment::export_script(self.definition) {
             write(ENVIRONMENT_FILE, &script, 0o600)?;
         }
-        // Skip the identity file for SSH hosts and EC2 instances, which get their identity another
-        // way, and for multi-node jobs, which have one file per node.
-        if !matches!(self.definition.system, BatchSystem::Ssh { .. } | BatchSystem::Ec2(_))
+        // A multi-node job has one identity file per node instead.
+        let delivery = self.definition.system.delivery();
+        if matches!(delivery, Delivery::Shared | Delivery::Directory)
             && self.definition.nodes.is_none()
         {
             write(IDENTITY, &prepared.identity, 0o600)?;
@@ -177,15 +170,14 @@ impl Submitter<'_> {
         for (name, text) in definition.system.more_files(&submission) {
             write(name, &text, 0o600)?;
         }
-        if self.definition.system == BatchSystem::HtCondor {
-            let program = self
-                .dir
-                .job_files_dir(self.definition)
-                .join(format!("muster-{}", prepared.program_hash));
+        if delivery == Delivery::Directory {
+            let program = self.program_copy_path(&prepared.program);
             let link = job_dir.join("muster");
             fs::remove_file(&link).ok();
             fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
-            if rustix::process::geteuid().is_root() {
+            if self.definition.system == BatchSystem::HtCondor
+                && rustix::process::geteuid().is_root()
+            {
                 // HTCondor runs root's jobs as `nobody`, so give that user the files.
                 for entry in fs::read_dir(job_dir)? {
                     chown(entry?.path(), Some(NOBODY), None)?;
@@ -210,7 +202,7 @@ impl Submitter<'_> {
         let keys = Keys::open(&self.parent.keys)?;
         let Some(nodes) = self.definition.nodes else {
             let identity = self.identity(&keys, name, job)?;
-            return Ok(if let BatchSystem::Ec2(_) = self.definition.system {
+            return Ok(if self.definition.system.delivery() == Delivery::Token {
                 issue_worker_token(self.dir.path(), &identity)?.to_string()
             } else {
                 identity.to_pem()
@@ -241,44 +233,38 @@ impl Submitter<'_> {
     /// Returns a scratch directory for the jobs' copy of the executable, namely the foreman's store
     /// if that is on a scratch disk.
     ///
-    /// `None` means that the copy goes with the pool's other files. HTCondor pools always get
-    /// `None`, because HTCondor transfers the executable itself, possibly as another user.
+    /// `None` means that the copy goes with the pool's other files. That is always so for
+    /// relocatable directories, which hold hard links to the copy.
     fn program_scratch_dir(&self) -> Option<PathBuf> {
         let store =
             fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;
         (store.is_absolute()
             && self.definition.job_dir.is_none()
-            && self.definition.system != BatchSystem::HtCondor)
+            && self.definition.system.delivery() == Delivery::Shared)
             .then_some(store)
     }
 
     /// Returns the path of a copy of this executable that jobs can access and that survives an
-    /// upgrade. Creates the copy if needed.
-    fn ensure_program_copy(&self) -> Result<PathBuf, CommandError> {
-        static PROGRAM_HASH: OnceLock<String> = OnceLock::new();
-        let executable = Path::new("/proc/self/exe");
-        if PROGRAM_HASH.get().is_none() {
-            let contents =
-                fs::read(executable).map_err(|source| FileError::new(executable, source))?;
-            let program_hash = blake3::hash(&contents).to_hex()[..12].to_owned();
-            // Ignore the error, which means that another pool's thread set the same value first.
-            PROGRAM_HASH.set(program_hash).ok();
+    /// upgrade.
+    fn program_copy_path(&self, program: &Program) -> PathBuf {
+        self.dir.job_files_dir(self.definition).join(format!("muster-{}", program.version))
+    }
+
+    fn ensure_program_copy(&self, path: &Path) -> Result<(), FileError> {
+        if path.exists() {
+            return Ok(());
         }
-        let program_hash = PROGRAM_HASH.get().map_or("", String::as_str);
-        let path = self.dir.job_files_dir(self.definition).join(format!("muster-{program_hash}"));
-        if !path.exists() {
-            let copy = self
-                .program_scratch_dir()
-                .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{program_hash}")));
-            copy_program(executable, &copy).map_err(|source| FileError::new(&copy, source))?;
-            if copy != path {
-                // Remove a dangling link to a purged copy.
-                fs::remove_file(&path).ok();
-                std::os::unix::fs::symlink(&copy, &path)
-                    .map_err(|source| FileError::new(&path, source))?;
-            }
+        let in_scratch = self.program_scratch_dir().zip(path.file_name());
+        let copy = in_scratch.map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name));
+        copy_program(Path::new(EXECUTABLE), &copy)
+            .map_err(|source| FileError::new(&copy, source))?;
+        if copy != path {
+            // Remove a dangling link to a purged copy.
+            fs::remove_file(path).ok();
+            std::os::unix::fs::symlink(&copy, path)
+                .map_err(|source| FileError::new(path, source))?;
         }
-        Ok(path)
+        Ok(())
     }
 }
 
@@ -322,7 +308,11 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
         cancel_trial(&submission, &command_result.stdout);
     }
     fs::remove_dir_all(&prepared.files.directory).ok();
-    Ok(command_result)
+    let definition = submitter.definition;
+    let is_refused = command_result.as_ref().is_some_and(|ran| ran.code != Some(0));
+    let check = definition.system.login_check(definition).filter(|_| is_refused);
+    let login = check.map(|command| run_command(&command, &definition.environment));
+    Ok(login.filter(|ran| ran.code != Some(0)).or(command_result))
 }
 
 /// Cancels a trial's job. On some batch systems, a trial submits a real job that is put on hold.

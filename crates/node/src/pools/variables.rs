@@ -46,12 +46,27 @@ const JOB_PREFIXES: [&str; 9] = [
 /// Returns the variables that a pool's commands need. AWS credentials are saved only for systems
 /// that use them, because the pool's jobs inherit the variables and could read the credentials.
 pub fn pool_variables(system: &BatchSystem) -> BTreeMap<String, String> {
-    let uses_aws = if let BatchSystem::Command { submit, .. } = system {
-        submit.contains("aws")
+    if let BatchSystem::Kubernetes(_) = system {
+        return kubectl_variables();
+    }
+    let uses_aws = if let BatchSystem::Command(commands) = system {
+        commands.submit.contains("aws")
     } else {
         matches!(system, BatchSystem::Ec2(_))
     };
     select(|name| uses_aws && name.starts_with("AWS_"))
+}
+
+/// Returns the variables of `kubectl` and of the programs that it runs to log in. Pods inherit none.
+fn kubectl_variables() -> BTreeMap<String, String> {
+    let prefixes = ["KUBE", "AWS_", "AZURE_", "CLOUDSDK_", "GOOGLE_"];
+    let mut variables = select(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    // The foreman has another working directory.
+    if let Some(list) = variables.get_mut("KUBECONFIG") {
+        let paths = env::split_paths(list).filter_map(|path| std::path::absolute(path).ok());
+        *list = Vec::from_iter(paths.map(|path| path.display().to_string())).join(":");
+    }
+    variables
 }
 
 fn select(is_extra: impl Fn(&str) -> bool) -> BTreeMap<String, String> {

@@ -42,6 +42,8 @@ pub struct BaseEnv {
     source: EnvSource,
     /// The worker's job, if its tasks span several nodes. They then get the job's variables unchanged.
     pub(super) owned_job: Option<Arc<OwnedJob>>,
+    /// The worker's resources, if its tasks together must never exceed them.
+    hard_limits: Option<Resources>,
 }
 
 /// Which of the worker's environment variables its tasks inherit.
@@ -82,7 +84,13 @@ impl BaseEnv {
         if source == EnvSource::Worker && owned_job.is_none() {
             remove_launcher(&mut variables);
         }
-        Self { launchers, variables, source, owned_job }
+        Self { launchers, variables, source, owned_job, hard_limits: None }
+    }
+
+    /// Limits each task that states no memory or disk space to its cores' share of `limits`.
+    #[must_use]
+    pub fn with_hard_limits(self, hard_limits: Option<Resources>) -> Self {
+        Self { hard_limits, ..self }
     }
 
     /// Returns whether the worker serves a site, as opposed to a single user command.
@@ -173,7 +181,7 @@ fn own_node(start: &StartRun) -> Resources {
 }
 
 /// Builds the request that makes a slot supervisor execute `start`.
-pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
+pub(super) fn run_spec(start: &StartRun, base_env: &BaseEnv, shared: Arc<SharedSpec>) -> RunSpec {
     let argv = match start.call {
         Some(_) => Argv::default(),
         None => start.argv.clone(),
@@ -202,8 +210,18 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
     run.software.clone_from(&start.software);
     run.outputs.clone_from(&start.outputs);
     run.wall_max = start.wall_max;
-    run.disk_bytes_max = Some(start.resources.disk_bytes).filter(|bytes| *bytes > 0);
-    run.memory_bytes_max = Some(own_node(start).memory_bytes).filter(|bytes| *bytes > 0);
+    let own = own_node(start);
+    let limit = |amount: fn(&Resources) -> u64| {
+        let share = base_env.hard_limits.map(|total| {
+            let cores = own.cores_milli.max(1_000).min(total.cores_milli);
+            amount(&total).saturating_mul(cores.into()) / u64::from(total.cores_milli.max(1))
+        });
+        Some(amount(&own)).filter(|bytes| *bytes > 0).or(share)
+    };
+    run.disk_bytes_max = Some(start.resources.disk_bytes)
+        .filter(|bytes| *bytes > 0)
+        .or_else(|| limit(|resources| resources.disk_bytes));
+    run.memory_bytes_max = limit(|resources| resources.memory_bytes);
     run
 }
 

@@ -9,7 +9,7 @@ use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
 use super::JobShape;
-use super::handler::{ARRAY_REASON, Handler, SET_BY_POOL_REASON, job_ids};
+use super::handler::{ARRAY_REASON, Delivery, Handler, SET_BY_POOL_REASON, job_ids};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::plan::INSTANCE_START_MS;
 use crate::{BatchSystem, Definition, Ec2Settings, Job, JobId, ListedJob, ListedState, WallMs};
@@ -19,7 +19,7 @@ impl Handler for Ec2Settings {
         "ec2"
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         vec![submit(self, submission, &[])]
     }
 
@@ -130,9 +130,8 @@ impl Handler for Ec2Settings {
         ]
     }
 
-    /// Returns the paths of the executable and of the worker's credentials on the instance.
-    fn own_files(&self, _version: &str) -> Option<(String, String)> {
-        Some(("./muster".to_owned(), "identity".to_owned()))
+    fn delivery(&self) -> Delivery {
+        Delivery::Token
     }
 
     fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {

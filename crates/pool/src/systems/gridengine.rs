@@ -28,7 +28,7 @@ impl Handler for GridEngine {
         })
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         vec![submit(submission, &[])]
     }
 

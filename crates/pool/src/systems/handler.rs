@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::Resources;
 use muster_proto::wire::JobEndCause;
 
 use super::JobShape;
 use super::{CommandLine, JobSubmission, ListCommand};
-use crate::{Definition, Job, JobFiles, JobId, ListedJob};
+use crate::{Definition, IDLE_DEFAULT_MS, Job, JobFiles, JobId, ListedJob};
 
 /// Builds one batch system's commands and parses their output. It runs nothing itself.
 pub trait Handler {
     /// Returns the batch system's name on the command line.
     fn name(&self) -> &'static str;
 
-    /// Returns the commands that submit a job. The last command prints the job's ID. `version`
-    /// identifies the `muster` executable, for systems that copy it to the job's host.
-    fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine>;
+    /// Returns the commands that submit a job. The last command prints the job's ID.
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine>;
 
     /// Returns the commands that list the jobs of a pool. `jobs` holds the known jobs by job
     /// number, and `user` is the numeric ID of the user who owns them.
@@ -65,8 +65,51 @@ pub trait Handler {
         find_unique_job_id(stdout, |line| is_number(line).then(|| line.to_owned().into()))
     }
 
+    /// Returns a command that completes a submission, given the output of [`Handler::submit`].
+    fn after_submit(&self, _submission: &JobSubmission<'_>, _stdout: &str) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns the command that submits a test run: a job that checks whether a worker could start,
+    /// and exits. It is listed as stuck if the check fails.
+    fn test_run(&self, _submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns whether any refusal may end by itself, so that none may pause the pool for good.
+    fn has_only_temporary_refusals(&self) -> bool {
+        false
+    }
+
+    /// Returns whether an ended job and its output stay in the batch system until it is cancelled.
+    fn keeps_ended_jobs(&self) -> bool {
+        false
+    }
+
+    /// Returns the memory and disk space to request for a job of `cores` whose tasks state none.
+    /// Only needed if the batch system's own defaults do not suit a worker.
+    fn default_size(&self, _cores: u64) -> Option<Resources> {
+        None
+    }
+
+    /// Returns the default of [`Definition::idle_ms`].
+    fn default_idle_ms(&self) -> u64 {
+        IDLE_DEFAULT_MS
+    }
+
+    /// Returns further arguments of `muster worker`, quoted for the shell.
+    fn worker_arguments(&self, _job: &Job) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns a trial: a dry-run command that checks whether the job would be accepted.
     fn trial(&self, _submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns a command that fails if the user is not logged in, or the batch system is out of
+    /// reach. Its error is shown instead of that of a failed trial.
+    fn login_check(&self, _definition: &Definition) -> Option<CommandLine> {
         None
     }
 
@@ -127,10 +170,9 @@ pub trait Handler {
         15_000
     }
 
-    /// Returns the paths of the job's own copies of the `muster` executable and of the worker's
-    /// credentials. Only needed for systems without a shared directory.
-    fn own_files(&self, _version: &str) -> Option<(String, String)> {
-        None
+    /// Returns how a job gets the `muster` executable and its worker's identity.
+    fn delivery(&self) -> Delivery {
+        Delivery::Shared
     }
 
     /// Returns the names and contents of extra files to write to the job's directory.
@@ -186,6 +228,26 @@ pub trait Handler {
         None
     }
 }
+
+/// How a job gets the `muster` executable and its worker's identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// The job reads both from a directory that it shares with the foreman.
+    Shared,
+    /// The job's directory holds both, and is *relocatable*: the script also works in a copy.
+    Directory,
+    /// The submit commands copy both to the job's host.
+    Ssh,
+    /// The job downloads the executable, and exchanges a token for its identity.
+    Token,
+    /// The job downloads the executable, and finds its identity in [`SECRET_DIR`].
+    Secret,
+}
+
+/// Where a pod sees its Secret.
+pub const SECRET_DIR: &str = "/muster-secret";
+/// The path of the URL at which a foreman serves its executable to pods.
+pub const PROGRAM_PATH: &str = "/muster";
 
 /// How to detect that a batch system is set up on a host.
 #[derive(Clone, Copy, Debug)]

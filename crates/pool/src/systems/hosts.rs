@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use muster_proto::text::shell::quote;
 
 use super::JobShape;
-use super::handler::Handler;
+use super::handler::{Delivery, Handler};
 use super::{CommandInput, CommandLine, JobSubmission, ListCommand};
 use crate::ssh::SshLine;
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
@@ -23,7 +23,8 @@ impl Handler for Hosts {
         if self.is_local { "local" } else { "ssh" }
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
+        let version = &submission.program.version;
         let (definition, name) = (submission.definition, &submission.files.name);
         let host = submission.job.host.as_deref().unwrap_or("localhost");
         // Start the job script in the background and print its process id. `$s` is `setsid`, if the
@@ -149,8 +150,8 @@ impl Handler for Hosts {
 
     /// Returns the paths of the executable and the identity file, relative to the job's directory
     /// on a remote host.
-    fn own_files(&self, version: &str) -> Option<(String, String)> {
-        (!self.is_local).then(|| (format!("../muster-{version}"), "./identity".to_owned()))
+    fn delivery(&self) -> Delivery {
+        if self.is_local { Delivery::Shared } else { Delivery::Ssh }
     }
 
     fn output(&self, definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
@@ -188,7 +189,7 @@ fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine
 
 /// Returns a shell line that exits if the host's OS or architecture does not match the executable.
 fn check_machine(submission: &JobSubmission<'_>) -> String {
-    let platform = format!("Linux {}", submission.machine);
+    let platform = format!("Linux {}", submission.program.machine);
     format!(
         "test \"$(uname -sm)\" = \"{platform}\" || {{ echo \"the host is $(uname -sm), and the program is for {platform}\" >&2; exit 1; }}"
     )
@@ -239,7 +240,7 @@ mod tests {
                 identity: "",
                 excluded: &[],
                 unfinished: &Vec::from_iter((1..=25).chain([number])),
-                machine: "",
+                program: &super::super::Program::default(),
             };
             let status = Command::new("sh")
                 .args(["-c", &write_files_script(&submission)])

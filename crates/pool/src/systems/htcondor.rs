@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use muster_proto::Resources;
 use muster_proto::wire::JobEndCause::{self, Memory, Preempted, TimeLimit};
 
-use super::JobShape;
 use super::end_causes::find;
 use super::handler::{
     ARRAY_REASON, DetectionHints, Handler, find_unique_job_id, is_number, job_ids,
 };
 use super::{CommandLine, JobSubmission, ListCommand};
+use super::{Delivery, JobShape};
 use crate::{Definition, Job, JobId, ListedJob, ListedState};
 
 pub(super) struct HtCondor;
@@ -34,7 +35,7 @@ impl Handler for HtCondor {
         })
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         vec![submit(submission, &[])]
     }
 
@@ -153,8 +154,14 @@ impl Handler for HtCondor {
     }
 
     /// Returns the paths of Muster's executable and the worker's credentials inside the job.
-    fn own_files(&self, _version: &str) -> Option<(String, String)> {
-        Some(("./muster".to_owned(), "identity".to_owned()))
+    fn delivery(&self) -> Delivery {
+        Delivery::Directory
+    }
+
+    /// HTCondor enforces defaults that are too small for a worker.
+    fn default_size(&self, cores: u64) -> Option<Resources> {
+        let (memory_bytes, disk_bytes) = (cores * (2 << 30), 2 << 30);
+        Some(Resources { memory_bytes, disk_bytes, ..Resources::default() })
     }
 
     fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {

@@ -51,6 +51,9 @@ impl Definition {
                 chunks.count
             ));
         }
+        if self.no_memory && matches!(self.system, BatchSystem::Kubernetes(_)) {
+            return Err("a pod always requests memory: omit --no-memory".to_owned());
+        }
         self.check_slurm_options()
     }
 

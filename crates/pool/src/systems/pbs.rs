@@ -36,7 +36,7 @@ impl Handler for Pbs {
         })
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         vec![submit(submission, &[])]
     }
 

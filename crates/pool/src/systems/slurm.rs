@@ -29,7 +29,7 @@ impl Handler for Slurm {
         })
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         vec![submit(submission, &[])]
     }
 

@@ -7,26 +7,45 @@
 use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
-use muster_proto::wire::JobEndCause::{self};
+use muster_proto::wire::JobEndCause;
+use serde::{Deserialize, Serialize};
 
 use super::JobShape;
 use super::end_causes::{OUTPUT_PHRASES, find};
-use super::handler::Handler;
+use super::handler::{Delivery, Handler};
 use super::{CommandLine, JobSubmission, ListCommand};
-use crate::{BatchSystem, Definition, Job, JobId, ListedJob, ListedState};
+use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
-pub(super) struct Templates;
+/// The user's commands, and how to read their output.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandSettings {
+    /// Submits `{script}` and prints the job id.
+    pub submit: String,
+    /// Prints one line per job, containing its name or id.
+    pub list: String,
+    /// Cancels the job `{id}`.
+    pub cancel: String,
+    /// Prints the output of the job `{id}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logs: Option<String>,
+    /// The words of the listing that give a job's state.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub states: BTreeMap<String, ListedState>,
+    /// Whether jobs have a relocatable directory, which `submit` gets as `{directory}`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_relocatable: bool,
+}
 
-impl Handler for Templates {
+impl Handler for CommandSettings {
     fn name(&self) -> &'static str {
         "command"
     }
 
-    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+    fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         let minutes = submission.time_limit_minutes().unwrap_or(DEFAULT_MINUTES);
         let options: Vec<String> =
             submission.definition.options.iter().map(|option| quote(option)).collect();
-        let values = [
+        let mut values = vec![
             ("{name}", quote(&submission.files.name)),
             ("{script}", quote(&submission.path("script"))),
             ("{output}", quote(&submission.path("output"))),
@@ -37,8 +56,19 @@ impl Handler for Templates {
             ("{seconds}", (minutes * 60).to_string()),
             ("{options}", options.join(" ")),
         ];
-        let [template, _, _] = commands(submission.definition);
-        vec![shell(&expand_template(template, &values))]
+        let directory = || ("{directory}", quote(&submission.files.directory));
+        values.extend(self.is_relocatable.then(directory));
+        vec![shell(&expand_template(&self.submit, &values))]
+    }
+
+    fn delivery(&self) -> Delivery {
+        if self.is_relocatable { Delivery::Directory } else { Delivery::Shared }
+    }
+
+    /// A copy of the directory may have lost the executable's mode.
+    fn script_start(&self, _definition: &Definition, _files: &JobFiles) -> String {
+        let lines = "cd \"$(dirname \"$0\")\" && { [ -x muster ] || chmod +x muster; } || exit 1\n";
+        if self.is_relocatable { lines.to_owned() } else { String::new() }
     }
 
     /// Guesses the job id: the first word that contains a digit, as in `123.head`, `Submitted batch
@@ -64,12 +94,11 @@ impl Handler for Templates {
 
     fn list(
         &self,
-        definition: &Definition,
+        _definition: &Definition,
         _jobs: &BTreeMap<u64, Job>,
         _user: u32,
     ) -> Vec<ListCommand> {
-        let [_, list, _] = commands(definition);
-        vec![shell(list).into()]
+        vec![shell(&self.list).into()]
     }
 
     /// A job is present if its name or id appears as a word in the output.
@@ -123,7 +152,8 @@ impl Handler for Templates {
             name: definition.job_name(number),
             id,
             cluster: None,
-            state: ListedState::Present,
+            state: (line.split(is_separator).find_map(|word| self.states.get(word)))
+                .map_or(ListedState::Present, |state| *state),
             reason: line.trim().to_owned(),
         };
         Ok(found.into_iter().map(job).collect())
@@ -131,18 +161,29 @@ impl Handler for Templates {
 
     fn cancel(
         &self,
-        definition: &Definition,
+        _definition: &Definition,
         jobs: &[(String, &Job)],
         _at_once: bool,
     ) -> Vec<CommandLine> {
-        let [_, _, template] = commands(definition);
-        jobs.iter().map(|(name, job)| cancel(template, name, job)).collect()
+        jobs.iter().map(|(name, job)| command_for_job(&self.cancel, name, job)).collect()
+    }
+
+    fn output(&self, _definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
+        Some(command_for_job(self.logs.as_ref().filter(|_| job.id.is_some())?, name, job))
+    }
+
+    fn accounting(&self, definition: &Definition, job: &Job) -> Option<CommandLine> {
+        self.output(definition, job.listed_name.as_ref()?, job)
+    }
+
+    fn accounted_end_cause(&self, stdout: &str) -> Option<JobEndCause> {
+        find(stdout, OUTPUT_PHRASES)
     }
 
     /// The pool can choose the GPUs or the time limit only if the submit template has a placeholder
     /// for them.
-    fn job_shape(&self, definition: &Definition) -> JobShape {
-        let [submit, _, _] = commands(definition);
+    fn job_shape(&self, _definition: &Definition) -> JobShape {
+        let submit = &self.submit;
         JobShape {
             fixes_gpus: !submit.contains("{gpus}"),
             fixes_time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
@@ -164,7 +205,7 @@ fn shell(command: &str) -> CommandLine {
     CommandLine::new(["sh", "-c", command])
 }
 
-fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
+fn command_for_job(template: &str, name: &str, job: &Job) -> CommandLine {
     let id = job.id.clone().unwrap_or_default();
     shell(&expand_template(template, &[("{id}", quote(&id)), ("{name}", quote(name))]))
 }
@@ -186,13 +227,3 @@ fn expand_template(template: &str, values: &[(&str, String)]) -> String {
 
 /// The time limit substituted into templates when the job has none.
 const DEFAULT_MINUTES: u64 = 24 * 60;
-
-/// Returns the user's submit, list and cancel templates. Other batch systems have no templates, and
-/// get the shell command `false`, which always fails.
-fn commands(definition: &Definition) -> [&str; 3] {
-    if let BatchSystem::Command { submit, list, cancel } = &definition.system {
-        [submit, list, cancel]
-    } else {
-        ["false"; 3]
-    }
-}

@@ -157,9 +157,9 @@ pub fn first_submit_line(definition: &Definition, tasks: WaitingTasks) -> String
         identity: "",
         excluded: &[],
         unfinished: &[],
-        machine: "",
+        program: &muster_pool::systems::Program::default(),
     };
-    definition.system.submit(&submission, "")[0].words.join(" ")
+    definition.system.submit(&submission)[0].words.join(" ")
 }
 
 const NOW: u64 = 1_700_000_000_000;

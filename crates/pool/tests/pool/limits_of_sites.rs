@@ -300,9 +300,9 @@ fn whole_node_pbs_job_requests_the_smallest_node_size() {
         identity: "",
         excluded: &[],
         unfinished: &[],
-        machine: "",
+        program: &muster_pool::systems::Program::default(),
     };
-    let command = definition.system.submit(&submission, "")[0].words.join(" ");
+    let command = definition.system.submit(&submission)[0].words.join(" ");
     assert!(command.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"), "{command}");
 }
 

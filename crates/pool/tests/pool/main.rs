@@ -2,6 +2,7 @@
 
 mod ec2_lists;
 mod job_sizes;
+mod kubernetes;
 mod limits_of_sites;
 mod own_jobs;
 mod owned_jobs;

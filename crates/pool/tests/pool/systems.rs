@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_pool::systems::CommandSettings;
 use muster_pool::{
     BatchSystem, Definition, Job, JobFiles, JobId, JobRequest, ListedState, job_script,
 };
@@ -85,12 +86,34 @@ fn htcondor_hold_reason_is_parsed() {
 }
 
 #[test]
+fn custom_command_jobs_have_the_states_that_the_user_has_named() {
+    let states = [("PEND", ListedState::Waiting), ("EXIT", ListedState::Ended)];
+    let states = states.map(|(word, state)| (word.to_owned(), state)).into();
+    let system = BatchSystem::Command(CommandSettings { states, ..CommandSettings::default() });
+
+    let listed = parse_listing(
+        system,
+        "1 PEND muster-p-0a-7\n2 EXIT muster-p-0a-8\n3 PENDING muster-p-0a-9",
+    );
+
+    let expected = [ListedState::Waiting, ListedState::Ended, ListedState::Present];
+    assert_eq!(Vec::from_iter(listed.iter().map(|(_, state, _)| *state)), expected);
+}
+
+#[test]
+fn a_command_pool_of_an_earlier_release_is_stored_unchanged() {
+    let stored = r#"{"command":{"submit":"s","list":"l","cancel":"c"}}"#;
+
+    let system: BatchSystem = serde_json::from_str(stored).unwrap();
+
+    assert_eq!(system.delivery(), muster_pool::systems::Delivery::Shared);
+    assert_eq!(serde_json::to_string(&system).unwrap(), stored);
+}
+
+#[test]
 fn custom_command_jobs_are_matched_by_name_or_id() {
-    let system = BatchSystem::Command {
-        submit: String::new(),
-        list: String::new(),
-        cancel: "qdel {id}; echo {x}".to_owned(),
-    };
+    let cancel = "qdel {id}; echo {x}".to_owned();
+    let system = BatchSystem::Command(CommandSettings { cancel, ..CommandSettings::default() });
     // The first line matches by id. The second matches by name, which then also serves as the id.
     let stdout = "12.head  me  long  R\n99 muster-p-0a-7 Q\n";
     let expected = [

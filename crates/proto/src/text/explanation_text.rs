@@ -219,6 +219,7 @@ fn describe_job_end(cause: JobEndCause) -> &'static str {
     match cause {
         JobEndCause::TimeLimit => "the worker's job reached its time limit",
         JobEndCause::Memory => "the batch system ended the worker's job for lack of memory",
+        JobEndCause::Disk => "the batch system ended the worker's job for lack of disk space",
         JobEndCause::Preempted => "the batch system preempted the worker's job",
         JobEndCause::NodeFailure => "the node of the worker's job failed",
     }

@@ -190,6 +190,8 @@ fn with_advice(cause: String, failure: &Failure) -> String {
 pub(super) fn describe_used_job(job: &JobEnd) -> String {
     if job.cause == JobEndCause::Memory {
         format!("the memory of a whole job ({})", binary_bytes(job.memory_bytes))
+    } else if job.cause == JobEndCause::Disk {
+        "the disk space of a whole job".to_owned()
     } else {
         format!("the time limit of a whole job ({} for tasks)", job.time)
     }
@@ -199,6 +201,8 @@ pub(super) fn describe_used_job(job: &JobEnd) -> String {
 pub(super) fn advice_for_job(job: &JobEnd) -> &'static str {
     if job.cause == JobEndCause::Memory {
         "set --memory for the task, and request as much for the pool's jobs (`pool add --memory`)"
+    } else if job.cause == JobEndCause::Disk {
+        "set --disk for the task, and count the files that it writes outside its sandbox"
     } else {
         "give its pool longer jobs (`pool add --time-limit`), or save the task's state with --checkpoint"
     }

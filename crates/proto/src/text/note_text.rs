@@ -233,7 +233,7 @@ impl Display for NoteKind {
                 f,
                 "{task} has used up {} and starts again; {}; {}",
                 describe_used_job(job),
-                if *is_in_place && job.cause == JobEndCause::Memory {
+                if *is_in_place && job.cause != JobEndCause::TimeLimit {
                     "it may need a larger job"
                 } else if *is_in_place {
                     "it never ends unless it keeps checkpoints of its own"

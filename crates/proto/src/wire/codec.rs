@@ -133,6 +133,11 @@ impl Frame {
 
     /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
     fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
+        if version <= legacy::TWELFTH_VERSION
+            && let Some(earlier) = legacy::v12::earlier_frame(self)
+        {
+            return earlier.encode_tagged(version, buffer);
+        }
         let downgraded = if version == FIRST_TAGGED_VERSION {
             legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
         } else if version <= legacy::ELEVENTH_VERSION {

@@ -20,15 +20,18 @@ pub enum JobEndCause {
     Preempted,
     /// The job's node failed.
     NodeFailure,
+    /// The job exceeded its disk space. Added in wire version 13.
+    Disk,
 }
 
 impl JobEndCause {
     /// Every cause, with its name in status output and reports.
-    pub const ALL: [(JobEndCause, &'static str); 4] = [
+    pub const ALL: [(JobEndCause, &'static str); 5] = [
         (JobEndCause::TimeLimit, "job_time_limit"),
         (JobEndCause::Memory, "job_memory"),
         (JobEndCause::Preempted, "preempted"),
         (JobEndCause::NodeFailure, "node_failure"),
+        (JobEndCause::Disk, "job_disk"),
     ];
 
     /// Returns the name under which attempts lost to this cause are counted.

@@ -180,8 +180,8 @@ fn frames_are_downgraded_for_version_1() {
     }
     assert_eq!(
         // Versions 2 to 7 fall back to 1, and a future version to the newest known version.
-        [1, 2, 7, 8, 9, 10, 11, 12, 13].map(spoken_version),
-        [1, 1, 1, 8, 9, 10, 11, 12, 12]
+        [1, 2, 7, 8, 9, 10, 11, 12, 13, 14].map(spoken_version),
+        [1, 1, 1, 8, 9, 10, 11, 12, 13, 13]
     );
 }
 
@@ -366,7 +366,7 @@ fn proof_messages_keep_their_encoding() {
 
 #[test]
 fn wire_constants_keep_their_values() {
-    assert_eq!(VERSIONS, (1, 12));
+    assert_eq!(VERSIONS, (1, 13));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

@@ -43,6 +43,28 @@ fn outlasts_jobs_becomes_time_limit_for_version_9() {
     assert_eq!(decoded(&sent), Some(expected));
 }
 
+#[test]
+fn peers_before_version_13_never_get_the_cause_disk() {
+    let end = job_end(JobEndCause::Disk);
+    let Some(Frame::JobEnded(ended)) = job_ends().pop() else { panic!("no sample") };
+    let pools = |ended| Frame::from(Pools { ended, ..Pools::default() });
+    let no_op = muster_proto::wire::Started { master: ended.master, attempts: Vec::new() };
+    let cases = [
+        (
+            outcomes([OutcomeKind::GivenUp(Failure::OutlastsJobs(end))]),
+            outcomes([OutcomeKind::GivenUp(Failure::LostTooOften)]),
+        ),
+        (JobEnded { end, ..ended }.into(), no_op.into()),
+        (pools(vec![EndedPoolJob { job: "p-3".to_owned(), cause: end.cause }]), pools(Vec::new())),
+    ];
+    for (frame, expected) in cases {
+        for version in 9..=12 {
+            assert_eq!(decoded(&encoded_for(version, &frame)).as_ref(), Some(&expected));
+        }
+        assert_eq!(decoded(&encoded_for(13, &frame)), Some(frame));
+    }
+}
+
 /// Removes the capabilities added after wire version 9 from an `Offer`, so that it matches the
 /// golden files.
 pub fn with_v9_capabilities(mut frame: Frame) -> Frame {
@@ -84,7 +106,8 @@ pub fn job_ends() -> Vec<Frame> {
             run_time: Span::secs(3_500),
         }],
     };
-    JobEndCause::ALL.map(frame).map(Frame::from).into()
+    // The golden file has the causes of wire version 10.
+    JobEndCause::ALL[..4].iter().copied().map(frame).map(Frame::from).collect()
 }
 
 pub fn job_end(cause: JobEndCause) -> JobEnd {

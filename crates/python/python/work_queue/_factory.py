@@ -13,7 +13,7 @@ from muster import _binary
 from ._refusals import refuse, tell
 
 #: Where workers can run.
-_BATCH_TYPES = ("local", "slurm", "sge", "uge", "pbs", "condor")
+_BATCH_TYPES = ("local", "slurm", "sge", "uge", "pbs", "condor", "k8s")
 #: Options that can be changed while the factory runs.
 _WHILE_RUNNING = frozenset(
     "autosize capacity cores disk factory-timeout foremen-name manager-name max-workers memory min-workers "
@@ -32,7 +32,8 @@ _OPTIONS: dict[str, Any] = {
 #: The options that Muster implements.
 _MEANT = frozenset(
     "cores disk gpus manager_name max_workers memory min_workers password scratch_dir timeout factory_timeout "
-    "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements extra_options".split()
+    "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements extra_options "
+    "k8s_image k8s_worker_image".split()
 )
 #: Numeric options that the running factory rereads from its configuration file.
 _NUMBERS = ("min_workers", "max_workers", "workers_per_cycle", "cores", "memory", "disk", "gpus", "factory_timeout", "tasks_per_worker")
@@ -45,8 +46,8 @@ class Factory:
     """Keeps between ``min_workers`` and ``max_workers`` workers running, depending on the number of
     tasks.
 
-    :param batch_type: ``"local"`` to run workers on this host, or ``"slurm"``, ``"sge"`` or
-        ``"condor"`` to submit them as batch jobs.
+    :param batch_type: ``"local"`` to run workers on this host, or ``"slurm"``, ``"sge"``,
+        ``"condor"`` or ``"k8s"`` to submit them as batch jobs.
     :param manager: The :class:`WorkQueue` that the workers connect to.
     :param manager_host_port: The manager's ``HOST:PORT``, as an alternative to ``manager``.
     :param manager_name: The manager's name, as an alternative to ``manager``.
@@ -126,7 +127,7 @@ class Factory:
             words += ["--scratch-dir", self._muster_scratch.name]
         if self.batch_options:
             words += [f"--batch-options={self.batch_options}"]
-        for name in ("env", "wrapper", "condor_requirements", "extra_options"):
+        for name in ("env", "wrapper", "condor_requirements", "extra_options", "k8s_image", "k8s_worker_image"):
             if self._muster_options[name]:
                 words += [f"--{name.replace('_', '-')}={self._muster_options[name]}"]
         if self.password:

@@ -148,7 +148,7 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
         (command("worker", "--foreman", "x", "h", "1"), "muster foreman", 2),
         (command("worker", "-P", "/no/file", "h", "1"), "/no/file", 2),
         (command("worker", "--cores", "some", "h", "1"), "`all`", 2),
-        (command("factory", "-T", "k8s", "-M", "x"), "muster pool add command", 2),
+        (command("factory", "-T", "mesos", "-M", "x"), "muster pool add command", 2),
         (command("factory", "-M", "any.*"), "exact name", 2),
         (command("status", "-T"), "muster status --tasks", 2),
     ):

@@ -122,6 +122,15 @@ impl AcceptedTcp {
     /// to `tcp_streams` instead.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let tls_handshake = async {
+            let mut first_byte = [0];
+            if let Some(requests) = self.context.http_requests.get()
+                && stream.peek(&mut first_byte).await? == 1
+                && first_byte == *b"G"
+            {
+                // If too many requests wait, the connection is closed.
+                requests.try_send(stream).ok();
+                return Ok(None);
+            }
             let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
             let (_, session) = stream.get_ref();
             if session.alpn_protocol() == Some(tcp_streams::ALPN) {
@@ -134,7 +143,7 @@ impl AcceptedTcp {
         let tls_handshake = timeout(HANDSHAKE_TIMEOUT, tls_handshake).await;
         let stream = match tls_handshake {
             Ok(Ok(Some(stream))) => stream,
-            // The connection was a file stream, and has been handed over.
+            // The connection was a file stream or an HTTP request, and has been handed over.
             Ok(Ok(None)) => return,
             // Do not log these errors: the peer only probed the port, or has since been answered
             // over UDP.

@@ -86,6 +86,7 @@ pub fn listen(
         policy,
         links: sender,
         is_overloaded: AtomicBool::new(false),
+        http_requests: std::sync::OnceLock::new(),
     });
     let mut accept_task = Tasks::new();
     accept_task.spawn("listener", accept_all(Arc::clone(&context), endpoint.clone()));
@@ -132,6 +133,16 @@ impl Listener {
         Ok(())
     }
 
+    /// Returns the TCP connections that start like an HTTP `GET` request, which are otherwise
+    /// refused. Only the first call gets any.
+    pub fn divert_http(&self) -> mpsc::Receiver<tokio::net::TcpStream> {
+        let (sender, requests) = mpsc::channel(HANDSHAKES_MAX);
+        if let Some(context) = self.context.upgrade() {
+            context.http_requests.get_or_init(|| sender);
+        }
+        requests
+    }
+
     /// Waits for the next accepted peer. Returns `None` once the listener is closed. Cancel safe.
     pub async fn accept(&mut self) -> Option<Link> {
         self.links.recv().await
@@ -166,6 +177,8 @@ pub(super) struct HandshakeContext {
     certificates: CertificateService,
     /// Whether there is a long backlog of UDP handshakes.
     pub(super) is_overloaded: AtomicBool,
+    /// Set by [`Listener::divert_http`].
+    pub(super) http_requests: std::sync::OnceLock<mpsc::Sender<tokio::net::TcpStream>>,
 }
 
 /// The result of a successful handshake.

@@ -4,12 +4,15 @@ use clap::Args;
 use muster_deploy::cluster::daemon::Daemon;
 use muster_deploy::cluster::project_rule;
 use muster_deploy::cluster::site_plan::{SiteKind, has_custom_options};
-use muster_deploy::pool_site::{PoolError, Site, check_with_batch_system, warn_if_loopback};
+use muster_deploy::pool_site::{
+    PoolError, Site, check_with_batch_system, confirm_new_pool, warn_if_loopback,
+};
 use muster_node::pools::PoolDir;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 
+use super::commands::CommandArgs;
 use super::ec2::Ec2Args;
 use super::{SiteArgs, note_missing_foreman};
 use crate::args::PoolOptions;
@@ -19,8 +22,8 @@ use crate::output::{describe_steps, print};
 /// Add a pool, which starts workers automatically while tasks are waiting
 #[derive(Args, Debug)]
 pub struct AddArgs {
-    /// Where to start workers: slurm, pbs, gridengine (or sge), htcondor (or condor), ec2, ssh,
-    /// local, or command for any other batch system
+    /// Where to start workers: slurm, pbs, gridengine (or sge), htcondor (or condor),
+    /// kubernetes (or k8s), ec2, ssh, local, or command for any other batch system
     #[arg(value_name = "SYSTEM")]
     system: String,
     /// Hosts of an ssh pool
@@ -33,15 +36,8 @@ pub struct AddArgs {
     name: Option<String>,
     #[command(flatten)]
     pool: PoolOptions,
-    /// For a `command` pool: the command that submits {script} and prints the job's number
-    #[arg(long, value_name = "COMMAND", requires_all = ["list", "cancel"])]
-    submit: Option<String>,
-    /// For a `command` pool: the command that lists jobs, one name or number per line
-    #[arg(long, value_name = "COMMAND")]
-    list: Option<String>,
-    /// For a `command` pool: the command that cancels job {id}
-    #[arg(long, value_name = "COMMAND")]
-    cancel: Option<String>,
+    #[command(flatten)]
+    commands: CommandArgs,
     #[command(flatten)]
     ec2: Ec2Args,
 }
@@ -74,6 +70,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     // The foreman normally tests a new pool with a dry run of a job (a trial). Let it skip that,
     // because `check_with_batch_system` has just done the test.
     dir.mark_trial_passed();
+    confirm_new_pool(&site, &dir, &definition)?;
     note_missing_foreman(&site);
     warn_if_loopback(&site, &definition)?;
     print(&format!(
@@ -86,10 +83,13 @@ impl AddArgs {
     /// Refuses options that contradict each other or the batch system.
     fn check(&self, definition: &Definition) -> Result<(), String> {
         if self.ec2.is_given() && !matches!(definition.system, BatchSystem::Ec2(_)) {
-            Err("only ec2 takes --program-url, --program-sha256, --spot and --tag".to_owned())
-        } else {
-            self.pool.check(definition)
+            return Err("only ec2 takes --spot and --tag".to_owned());
         }
+        if self.commands.has_extras() && !matches!(definition.system, BatchSystem::Command(_)) {
+            return Err("only command takes --state, --logs and --relocatable".to_owned());
+        }
+        self.pool.check_system(Some(&definition.system))?;
+        self.pool.check(definition)
     }
 
     /// Returns the site given by `--site`. The default is the only site with a running foreman, or
@@ -115,29 +115,18 @@ impl AddArgs {
     fn system(&self) -> Result<BatchSystem, CommandError> {
         let system = match (BatchSystem::named(&self.system), self.system.as_str()) {
             (Some(system), _) => system,
-            (None, "ec2") => BatchSystem::Ec2(self.ec2.settings()?),
+            (None, "ec2") => BatchSystem::Ec2(self.ec2.settings(&self.pool.program)?),
+            (None, "kubernetes" | "k8s") => self.pool.kubernetes(None)?,
             (None, "ssh") if self.hosts.is_empty() => {
                 let message = "ssh needs hosts: muster pool add ssh node1 node2";
                 return Err(PoolError::BadOption(message.to_owned()).into());
             }
             (None, "ssh") => BatchSystem::Ssh { hosts: self.hosts.clone() },
-            (None, "command") => {
-                let require = |option: &Option<String>| {
-                    let message =
-                        "a pool for another batch system needs --submit, --list and --cancel";
-                    let missing = || PoolError::BadOption(message.to_owned());
-                    option.clone().ok_or_else(missing)
-                };
-                BatchSystem::Command {
-                    submit: require(&self.submit)?,
-                    list: require(&self.list)?,
-                    cancel: require(&self.cancel)?,
-                }
-            }
+            (None, "command") => BatchSystem::Command(self.commands.settings()?),
             (None, other) => {
                 return Err(PoolError::BadOption(format!(
-                    "{other:?} is not one of slurm, pbs, gridengine, htcondor, ec2, ssh, \
-                     local and command"
+                    "{other:?} is not one of slurm, pbs, gridengine, htcondor, kubernetes, \
+                     ec2, ssh, local and command"
                 ))
                 .into());
             }

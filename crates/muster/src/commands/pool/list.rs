@@ -133,6 +133,7 @@ pub fn note_of(job: &Job) -> &str {
     let cause = cause.map_or("", |cause| match cause {
         JobEndCause::TimeLimit => "it has reached its time limit",
         JobEndCause::Memory => "it has exceeded its memory",
+        JobEndCause::Disk => "it has exceeded its disk space",
         JobEndCause::Preempted => "it was preempted",
         JobEndCause::NodeFailure => "its node has failed",
     });

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser as _};
+use muster_deploy::options::kubernetes::KubernetesOptions;
+use muster_deploy::options::program::ProgramOptions;
 use muster_describe::task_options::values::parse_resource;
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
@@ -32,10 +34,10 @@ use crate::runtime::{Interrupt, runtime};
 pub struct WorkQueueFactoryArgs {
     #[command(flatten)]
     pub(super) manager: ManagerArgs,
-    /// Where workers run: local, slurm, sge, pbs or condor
+    /// Where workers run: local, slurm, sge, pbs, condor or k8s
     #[arg(short = 'T', long, value_name = "TYPE", default_value = "local")]
     batch_type: String,
-    /// Options for the command that submits a job
+    /// Options for the command that submits a job; for k8s, the Kubernetes options of `muster pool add`
     #[arg(short = 'B', long, value_name = "OPTIONS", allow_hyphen_values = true)]
     pub(super) batch_options: Option<String>,
     #[command(flatten)]
@@ -74,6 +76,12 @@ pub struct WorkQueueFactoryArgs {
     /// Requirements expression for HTCondor jobs
     #[arg(long, value_name = "EXPRESSION")]
     pub(super) condor_requirements: Vec<String>,
+    /// Image of the pods. `--k8s-worker-image` takes precedence
+    #[arg(long, value_name = "IMAGE")]
+    k8s_image: Option<String>,
+    /// Image in which workers and their tasks run
+    #[arg(long, value_name = "IMAGE")]
+    k8s_worker_image: Option<String>,
     /// Exit when the parent process exits
     #[arg(long)]
     parent_death: bool,
@@ -85,7 +93,7 @@ pub struct WorkQueueFactoryArgs {
     _ignored: Vec<String>,
     /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'F', long = "foremen-name", allow_hyphen_values = true, hide = true,
-        aliases = ["worker-binary", "wrapper-input", "amazon-config", "k8s-image", "k8s-worker-image"])]
+        aliases = ["worker-binary", "wrapper-input", "amazon-config"])]
     without_effect: Vec<String>,
     /// Flags that are ignored, because the number of workers always follows demand and connections
     /// are always encrypted.
@@ -131,10 +139,8 @@ pub(super) struct FactorySizes {
 
 /// Runs workers until the factory is stopped or `--factory-timeout` passes without tasks.
 pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
-    let system = BatchSystem::named(&cli_args.batch_type).unwrap_or_else(|| {
-        exit_with_usage("-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other systems")
-    });
     let args = cli_args.with_config_file()?.unwrap_or_else(|message| exit_with_usage(&message));
+    let system = args.system()?;
     if args.manager.address().is_none() && args.manager.name.is_none() {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
     }
@@ -165,7 +171,42 @@ pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError
     result.map(|()| ExitCode::Success)
 }
 
+/// What `--batch-options` may hold for Kubernetes.
+#[derive(clap::Parser)]
+#[command(name = "--batch-options", no_binary_name = true)]
+struct PodOptions {
+    #[command(flatten)]
+    kubernetes: KubernetesOptions,
+    #[command(flatten)]
+    program: ProgramOptions,
+}
+
 impl WorkQueueFactoryArgs {
+    fn system(&self) -> Result<BatchSystem, CommandError> {
+        let image = self.k8s_worker_image.clone().or_else(|| self.k8s_image.clone());
+        if !matches!(&*self.batch_type, "k8s" | "kubernetes") {
+            image.inspect(|image| {
+                eprintln!("muster: warning: the option with the value {image:?} has no effect")
+            });
+            return Ok(BatchSystem::named(&self.batch_type).unwrap_or_else(|| {
+                exit_with_usage("-T must be local, slurm, sge, pbs, condor or k8s; `muster pool add command` covers other systems")
+            }));
+        }
+        let PodOptions { mut kubernetes, program } = PodOptions::parse_from(self.batch_words());
+        kubernetes.image = kubernetes.image.or(image);
+        if kubernetes.image.is_none() {
+            exit_with_usage("-T k8s needs --k8s-image, an image with your tasks' software");
+        }
+        kubernetes.system(program.url()?, &[])
+    }
+
+    /// Splits `--batch-options` as a shell would.
+    pub(super) fn batch_words(&self) -> Vec<String> {
+        let options = self.batch_options.as_deref().unwrap_or_default();
+        shlex::split(options)
+            .unwrap_or_else(|| options.split_whitespace().map(str::to_owned).collect())
+    }
+
     /// Returns the options merged with the current configuration file. The outer error means that
     /// the file is unreadable, and the inner error describes invalid contents.
     fn with_config_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {

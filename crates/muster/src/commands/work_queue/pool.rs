@@ -1,8 +1,9 @@
 //! Translates the options of `work_queue_factory` into a Muster pool, and runs that pool. The pool
 //! starts workers, on this host or in batch jobs, for one manager (Work Queue's term for a master).
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,15 +15,20 @@ use muster_engine::OPTIONS_RESOURCE;
 use muster_frontend::FileError;
 use muster_frontend::scratch::{Cleanup, Scratch};
 use muster_history::dirs;
-use muster_node::pools::{PoolDir, PoolParent, keep_pools};
+use muster_node::pools::{
+    PoolDir, PoolParent, keep_pools, pool_variables, program_sha256, serve_program,
+};
 use muster_node::runtime::SystemError;
-use muster_pool::{BatchSystem, Definition, Desired};
+use muster_pool::systems::PROGRAM_PATH;
+use muster_pool::{BatchSystem, Definition, Desired, ProgramUrl};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
 use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
+use muster_transport::tasks::Tasks;
+use tokio::net::TcpListener;
 
 use super::WorkQueueFactoryArgs;
 
@@ -35,6 +41,8 @@ pub(super) struct FactoryPool {
     /// Local workers exit when this lock is released, even if the factory was killed.
     lock: Option<File>,
     scratch: Scratch,
+    /// Serves the executable to pods until it is dropped.
+    _server: Tasks,
 }
 
 impl FactoryPool {
@@ -79,12 +87,9 @@ impl FactoryPool {
         };
         // Mix the time and the process ID into a pool ID of six hex digits.
         let id = format!("{:06x}", (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff);
-        let definition = add_local_settings(
-            definition(args, system.clone(), &id),
-            args,
-            scratch.path(),
-            task_count,
-        );
+        let (system, server) = with_program_server(system, parent.listen).await?;
+        let definition =
+            add_local_settings(definition(args, system, &id), args, scratch.path(), task_count);
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.save_definition(&definition)?;
         let should_stop = Arc::new(AtomicBool::new(false));
@@ -93,7 +98,7 @@ impl FactoryPool {
         spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || stop_flag.load(Ordering::Relaxed))
         });
-        Ok(FactoryPool { lock, should_stop, manager, definition, dir, scratch })
+        Ok(FactoryPool { lock, should_stop, manager, definition, dir, scratch, _server: server })
     }
 
     /// Applies the current options. Returns a warning if the pool cannot serve some tasks.
@@ -147,6 +152,27 @@ impl FactoryPool {
     }
 }
 
+/// Serves the executable on a port of this host if pods need it, because a manager does not.
+async fn with_program_server(
+    system: &BatchSystem,
+    manager: SocketAddr,
+) -> Result<(BatchSystem, Tasks), CommandError> {
+    let (mut system, mut server) = (system.clone(), Tasks::new());
+    if let BatchSystem::Kubernetes(settings) = &mut system
+        && settings.program.is_none()
+    {
+        // Pods reach the manager, so use the address from which this host reaches it.
+        let route = UdpSocket::bind(wildcard_address(0))
+            .and_then(|socket| socket.connect(manager).and_then(|()| socket.local_addr()));
+        let host = route.map_err(SystemError)?.ip().to_canonical();
+        let listener = TcpListener::bind((host, 0)).await.map_err(SystemError)?;
+        let url = format!("http://{}{PROGRAM_PATH}", listener.local_addr().map_err(SystemError)?);
+        settings.program = Some(ProgramUrl { url, sha256: program_sha256()? });
+        server.spawn("executable for pods", serve_program(listener));
+    }
+    Ok((system, server))
+}
+
 /// Adds the settings that are specific to a local pool.
 fn add_local_settings(
     mut pool: Definition,
@@ -189,9 +215,9 @@ fn add_local_settings(
 fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Definition {
     let sizes = &args.sizes;
     let count = |workers: u64| u32::try_from(workers).unwrap_or(u32::MAX);
-    let options = args.batch_options.as_deref().unwrap_or_default();
-    let mut options = shlex::split(options)
-        .unwrap_or_else(|| options.split_whitespace().map(str::to_owned).collect());
+    // The options of a Kubernetes pool have gone into `system`.
+    let is_kubernetes = matches!(system, BatchSystem::Kubernetes(_));
+    let mut options = if is_kubernetes { Vec::new() } else { args.batch_words() };
     if system == BatchSystem::HtCondor && !args.condor_requirements.is_empty() {
         options.extend([
             "-append".to_owned(),
@@ -202,7 +228,11 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
         args.env.iter().map(|(name, value)| format!("export {name}={}", quote(value))),
     );
     // With `fit_tasks`, each batch job is sized for the one task that it will run.
-    let default_idle_s = if args.fit_tasks { FITTED_IDLE_S } else { IDLE_S };
+    let default_idle_s = match (args.fit_tasks, is_kubernetes) {
+        (true, _) => FITTED_IDLE_S,
+        (false, true) => system.default_idle_ms() / 1_000,
+        (false, false) => IDLE_S,
+    };
     Definition {
         min_workers: count(sizes.min_workers.min(sizes.max_workers)),
         max_workers: count(sizes.max_workers),
@@ -222,6 +252,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
         prolog: (!exports.is_empty()).then(|| exports.join("\n")),
         wrap: args.wrapper.clone(),
         options,
+        environment: if is_kubernetes { pool_variables(&system) } else { BTreeMap::new() },
         ..Definition::new("factory", id, system)
     }
 }
