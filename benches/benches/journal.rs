@@ -24,8 +24,8 @@ fn main() -> Result<()> {
             Ok((dir, journal))
         })?;
         let ns_per_commit = ns_each(elapsed, commits);
-        let (records_per_s, commits_per_s) =
-            (1e9 / ns_per_commit * records_per_commit as f64, 1e9 / ns_per_commit);
+        let records_per_s = 1e9 / ns_per_commit * records_per_commit as f64;
+        let commits_per_s = 1e9 / ns_per_commit;
         println!("{records_per_commit:<10} {records_per_s:>12.0} {commits_per_s:>12.0}");
     }
     Ok(())

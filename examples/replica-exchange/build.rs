@@ -20,7 +20,8 @@ fn main() {
         .arg("-o")
         .arg(&program)
         .arg(root.join("src/main.rs"));
-    let (host, target) = (required_env("HOST"), required_env("TARGET"));
+    let host = required_env("HOST");
+    let target = required_env("TARGET");
     if host != target {
         rustc.arg("--target").arg(target);
         if let Some(linker) = env::var_os("RUSTC_LINKER") {

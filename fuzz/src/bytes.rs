@@ -83,7 +83,8 @@ pub fn journal(input: &[u8]) {
 }
 
 fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
-    let (mut records, limits) = (Vec::new(), Limits { segment_bytes: 256 });
+    let mut records = Vec::new();
+    let limits = Limits { segment_bytes: 256 };
     let result = Journal::open(directory, limits, |_, record| records.push(record.to_vec()));
     Some((result.ok()?.0, records))
 }

@@ -62,7 +62,8 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
 #[test]
 fn rule_reruns_after_only_its_predecessor_was_rerun() {
     let fixture = Fixture::new();
-    let (rule_m, rule_b) = ("m: a\n\tcat a > m\n", "b: m\n\tcat m > b\n");
+    let rule_m = "m: a\n\tcat a > m\n";
+    let rule_b = "b: m\n\tcat m > b\n";
     fixture.write("Makeflow", [rule_m, rule_b].concat());
     fixture.write("a", "one");
     assert_eq!(make(&fixture), "one");

@@ -72,7 +72,8 @@ fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
 fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
     let fixture = Fixture::new();
     let (mut master, _worker) = start_project(&fixture);
-    let (address, keys) = (master.address(), fixture.path("carol"));
+    let address = master.address();
+    let keys = fixture.path("carol");
     let invite = format!("key invite --address {address} --role submitter --name carol");
     fixture.write("token", run(&fixture, &invite, 0).stdout);
     run(&fixture, &format!("join --keys {} --token-file token", keys.display()), 0);

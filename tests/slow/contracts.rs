@@ -199,7 +199,8 @@ fn bench_reports_have_their_fields() {
         let line = format!("bench dispatch --tasks 200 --json {extra_options}");
         fixture.run(line, LONG).ended_with(0).json()
     };
-    let (without_processes, with_processes) = (bench("--null"), bench(""));
+    let without_processes = bench("--null");
+    let with_processes = bench("");
     for bench in [&without_processes, &with_processes] {
         assert_eq!(bench["schema"], "muster.bench.dispatch/1");
         assert_eq!(bench["tasks"], 200);

@@ -142,7 +142,8 @@ impl<'a> Scenario<'a> {
     /// Pauses a process, or kills and restarts it.
     fn inject(&mut self, fault: Fault, rng: &mut Rng) {
         let pause = Duration::from_millis(500 + rng.below(1_000));
-        let (foreman, worker) = (rng.below(2) as usize, rng.below(4) as usize);
+        let foreman = rng.below(2) as usize;
+        let worker = rng.below(4) as usize;
         // The ledger's line count makes each note unique.
         let note =
             format!("{} {fault:?} foreman {foreman} worker {worker}", self.ledger.lines().len());

@@ -53,7 +53,8 @@ fn output_inherits_the_directorys_default_acl() {
     fixture.run(line, SOON).ended_with(0);
 
     let [task_output, created_directly] = ["out", "mine"].map(|name| {
-        let (path, mut list) = (dir.join(name), [0_u8; 256]);
+        let path = dir.join(name);
+        let mut list = [0_u8; 256];
         let length = rustix::fs::getxattr(&path, "system.posix_acl_access", &mut list).expect(name);
         (path.metadata().expect(name).mode(), list[..length].to_vec())
     });
@@ -78,7 +79,8 @@ fn task_does_not_see_input_changes_after_submit() {
 /// Runs randomly generated tasks that inspect, modify and copy their inputs. Returns their output,
 /// and a description of each resulting file.
 fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
-    let (fixture, mut rng) = (Fixture::new(), Rng::new(seed));
+    let fixture = Fixture::new();
+    let mut rng = Rng::new(seed);
     let names = Vec::from_iter((0..12).map(|number| format!("d{}/f{number}", number % 3)));
     for name in &names {
         let bytes = [0, 10, 70_000, 1_200_000][rng.below(4) as usize];
@@ -104,7 +106,8 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
     let stdout = fixture.run(line, SOON).ended_with(0).stdout;
     let describe = |name: String| {
         let path = fixture.work().join(&name);
-        let (metadata, contents) = (path.metadata().expect(&name), fs::read(&path).expect(&name));
+        let metadata = path.metadata().expect(&name);
+        let contents = fs::read(&path).expect(&name);
         let sum: u64 = contents.iter().copied().map(u64::from).sum();
         format!("{name} {:o} {} {} {sum}", metadata.mode(), metadata.nlink(), metadata.len())
     };

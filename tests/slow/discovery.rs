@@ -307,7 +307,8 @@ fn a_busy_worker_returns_to_its_restarted_foreman() {
         let line = format!("submit --project {project} --catalog {address} {tasks}");
         fixture.run(line, SOON).ended_with(0);
     };
-    let (started, gate) = (fixture.path("started"), fixture.path("gate"));
+    let started = fixture.path("started");
+    let gate = fixture.path("gate");
     let script = format!(
         "touch {}; until test -e {}; do sleep 0.1; done",
         started.display(),

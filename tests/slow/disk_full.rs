@@ -119,7 +119,8 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
     fixture.run(format!("run --master {address} -- true"), SOON).ended_with(0);
     disk.fill();
     // At 8 KiB each, the results exceed the journal's reserved space.
-    let (tasks, script) = (1_200, "printf %4096s {}; printf %4096s {} >&2");
+    let tasks = 1_200;
+    let script = "printf %4096s {}; printf %4096s {} >&2";
     let all = format!("1-{tasks}");
     fixture
         .run(format!("submit --master {address} --array {all} -- {}", sh(script)), SOON)

@@ -67,11 +67,13 @@ fn open_gate(fixture: &Fixture) {
 fn disconnected_site_finishes_chains_without_repeats() {
     let fixture = Fixture::new();
     let federation = start(&fixture);
-    let (chains, steps) = (3, 20);
+    let chains = 3;
+    let steps = 20;
     // A chain's sum starts at the chain's number, and each step adds its own number. Step 3 blocks
     // until the gate opens.
     for task in 1..=chains * steps {
-        let (chain, step) = ((task - 1) / steps, (task - 1) % steps + 1);
+        let chain = (task - 1) / steps;
+        let step = (task - 1) % steps + 1;
         let input = match step {
             1 => String::new(),
             _ => format!("--input-from {}:sum=before", task - 1),

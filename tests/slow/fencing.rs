@@ -121,7 +121,8 @@ fn master_exits_without_acknowledging_after_losing_its_lock() {
     let mut master = owner.start("p", "master --project p");
     owner.output("submit true");
     // Pretend that another process took the lock. The file holds a PID, a host name and a boot ID.
-    let (lock, holder) = (owner.master_dir("p").join("journal/lock"), "77\nother-host\nboot\n");
+    let lock = owner.master_dir("p").join("journal/lock");
+    let holder = "77\nother-host\nboot\n";
 
     fs::write(&lock, holder).unwrap();
 

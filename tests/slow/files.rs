@@ -84,7 +84,8 @@ fn damage(dir: &Path) -> usize {
 
 /// Lists the files under `dir` recursively, ignoring files that are deleted during the walk.
 fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let (mut files, mut pending) = (Vec::new(), vec![dir.to_owned()]);
+    let mut files = Vec::new();
+    let mut pending = vec![dir.to_owned()];
     while let Some(path) = pending.pop() {
         let Ok(metadata) = fs::symlink_metadata(&path) else {
             continue;
@@ -301,8 +302,11 @@ fn a_site_downloads_a_large_input_from_its_url() {
         let overhead = transferred.saturating_sub(from_master as u64);
         assert!((1..500_000).contains(&overhead), "{transferred} bytes were sent");
     };
-    let (intact, resumable, unresumable) = (contents(), contents(), contents());
-    let (changed, gone) = (contents(), contents());
+    let intact = contents();
+    let resumable = contents();
+    let unresumable = contents();
+    let changed = contents();
+    let gone = contents();
     check_download(&intact, vec![Reply::Whole(Arc::clone(&intact))], &[0, 0], 0);
     let cut_once =
         vec![Reply::Cut(Arc::clone(&resumable), 9_000_000), Reply::Whole(Arc::clone(&resumable))];

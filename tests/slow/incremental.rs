@@ -40,7 +40,8 @@ impl Rule {
 
     fn text(&self) -> String {
         let Rule { number, command_version: version, env_value: variable, .. } = self;
-        let (output, inputs) = (self.output(), self.inputs.join(" "));
+        let output = self.output();
+        let inputs = self.inputs.join(" ");
         let (make, file) = match self.output_kind {
             1 => (format!("mkdir {output} && "), format!("{output}/part{version}")),
             2 => (format!("mkdir own{number} && "), output.clone()),
@@ -103,7 +104,8 @@ fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> RunRe
 /// Makes one random change, or returns a path at which the caller should create a `notes` file.
 fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
     let index = rng.below(rules.len() as u64) as usize;
-    let (name, output) = (rules[index].number, dir.join(rules[index].output()));
+    let name = rules[index].number;
+    let output = dir.join(rules[index].output());
     match rng.below(9) {
         // Draw from few values, so that some edits undo earlier edits.
         0 => rules[index].command_version = rng.below(3),
@@ -136,9 +138,12 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
 fn an_incremental_run_ends_like_a_run_from_scratch() {
     let fixture = Fixture::new();
     fixture.write("fault", FAULT_SCRIPT);
-    let (mut failed_runs, mut kept_notes) = (0, 0);
+    let mut failed_runs = 0;
+    let mut kept_notes = 0;
     for seed in 0..20 {
-        let (rng, mut rules, mut notes) = (&mut Rng::new(seed), Vec::new(), Vec::new());
+        let rng = &mut Rng::new(seed);
+        let mut rules = Vec::new();
+        let mut notes = Vec::new();
         let [dir, clean] =
             ["edited", "clean"].map(|name| fixture.work().join(format!("{name}{seed}")));
         fs::create_dir(&dir).unwrap();

@@ -217,8 +217,10 @@ fn start_project<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
 /// appends it to `trace` and to `ledger`, a file outside the sandbox. After step two the script
 /// runs the command `stop`, unless the file `repaired` exists.
 fn write_steps(fixture: &Fixture, stop: &str) {
-    let (ledger, repaired) = (fixture.path("ledger"), fixture.work().join("repaired"));
-    let (ledger, repaired) = (ledger.display(), repaired.display());
+    let ledger = fixture.path("ledger");
+    let repaired = fixture.work().join("repaired");
+    let ledger = ledger.display();
+    let repaired = repaired.display();
     let script = format!(
         "n=$(cat state || echo 0)\n[ -e {repaired} ] && . {repaired}\nwhile [ $n -lt 4 ]; do\n\
          n=$((n + 1)); echo $n >> trace; echo $n > state; echo $n >> {ledger}\n\

@@ -57,7 +57,8 @@ fn u1_generated_commands_match_gnu_parallel_or_report_the_difference() {
 
 /// Generates the case for `seed`, and runs it with GNU parallel and in both Muster modes.
 fn compare(seed: u64) -> Verdict {
-    let (fixture, case) = (Fixture::new(), Case::generate(seed));
+    let fixture = Fixture::new();
+    let case = Case::generate(seed);
     let mut parallel = Command::new("parallel");
     parallel.args(["--will-cite", "-k"]).args(case.arguments(&case.parallel_command));
     parallel.env("PARALLEL_SHELL", "bash").env("HOME", fixture.path("tmp"));
@@ -116,7 +117,8 @@ fn run(mut command: Command, case: &Case, root: &Path) -> (Effects, String) {
         files(&directory).into_iter().filter(|(path, contents)| before.get(path) != Some(contents));
     let files = written
         .map(|(path, contents)| (escape(path.as_os_str().as_encoded_bytes()), escape(&contents)));
-    let (stdout, files) = (read(stdout), files.collect());
+    let stdout = read(stdout);
+    let files = files.collect();
     (
         Effects { code, stdout, files },
         String::from_utf8_lossy(&fs::read(stderr).expect("a stream")).into_owned(),

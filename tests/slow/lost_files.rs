@@ -56,7 +56,8 @@ fn x10_nothing_is_lost_while_the_store_is_absent() {
         let mut master = Daemon::master(&fixture, "p");
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
         submit_sequences(&fixture, &SIZES);
-        let (store, away) = (master.state_dir().join("files"), fixture.path("away"));
+        let store = master.state_dir().join("files");
+        let away = fixture.path("away");
         master.kill();
         fs::rename(&store, &away).unwrap();
         master.start();
@@ -189,7 +190,8 @@ struct ReadErrors {
 
 impl ReadErrors {
     fn start(daemon: &Daemon<'_>, path: &Path) -> ReadErrors {
-        let (pid, path) = (daemon.pid().to_string(), path.display().to_string());
+        let pid = daemon.pid().to_string();
+        let path = path.display().to_string();
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "-p", &pid, "-P", &path]);
         strace.args(["-e", "trace=read,pread64", "-e", "inject=read,pread64:error=EIO"]);

@@ -107,7 +107,8 @@ fn the_readme_prints_what_it_shows() {
 fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
     let readme = include_str!("../../README.md");
     let line = readme.lines().find_map(|line| line.strip_prefix("cargo run -- "));
-    let (fixture, program) = (Fixture::new(), "examples/first-steps/simulate");
+    let fixture = Fixture::new();
+    let program = "examples/first-steps/simulate";
     fixture.write("README.md", readme);
     fixture.write("examples/first-steps/cold.conf", "");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -31,7 +31,8 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
             sh("grep -c '^muster .* overlay ' /proc/self/mounts; echo 'not permitted' >&2; false");
         let run = |input: &str| fixture.run(format!("run --on p {input} -- {probe}"), SOON);
 
-        let (large, small) = (run("--input data"), run("--input data/1"));
+        let large = run("--input data");
+        let small = run("--input data/1");
 
         // The options only decide about user namespaces, so a root worker mounts in every case.
         let mounts = if expects_overlay || is_root { "1\n" } else { "0\n" };

@@ -12,7 +12,8 @@ use crate::wait::{SOON, until_true};
 fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
     let hosts = Hosts::new();
     let (mut owner, _catalog) = hosts.owner_with_catalog();
-    let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
+    let bob = hosts.host("bob");
+    let eve = hosts.host("eve");
     owner.invite(&bob, "--role master --name bob");
     owner.invite(&eve, "--role submitter --name eve");
     let _master = bob.start_registered("fold");
@@ -38,7 +39,8 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
 fn project_creator_owns_its_tasks_and_its_name() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
-    let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
+    let bob = hosts.host("bob");
+    let eve = hosts.host("eve");
     owner.invite(&bob, "--role master --name bob");
     owner.invite(&eve, "--role master --name eve");
     let mut master = bob.start_registered("fold");
@@ -64,7 +66,8 @@ fn project_creator_owns_its_tasks_and_its_name() {
 #[test]
 fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
     let hosts = Hosts::new();
-    let (owner, eve) = (hosts.host("owner"), hosts.host("eve"));
+    let owner = hosts.host("owner");
+    let eve = hosts.host("eve");
     let master = owner.start("p", "master --project p");
     owner.invite(&eve, "--role observer --name eve");
     let script = format!(
@@ -89,7 +92,8 @@ fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
 #[test]
 fn p7_a_campus_that_is_invited_again_replaces_its_revoked_identities() {
     let hosts = Hosts::new();
-    let (owner, campus) = (hosts.host("owner"), hosts.host("nd"));
+    let owner = hosts.host("owner");
+    let campus = hosts.host("nd");
     let _master = owner.start("p", "master --project p");
     owner.invite(&campus, "--role foreman --site nd");
     let foreman = campus.start("f", "foreman --site nd");
@@ -126,7 +130,8 @@ fn p7_expiring_certificates_warn_and_renew_from_a_restored_key() {
         return;
     };
     let mut owner = hosts.host("owner");
-    let (bob, mut spare) = (hosts.host("bob"), hosts.host("spare"));
+    let bob = hosts.host("bob");
+    let mut spare = hosts.host("spare");
     let mut signing_master = owner.start("keys", "master --project keys");
     let replica = hosts.host("replica");
     owner.invite(&replica, "--role catalog");
@@ -182,7 +187,8 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
 fn a_revoked_host_cannot_join_again_with_its_token() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
-    let (original, rejoining) = (hosts.host("first"), hosts.host("again"));
+    let original = hosts.host("first");
+    let rejoining = hosts.host("again");
     let token = owner.output("key invite --role foreman --site nd --uses 3");
     original.write("token", &token);
     rejoining.write("token", &token);
@@ -235,7 +241,8 @@ fn nested_site_has_its_own_data_and_rules() {
 #[test]
 fn an_invited_person_is_told_that_the_master_is_down() {
     let hosts = Hosts::new();
-    let (owner, eve) = (hosts.host("owner"), hosts.host("eve"));
+    let owner = hosts.host("owner");
+    let eve = hosts.host("eve");
     let mut master = owner.start("p", "master --project p");
     owner.invite(&eve, "--role submitter --name eve");
 

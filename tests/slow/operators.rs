@@ -67,7 +67,8 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
     let task = submit(&one, "--output made -- sh -c 'echo private > made'").ended_with(0).stdout;
     let read = format!("--wait --input-from {}:made cat made", task.trim());
 
-    let (refused, allowed) = (submit(&two, &read), submit(&one, &read));
+    let refused = submit(&two, &read);
+    let allowed = submit(&one, &read);
 
     assert!(refused.code != Some(0) && refused.stderr.contains("another person's"), "{refused:?}");
     assert_eq!(allowed.ended_with(0).stdout, "2\nprivate\n");

@@ -158,7 +158,8 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     site.run_pool(&["add", "--prolog", "absent-module load x", "local"]).ended_with(0);
-    let (master, stderr_path) = (site.master.address(), fixture.path("said"));
+    let master = site.master.address();
+    let stderr_path = fixture.path("said");
     let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
     command.stderr(fs::File::create(&stderr_path).expect("a file"));
     let _waiting = Running::start_without_capture(command);

@@ -92,7 +92,8 @@ fn pool_passes_confine_to_its_workers() {
 #[test]
 fn p8_pool_workers_hide_a_custom_key_directory() {
     let hosts = Hosts::new();
-    let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
+    let owner = hosts.host("owner");
+    let carol = hosts.host("carol");
     // `named` is the custom key directory.
     let master = owner.start("p", "master --project p --keys named");
     owner.invite(&carol, "--role submitter --keys named");
@@ -108,7 +109,8 @@ fn p8_pool_workers_hide_a_custom_key_directory() {
 /// Starts a master, and a worker with `options`, on the owner's host, which holds the authority
 /// key. Invites Carol as a submitter. Returns the owner's host, Carol's host and the two daemons.
 fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'a>; 2]) {
-    let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
+    let owner = hosts.host("owner");
+    let carol = hosts.host("carol");
     let master = owner.start("p", "master --project p");
     owner.invite(&carol, "--role submitter --name carol");
     let worker =

@@ -37,7 +37,8 @@ fn u2_resume_refuses_tasks_that_another_command_is_running() {
 fn u2_absolute_paths_and_wildcard_matches_count_as_inputs() {
     for options in ["--in-place", "--output {}.all"] {
         let fixture = Fixture::new();
-        let (reference, run_log) = (fixture.work().join("reference"), fixture.path("ledger"));
+        let reference = fixture.work().join("reference");
+        let run_log = fixture.path("ledger");
         // The task runs `cat /absolute/path/reference a_* > a.all`, and declares no inputs.
         let line = format!(
             "run -q --resume-changed {options} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",

@@ -13,9 +13,11 @@ fn each_task_gets_its_rows_resources_and_number() {
     let master = host.start("p", "master --project p");
     let line = format!("worker {} --cores 4 --gpus 1", master.address);
     let _worker = host.start("w", line);
-    let (mut table, mut expected) = ("id,cores,gpus\n".to_owned(), Vec::new());
+    let mut table = "id,cores,gpus\n".to_owned();
+    let mut expected = Vec::new();
     for id in 1..=150 {
-        let (cores, gpus) = (1 + id / 2 % 3, u32::from(id % 7 == 0));
+        let cores = 1 + id / 2 % 3;
+        let gpus = u32::from(id % 7 == 0);
         writeln!(table, "{id},{cores},{gpus}").unwrap();
         // A task that requests a GPU sees the worker's only one, device 0.
         let device = if gpus == 1 { " 0" } else { "" };

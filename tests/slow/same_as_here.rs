@@ -199,7 +199,8 @@ fn random_scripts_give_the_same_files_as_without_muster() {
     let cases = if is_soak() { 500 } else { 12 };
     for case in 0..cases {
         let dir = |kind: &str| fixture.path(&format!("{case}-{kind}"));
-        let (before, without_muster) = (dir("before"), dir("plain"));
+        let before = dir("before");
+        let without_muster = dir("plain");
         fs::create_dir(&before).expect("a directory");
         let mut generator = Case {
             rng: &mut rng,
@@ -212,7 +213,8 @@ fn random_scripts_give_the_same_files_as_without_muster() {
         let script = generator.script();
         copy(&before, &without_muster);
         shell(&without_muster, &script);
-        let (original, expected) = (list(&before), list(&without_muster));
+        let original = list(&before);
+        let expected = list(&without_muster);
 
         let in_place = dir("in-place");
         copy(&before, &in_place);

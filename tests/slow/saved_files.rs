@@ -57,7 +57,8 @@ fn edited_job_log_is_parsed_or_rejected() {
 
 #[test]
 fn sand_finds_the_same_overlaps_in_every_fasta_variant() {
-    let (fixture, mut rng) = (Fixture::new(), Rng::new(1));
+    let fixture = Fixture::new();
+    let mut rng = Rng::new(1);
     let genome = String::from_iter((0..1_400).map(|_| *rng.pick(&['A', 'C', 'G', 'T'])));
     // Six reads of 400 bases start 200 bases apart, which gives five overlaps between neighbours.
     let fasta = |name: fn(usize) -> String| {

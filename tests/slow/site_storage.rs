@@ -320,7 +320,8 @@ fn x12_objects_bypass_the_master_despite_crashes() {
         return;
     }
     let (count, bytes) = if is_soak() { (200, 5_000_000) } else { (16, 1_500_000) };
-    let (mut fixture, mut rng) = (Fixture::new(), Rng::new(1));
+    let mut fixture = Fixture::new();
+    let mut rng = Rng::new(1);
     let _server = serve_bucket(&mut fixture);
     for number in 1..=count {
         fixture.write(&format!("s3/bucket/in/{number}"), rng.bytes(bytes));
@@ -337,8 +338,8 @@ fn x12_objects_bypass_the_master_despite_crashes() {
     let files = "--input a:results/in/{}=in --output-to out=a:results/out/{}";
 
     fixture.run(format!("submit --array 1-{count} {files} {script}"), LONG).ended_with(0);
-    let (written, mut master_bytes) =
-        (|| files_below(&fixture.work().join("s3/bucket/out")).len(), 0);
+    let written = || files_below(&fixture.work().join("s3/bucket/out")).len();
+    let mut master_bytes = 0;
     // After each fifth of the tasks, crash one process: the worker and the foreman of site `a`, and
     // then those of site `b`.
     for step in 1..=5 {

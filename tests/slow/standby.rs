@@ -50,14 +50,17 @@ fn lines(host: &Host<'_>, name: &str) -> Vec<String> {
 fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, failovers, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
+    let owner = &pair.owner;
+    let failovers = if is_soak() { 5 } else { 2 };
+    let tasks = 120;
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
     // Release the tasks in batches, so that each primary is killed with waiting, running and
     // finished tasks. With batches of 40, a task waits for the file `gate0` if fewer than 40 tasks
     // have run, for `gate1` if fewer than 80 have, and so on. The gate does not depend on the
     // task's number, because tasks may start out of order.
     owner.write("runs", "");
-    let (home, batch_size) = (owner.home.display(), tasks / (failovers + 1));
+    let home = owner.home.display();
+    let batch_size = tasks / (failovers + 1);
     let script = format!(
         "until [ -e {home}/gate$(($(wc -l < {home}/runs) / {batch_size})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
     );
@@ -71,7 +74,8 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
         until_true("tasks have run", LONG, || {
             lines(owner, "runs").len() > failover * batch_size + batch_size / 2
         });
-        let (host, master) = (&pair.hosts[failover % 2], &mut pair.masters[failover % 2]);
+        let host = &pair.hosts[failover % 2];
+        let master = &mut pair.masters[failover % 2];
         master.kill();
         fs::remove_dir_all(host.master_dir("p")).unwrap();
         // This status request blocks until the standby has taken over. The project's epoch starts
@@ -175,7 +179,8 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
 fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_returns() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, master_option) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    let owner = &pair.owner;
+    let master_option = format!("--master {}", pair.masters[0].address);
     pair.catalog.kill();
     assert_eq!(owner.output(format!("submit {master_option} true")), "1\n");
     pair.masters[1].kill();
@@ -196,7 +201,8 @@ fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_retur
 fn only_the_owner_decides_which_host_may_be_the_standby() {
     let hosts = Hosts::new();
     let pair = start(&hosts);
-    let (owner, [a, b]) = (&pair.owner, &pair.hosts);
+    let owner = &pair.owner;
+    let [a, b] = &pair.hosts;
 
     // Host `a` cannot be denied, because it runs the primary.
     let own_host = owner.run("master deny-standby a --project p").ended_with(1);
@@ -238,7 +244,8 @@ fn wiped_primary_refuses_to_start_an_empty_project() {
 fn submit_resends_files_that_were_lost_with_the_primary() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, master_option) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    let owner = &pair.owner;
+    let master_option = format!("--master {}", pair.masters[0].address);
     // Kill the catalog first, so that the primary cannot record that its standby is out of sync.
     pair.catalog.kill();
     pair.masters[1].kill();
@@ -262,7 +269,8 @@ fn submit_resends_files_that_were_lost_with_the_primary() {
 fn workflow_keeps_its_intermediate_files_across_a_takeover() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, home) = (&pair.owner, pair.owner.home.display());
+    let owner = &pair.owner;
+    let home = pair.owner.home.display();
     let rules = format!(
         "a:\n\tseq 100000 > a\nb: a\n\ttouch {home}/began; until [ -e {home}/gate ]; do sleep 0.05; done; tac a > b\nc: a b\n\tcat a b > c\n"
     );

@@ -32,7 +32,8 @@ fn play(seed: u64, mut waits: Option<Rng>) -> (Vec<Vec<String>>, [i32; 2]) {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 4);
-    let (mut user, mut starts) = (User::begin(&fixture, seed), Vec::new());
+    let mut user = User::begin(&fixture, seed);
+    let mut starts = Vec::new();
     for action in 0..ACTIONS {
         let study = if action < 2 { action } else { user.rng.below(2) as usize };
         let expected = if action < 2 { user.submit_all(study, "") } else { user.act(study) };
@@ -158,7 +159,8 @@ impl Study {
     }
 
     fn command_line(&self, command: &str, step: usize) -> String {
-        let (files, parameter) = (self.files, self.parameters[step]);
+        let files = self.files;
+        let parameter = self.parameters[step];
         let samples = SAMPLES.join(" ");
         match step {
             0 => {
@@ -229,9 +231,10 @@ impl<'a> User<'a> {
     /// Performs a random action, and returns the tasks that it should start.
     fn act(&mut self, index: usize) -> Vec<String> {
         self.break_or_fix(index);
-        let (sample, step) =
-            (*self.rng.pick(&SAMPLES), self.rng.below(self.studies[index].parameters.len() as u64));
-        let (study, everything) = (&mut self.studies[index], [State::Failed, State::Cancelled]);
+        let sample = *self.rng.pick(&SAMPLES);
+        let step = self.rng.below(self.studies[index].parameters.len() as u64);
+        let study = &mut self.studies[index];
+        let everything = [State::Failed, State::Cancelled];
         match self.rng.below(13) {
             0 => self.submit_all(index, ""),
             1 | 2 => {
@@ -262,7 +265,8 @@ impl<'a> User<'a> {
     }
 
     fn edit(&mut self, index: usize, sample: &'static str) {
-        let (text, study) = (self.rng.next().to_string(), &mut self.studies[index]);
+        let text = self.rng.next().to_string();
+        let study = &mut self.studies[index];
         self.fixture.write(&format!("{}/{sample}.in", study.name), &text);
         study.inputs.insert(sample, text);
         study.has_changes = true;
@@ -289,7 +293,8 @@ impl<'a> User<'a> {
     /// Submits or runs each step.
     fn submit_all(&mut self, index: usize, resume: &str) -> Vec<String> {
         let waits = self.rng.permille(250);
-        let (mut submitted, mut starts) = (Vec::new(), Vec::new());
+        let mut submitted = Vec::new();
+        let mut starts = Vec::new();
         for step in 0..self.studies[index].parameters.len() {
             let study = &mut self.studies[index];
             for output in study.outputs(step) {
@@ -319,7 +324,8 @@ impl<'a> User<'a> {
 
     /// Submits all steps, and cancels them while the first step runs.
     fn submit_and_cancel(&mut self, index: usize) -> Vec<String> {
-        let (hold, mut starts) = (self.fixture.path("hold"), Vec::new());
+        let hold = self.fixture.path("hold");
+        let mut starts = Vec::new();
         fs::write(&hold, "").expect("a file");
         for step in 0..self.studies[index].parameters.len() {
             let study = &mut self.studies[index];
@@ -403,7 +409,8 @@ impl<'a> User<'a> {
     /// Checks the exit status of `wait .`, the files that it leaves, and that it leaves the other
     /// directory alone.
     fn wait_for_study(&mut self, index: usize) -> i32 {
-        let (status, other_files) = (self.studies[index].exit_status(), self.files(1 - index));
+        let status = self.studies[index].exit_status();
+        let other_files = self.files(1 - index);
         self.run(index, "wait .", status);
         let files = self.files(index);
         for ((step, sample), work) in &self.studies[index].work {
@@ -437,7 +444,8 @@ impl<'a> User<'a> {
     }
 
     fn run(&mut self, index: usize, line: &str, status: i32) -> RunResult {
-        let (mut command, name) = (self.fixture.muster(line), self.studies[index].name);
+        let mut command = self.fixture.muster(line);
+        let name = self.studies[index].name;
         command.current_dir(self.fixture.work().join(name));
         let result = run_to_end(command, SOON);
         if line != "status" {

@@ -35,7 +35,8 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
 fn up_restarts_services_that_run_another_build() {
     let host = host(&[("crontab", CRONTAB)]);
     let first = host.run("up lab --pool local").ended_with(0);
-    let (original, copy) = (host.fixture.muster("up lab"), host.fixture.path("other-muster"));
+    let original = host.fixture.muster("up lab");
+    let copy = host.fixture.path("other-muster");
     // A copy of the executable counts as another build.
     //
     // Copy with `cp`. If the test process wrote the copy, a child of another test thread could
@@ -57,7 +58,8 @@ fn up_restarts_services_that_run_another_build() {
 fn down_keeps_the_queue_and_up_continues_it() {
     let host = host(&[("crontab", CRONTAB)]);
     host.run("up lab --pool local").ended_with(0);
-    let (started, go) = (host.fixture.path("started"), host.fixture.path("go"));
+    let started = host.fixture.path("started");
+    let go = host.fixture.path("go");
     let script = format!(
         "touch {}; until [ -e {} ]; do sleep 0.1; done; echo ended",
         started.display(),

@@ -79,7 +79,8 @@ fn fill_workers(federation: &Federation<'_>) -> BTreeSet<u64> {
 fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
     let hosts = Hosts::new();
     let federation = start(&hosts);
-    let (owner, observer) = (&federation.owner, &federation.observer);
+    let owner = &federation.owner;
+    let observer = &federation.observer;
     let running = fill_workers(&federation);
     // Add a task that waits for the last of the 22 tasks.
     owner.output("submit --project p --after 22 true");
@@ -155,7 +156,8 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     });
     federation.master.kill();
     federation.master.start();
-    let (owner, observer) = (&federation.owner, &federation.observer);
+    let owner = &federation.owner;
+    let observer = &federation.observer;
     owner.output("submit --project p --wait true");
 
     let pages = Pages::serve(observer.muster("web"));
@@ -169,7 +171,8 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     assert!(pages.get("/p/p/tasks?state=failed&like=2").contains("3 tasks, starting"));
     let log = owner.master_dir("p").join("events.jsonl");
     until_true("each line is printed once", LONG, || {
-        let (log, printed) = (fs::read_to_string(&log).unwrap(), observer.output("events p"));
+        let log = fs::read_to_string(&log).unwrap();
+        let printed = observer.output("events p");
         log == printed && log == fs::read_to_string(&followed).unwrap()
     });
     observer.output("timeline p -o trace.json");
@@ -369,7 +372,8 @@ fn a_dead_replica_is_on_the_first_page_that_is_loaded() {
     let join = |name: &str| {
         owner.start(name, format!("catalog start --name {name} --join {}", first.address))
     };
-    let (_second, mut third) = (join("second"), join("third"));
+    let _second = join("second");
+    let mut third = join("third");
     until_true("all replicas vote", LONG, || {
         owner.run("catalog status").stdout.matches("voter").count() == 2
     });

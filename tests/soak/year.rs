@@ -154,11 +154,10 @@ impl<'a> Federation<'a> {
             workers.push(campus.start("worker", line));
             for kind in ["hand", "pool"] {
                 // Alternate the submitter with each task, and the project with each campus.
-                let (person, project) = (
-                    &self.people[tasks.len() % self.people.len()],
-                    projects[tasks.len() / 2 % projects.len()],
-                );
-                let (feature, number) = (format!("{kind}-{site}"), day * 10 + tasks.len() as u64);
+                let person = &self.people[tasks.len() % self.people.len()];
+                let project = projects[tasks.len() / 2 % projects.len()];
+                let feature = format!("{kind}-{site}");
+                let number = day * 10 + tasks.len() as u64;
                 person.write(&feature, &number.to_string());
                 let script = sh(&format!("echo $(($(cat {feature}) * 7))"));
                 let task = person.output(format!(

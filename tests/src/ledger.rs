@@ -74,7 +74,8 @@ impl Ledger {
     /// Checks that each of the tasks 1 to `tasks` started once and ended once.
     pub fn assert_each_once(&self, tasks: u64) {
         let once: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
-        let (starts, ends) = (self.starts(), self.ends());
+        let starts = self.starts();
+        let ends = self.ends();
         assert!(starts == once, "each starts once:\n{}", self.explain(&once, &starts));
         assert!(ends == once, "each ends once:\n{}", self.explain(&once, &ends));
     }

@@ -36,7 +36,8 @@ impl Net {
             format!("link set {bridge} up"),
         ];
         for host in 0..self.host_count {
-            let (namespace, port) = (self.namespace(host), self.bridge_port(host));
+            let namespace = self.namespace(host);
+            let port = self.bridge_port(host);
             let address = format!("{}/24", self.address(host + 1));
             lines.extend([
                 format!("netns add {namespace}"),

@@ -74,7 +74,8 @@ fn answer(mut stream: TcpStream, reply: &Reply, log: &Mutex<Vec<usize>>) {
             return;
         }
     };
-    let (total, remaining) = (contents.len(), contents.len() - start_offset);
+    let total = contents.len();
+    let remaining = contents.len() - start_offset;
     let status = match start_offset {
         0 => "200 OK".to_owned(),
         _ => format!(

@@ -30,7 +30,8 @@ pub fn without_signals<T>(start: impl FnOnce() -> T) -> T {
     }
     // SAFETY: a zeroed `sigset_t` is valid, and both sets outlive the calls.
     let _restore = unsafe {
-        let (mut all_signals, mut previous_mask) = (mem::zeroed(), mem::zeroed());
+        let mut all_signals = mem::zeroed();
+        let mut previous_mask = mem::zeroed();
         libc::sigfillset(&mut all_signals);
         libc::pthread_sigmask(libc::SIG_BLOCK, &all_signals, &mut previous_mask);
         Restore(previous_mask)

@@ -129,7 +129,9 @@ pub(crate) fn snapshot_message_to_raft(
 /// Converts a Raft library message to its wire form. Returns `None` for snapshots, which are sent
 /// separately in chunks, and for message types that the catalog never sends.
 pub(crate) fn message_from_raft(raft_message: RaftMessage) -> Option<Message> {
-    let (from, to, term) = (NodeId(raft_message.from), NodeId(raft_message.to), raft_message.term);
+    let from = NodeId(raft_message.from);
+    let to = NodeId(raft_message.to);
+    let term = raft_message.term;
     let body = body_from_raft(raft_message)?;
     Some(Message { from, to, term, body })
 }

@@ -116,7 +116,8 @@ impl CatalogReplica {
     /// Fails all forwarded requests with `OutcomeUnknown` if the leader has changed or
     /// disconnected. Also stops tracking requests that are already answered.
     pub(crate) fn fail_orphaned_forwards(&mut self, out: &mut Vec<ReplicaOutput>) {
-        let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
+        let forwarding = &mut self.forwarding;
+        let leader = NodeId(self.raft_node.raft.leader_id);
         if forwarding.leader != Some(leader) || !forwarding.accepting_replicas.contains(&leader) {
             for request in std::mem::take(&mut forwarding.sent) {
                 let response = Response::Error(RequestError::OutcomeUnknown);

@@ -162,7 +162,8 @@ impl Storage for Log {
         let range = (low - self.last_discarded.index - 1) as usize
             ..(high - self.last_discarded.index - 1) as usize;
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
-        let (mut bytes, mut batch) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut batch = Vec::new();
         for entry in self.entries.range(range) {
             bytes += (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD_BYTES;
             if bytes > max_bytes && !batch.is_empty() {

@@ -94,7 +94,8 @@ impl CatalogReplica {
     /// to `lsn`.
     pub(crate) fn on_records_durable(&mut self, lsn: Lsn) {
         self.durable_lsn = self.durable_lsn.max(lsn.min(self.lsn));
-        let (mut last_ready_number, mut snapshot_index) = (None, 0);
+        let mut last_ready_number = None;
+        let mut snapshot_index = 0;
         while let Some(unsynced) = self.unsynced_readies.front()
             && unsynced.lsn <= self.durable_lsn
         {
@@ -217,7 +218,8 @@ impl CatalogReplica {
     }
 
     fn apply_entry(&mut self, now: Time, entry: RaftEntry, out: &mut Vec<ReplicaOutput>) {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
                 self.entry_applied(index, term, None, out)

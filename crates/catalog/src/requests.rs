@@ -135,7 +135,9 @@ impl Requests {
     /// Takes about one message's worth of waiting commands, oldest first, and marks them as
     /// proposed.
     fn take_batch(&mut self) -> Vec<(RequestId, Vec<u8>)> {
-        let (mut batch, mut bytes, mut taken_count) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut taken_count = 0;
         for id in &self.waiting_commands {
             if bytes > APPEND_BYTES_MAX / 2 {
                 break;
@@ -285,7 +287,8 @@ impl CatalogReplica {
             let internal_commands = std::mem::take(&mut self.internal_commands);
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
             for (request, command) in internal_commands {
-                let (requester, id) = (self.peer.clone(), None);
+                let requester = self.peer.clone();
+                let id = None;
                 batch.push((request, encode_proposal(&Proposal { requester, id, command })));
             }
             while !batch.is_empty() || !self.requests.waiting_commands.is_empty() {

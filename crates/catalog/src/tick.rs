@@ -139,7 +139,8 @@ impl CatalogReplica {
         let is_member =
             (message.from, message.to) == (from, self.id) && self.member(from).is_some();
         if let MessageBody::Forward { number, requester, timeout, operation } = message.body {
-            let (id, operation) = (RequestId(number), *operation);
+            let id = RequestId(number);
+            let operation = *operation;
             let incoming = IncomingRequest { id, requester, timeout, operation };
             if is_member {
                 self.receive_forwarded(now, from, incoming, out);
@@ -171,7 +172,8 @@ impl CatalogReplica {
         if !validate::is_valid_message(&message, from, &context) {
             return;
         }
-        let (term, is_ack) = (message.term, is_follower_ack(&message.body));
+        let term = message.term;
+        let is_ack = is_follower_ack(&message.body);
         match message.body {
             MessageBody::SnapshotChunk(chunk) => {
                 self.handle_snapshot_chunk(now, from, term, chunk, out)

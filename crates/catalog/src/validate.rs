@@ -112,7 +112,8 @@ fn are_valid_entries(
     term: u64,
 ) -> bool {
     let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-    let (mut last_index, mut last_term) = (previous_index, previous_term);
+    let mut last_index = previous_index;
+    let mut last_term = previous_term;
     let is_ordered = entries.iter().all(|entry| {
         let follows_previous =
             entry.index == last_index + 1 && entry.term >= last_term.max(1) && entry.term <= term;

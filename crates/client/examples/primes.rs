@@ -20,8 +20,9 @@ async fn main() -> Result<ExitCode, Error> {
 
     let mut sum = Task::shell("cat part-* | awk '{ sum += $1 } END { print sum }'");
     for part in 0..10 {
-        let (first, last, name) =
-            (part * PART_SIZE, (part + 1) * PART_SIZE - 1, format!("part-{part}"));
+        let first = part * PART_SIZE;
+        let last = (part + 1) * PART_SIZE - 1;
+        let name = format!("part-{part}");
         let count =
             Task::shell(format!("seq {first} {last} | factor | awk 'NF == 2' | wc -l > {name}"))
                 .output(&name)

@@ -208,7 +208,8 @@ fn tasks_run_when_their_total_input_exceeds_the_disk() {
         numbers.push(queue.submit(task).unwrap());
     }
 
-    let (mut stdouts, mut refused) = (Vec::new(), Vec::new());
+    let mut stdouts = Vec::new();
+    let mut refused = Vec::new();
     for outcome in queue.outcomes() {
         match outcome {
             Ok(finished) => stdouts.push(finished.stdout().unwrap()),

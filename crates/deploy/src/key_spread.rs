@@ -140,9 +140,11 @@ impl KeyDistribution {
         credentials: &Arc<Credentials>,
         location: &MasterLocation,
     ) {
-        let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
+        let (sender, mut answers) = mpsc::channel(1);
+        let mut tasks = Tasks::new();
         for (name, address_strings) in targets {
-            let (sender, credentials) = (sender.clone(), Arc::clone(credentials));
+            let sender = sender.clone();
+            let credentials = Arc::clone(credentials);
             tasks.spawn("tell", async move {
                 let addresses = resolve(&address_strings).await;
                 for address in &addresses {

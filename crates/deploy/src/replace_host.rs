@@ -49,7 +49,8 @@ pub struct Deployment {
 impl Deployment {
     /// Collects this account's current deployment for a backup.
     pub fn current() -> Result<Deployment, CommandError> {
-        let (sites, catalog_dir) = (SiteRecord::all()?, Daemon::catalog()?.state_dir);
+        let sites = SiteRecord::all()?;
+        let catalog_dir = Daemon::catalog()?.state_dir;
         let own_replica = if catalog_dir.exists() {
             Credentials::load(&catalog_dir)?.map(|local| local.peer().clone())
         } else {
@@ -78,7 +79,8 @@ impl Deployment {
     /// Writes any missing site records and tunnel definitions, without starting anything.
     pub fn restore(mut self) -> Result<(), CommandError> {
         for (site, record) in &self.sites {
-            let (path, host) = (SiteRecord::path(site)?, record.ssh.as_deref().unwrap_or_default());
+            let path = SiteRecord::path(site)?;
+            let host = record.ssh.as_deref().unwrap_or_default();
             // Skip existing records, invalid names, and hosts that `ssh` would read as an option.
             if path.exists() || !is_name(site) || host.starts_with('-') {
                 continue;
@@ -145,8 +147,8 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
 /// on that state with `--take-over`. The temporary service is then removed, so that `muster up` can
 /// start the master normally.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
-    let (master, location) =
-        (Daemon::master(project)?.on_this_host()?, primary::of_project(project));
+    let master = Daemon::master(project)?.on_this_host()?;
+    let location = primary::of_project(project);
     let start = |option| master.start(manager, &["master", "--project", project, option]);
     // The master is already installed as a normal service, so there is nothing to move.
     if master.installed.is_some()

@@ -76,7 +76,8 @@ pub fn open<T>(
     desired: &ServiceDefinition,
     then: impl FnOnce(Step) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    let (existing, state) = (services::find_here(desired.name())?, TunnelState::of(desired));
+    let existing = services::find_here(desired.name())?;
+    let state = TunnelState::of(desired);
     let is_current = state.is_open && state.release == install::RELEASE;
     if is_current && existing.as_ref().is_some_and(|existing| existing.runs_as(desired)) {
         // The tunnel keeps running, but save the definition anyway. It names the user's current
@@ -144,7 +145,8 @@ pub fn start_all(manager: Manager) -> Result<(), CommandError> {
 /// Lets the user log in, and restarts the tunnel, which then uses that connection.
 fn log_in(manager: Manager, service: &ServiceDefinition) -> Result<(), CommandError> {
     notify(&Notice::LoggingIn { host: host_of(service).to_owned() });
-    let (has_logged_in, state) = (ssh_of(service)?.log_in(), TunnelState::of(service));
+    let has_logged_in = ssh_of(service)?.log_in();
+    let state = TunnelState::of(service);
     restart(manager, service, &if has_logged_in { state.for_one_more_try() } else { state })
 }
 
@@ -159,10 +161,8 @@ fn can_prompt() -> bool {
 /// # Errors
 /// Fails if the directory for control sockets cannot be created.
 pub fn ssh_for_user(site: &str, host: &str) -> Result<Ssh, CommandError> {
-    let (ssh, avoided) = (
-        Ssh::shared(host)?,
-        find(site).and_then(|service| TunnelState::of(&service).avoided_connection),
-    );
+    let ssh = Ssh::shared(host)?;
+    let avoided = find(site).and_then(|service| TunnelState::of(&service).avoided_connection);
     if avoided.is_none() || ssh.shared_connection() != avoided {
         return Ok(ssh);
     }

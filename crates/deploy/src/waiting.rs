@@ -19,7 +19,8 @@ pub struct Waiting {
 impl Waiting {
     /// Starts the timer.
     pub fn for_event(event: &str) -> Waiting {
-        let ((cancel, cancelled), event) = (mpsc::sync_channel(1), event.to_owned());
+        let (cancel, cancelled) = mpsc::sync_channel(1);
+        let event = event.to_owned();
         spawn_thread(move || {
             if cancelled.recv_timeout(NOTICE_DELAY) == Err(RecvTimeoutError::Timeout) {
                 notify(&Notice::Waiting { event });
@@ -31,7 +32,8 @@ impl Waiting {
 
 /// Calls `check` until it returns a value. Returns `None` after `timeout`.
 pub fn wait_for<T>(event: &str, timeout: Span, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let (_waiting, clock) = (Waiting::for_event(event), Clock::start());
+    let _waiting = Waiting::for_event(event);
+    let clock = Clock::start();
     let deadline = clock.now() + timeout;
     loop {
         let result = check();

@@ -251,7 +251,8 @@ impl Search<'_, '_> {
         if pattern.starts_with('/') {
             return;
         }
-        let (original_base, base) = (listings::base_of(original), listings::base_of(pattern));
+        let original_base = listings::base_of(original);
+        let base = listings::base_of(pattern);
         let name_of =
             |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
         let mut paths = self.finder.listings.matches(original);
@@ -261,7 +262,8 @@ impl Search<'_, '_> {
                 self.push(path, &name_of(path));
             }
         } else if self.has_undeclared_path(&paths) {
-            let (limit, syntax) = (local_entries::describe_limit(), self.finder.syntax);
+            let limit = local_entries::describe_limit();
+            let syntax = self.finder.syntax;
             self.finder.warn(format!(
                 "the files that {} matches are {limit}, so they are not sent: add {} or {}",
                 printable(original),

@@ -71,7 +71,8 @@ impl OutputDestination {
     /// Fails if the directory cannot be searched completely.
     pub fn find_matches(&self, dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let pattern = PathPattern::new(&self.name);
-        let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
+        let mut matches = Vec::new();
+        let mut steps_left = SEARCH_STEPS_MAX;
         let result = pattern.search_directory(dir, &mut steps_left, |path| {
             let name = format!("{}/{}", pattern.base(), os_text::encode(&path));
             let name = name.trim_start_matches('/');

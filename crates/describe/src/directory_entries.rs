@@ -12,7 +12,8 @@ pub fn entries_below(
     directory: &str,
     mut should_include: impl FnMut(&str) -> bool,
 ) -> Vec<(String, Metadata)> {
-    let (mut entries, mut pending) = (Vec::new(), vec![directory.to_owned()]);
+    let mut entries = Vec::new();
+    let mut pending = vec![directory.to_owned()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(local_path(&directory)).into_iter().flatten().flatten() {
             let path = format!("{directory}/{}", os_text::encode(entry.file_name().as_bytes()));

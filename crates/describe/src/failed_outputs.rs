@@ -67,7 +67,8 @@ fn find_suspect_outputs(
     state: &Path,
     start: &RunStart,
 ) -> Result<BTreeMap<PathBuf, SuspectOutput>, FileError> {
-    let (mut suspects, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
+    let mut suspects = BTreeMap::new();
+    let mut resumed_commands = HashSet::new();
     for record in RunIndex::open(state).records_in(&start.directory).rev().take(RUNS_MAX) {
         let record = record?;
         // Skip an earlier run of this same command if the command may write anywhere in the
@@ -78,7 +79,8 @@ fn find_suspect_outputs(
         let is_own_earlier_run = record.start.command == start.command
             && (start.is_in_place
                 || start.description.as_ref().is_some_and(|submit| submit.returns_whole_directory));
-        let (command, is_resume) = (record.start.command, record.start.is_resume);
+        let command = record.start.command;
+        let is_resume = record.start.is_resume;
         if !is_own_earlier_run && !record.start.depends_on(start) && !record.has_succeeded() {
             let record = RecordedRun::replay(record, Detail::States)?;
             // Ignore unfinished tasks if the command was resumed later, because the resume either
@@ -102,7 +104,8 @@ fn find_suspect_outputs(
 
 /// Returns the outputs of a run's failed tasks and, if wanted, of its tasks that have no result.
 fn outputs_of(run: &RecordedRun, wants_unfinished: bool) -> Result<Vec<SuspectOutput>, FileError> {
-    let (mut reader, mut suspects) = (EntryReader::default(), Vec::new());
+    let mut reader = EntryReader::default();
+    let mut suspects = Vec::new();
     for number in run.numbers() {
         let planned = run.planned_lines(number).next_back();
         let end =
@@ -110,7 +113,8 @@ fn outputs_of(run: &RecordedRun, wants_unfinished: bool) -> Result<Vec<SuspectOu
         if end.map_or(!wants_unfinished, |end| end.state == KnownState::Done) {
             continue;
         }
-        let (mut names, mut until_ms) = (Vec::new(), run.start.to_file_clock(run.start.started_ms));
+        let mut names = Vec::new();
+        let mut until_ms = run.start.to_file_clock(run.start.started_ms);
         if let Some(line) = planned {
             let planned = reader.planned(run, line.offset)?;
             names

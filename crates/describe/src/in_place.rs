@@ -103,7 +103,8 @@ fn in_place_settings(directory: &Path, inode: u64, marker: &Path) -> InPlace {
     let text = |path: &Path| os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
     let limits = INHERITED_LIMITS.into_iter().map(|(resource, number)| {
         let limit = getrlimit(resource);
-        let (soft, hard) = (limit.current, limit.maximum);
+        let soft = limit.current;
+        let hard = limit.maximum;
         (number, soft.unwrap_or(u64::MAX), hard.unwrap_or(u64::MAX))
     });
     InPlace {

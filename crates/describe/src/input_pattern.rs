@@ -22,7 +22,8 @@ pub fn is_input_pattern(text: &str) -> bool {
 pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
     let root = if text.starts_with('/') { "/" } else { "" };
     let pattern = PathPattern::new(text.trim_start_matches('/'));
-    let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
+    let mut matches = Vec::new();
+    let mut steps_left = SEARCH_STEPS_MAX;
     let visit = |path: Vec<u8>| {
         matches.push(os_text::encode(&path).into_owned());
         if matches.len() as u64 > SANDBOX_FILES_MAX {

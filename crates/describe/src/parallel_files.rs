@@ -15,7 +15,8 @@ pub fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<
     if items.len() <= 2 {
         return items.iter().map(work).collect();
     }
-    let (mut results, mut waits_before) = (Vec::with_capacity(items.len()), count_waits());
+    let mut results = Vec::with_capacity(items.len());
+    let mut waits_before = count_waits();
     while let Some(item) = items.get(results.len()) {
         let clock = Clock::start();
         results.push(work(item));

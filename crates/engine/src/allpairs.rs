@@ -205,7 +205,8 @@ struct AllPairsRun<'a> {
 
 impl AllPairsRun<'_> {
     fn run(mut self) -> Result<ExitCode, CommandError> {
-        let (mut number, mut done) = (0, 0);
+        let mut number = 0;
+        let mut done = 0;
         loop {
             while self.blocks.has_room()
                 && (self.seconds_per_pair.is_some() || self.running.len() < INITIAL_BLOCKS_MAX)
@@ -273,7 +274,8 @@ impl AllPairsRun<'_> {
             let job = self.build_job(&program, block);
             return self.blocks.submit(number, job);
         }
-        let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
+        let comparison = Arc::clone(&self.comparison);
+        let block = block.clone();
         let compute = move |processes: &ChildProcesses| comparison.compute(&block, processes);
         self.blocks.compute(number, Box::new(compute));
         Ok(())

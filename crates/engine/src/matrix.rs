@@ -85,7 +85,8 @@ impl Matrix {
             };
             let value = value.map_err(|_| {
                 let [row, column] = [index / columns, index % columns];
-                let (row, column) = (&self.names[0][row], &self.names[1][column]);
+                let row = &self.names[0][row];
+                let column = &self.names[1][column];
                 let text = cell.as_deref().unwrap_or_default();
                 io::Error::other(format!(
                     "the result of {row} and {column} is not a number: {text:?}; write to a .csv \

@@ -34,7 +34,8 @@ pub fn compress(
     let (name, input) = open_or_stdin(input)?;
     let mut input =
         fasta_text::plain_fasta(input).map_err(|source| FileError::new(name, source))?;
-    let (mut name_counts, mut renamed) = (HashMap::new(), 0);
+    let mut name_counts = HashMap::new();
+    let mut renamed = 0;
     let write_error =
         |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
     let file: Box<dyn io::Write> = match output {

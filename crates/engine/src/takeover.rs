@@ -17,7 +17,8 @@ pub(crate) async fn connect(master: &MasterLocation) -> Result<Client, CommandEr
     if !is_replicated || master.project.is_none() {
         return master.connect(CONNECT_TIMEOUT).await;
     }
-    let (clock, timeout) = (Clock::start(), Duration::from_micros(TAKEOVER_TIMEOUT.0));
+    let clock = Clock::start();
+    let timeout = Duration::from_micros(TAKEOVER_TIMEOUT.0);
     let deadline = clock.now() + TAKEOVER_TIMEOUT;
     let mut result = master.connect(timeout).await;
     // Do not retry if the first attempt returned quickly. A mistyped project name is refused at

@@ -165,7 +165,8 @@ impl Run<'_> {
     }
 
     fn finish(&self) -> Result<ExitCode, CommandError> {
-        let (known, total) = (self.wavefront.known(), self.options.width * self.options.height);
+        let known = self.wavefront.known();
+        let total = self.options.width * self.options.height;
         if let Some(failure) = &self.first_failure {
             let failure = escape_control(failure.trim());
             self.reporter.message(&format!(
@@ -211,7 +212,8 @@ impl Run<'_> {
             return self.blocks.submit(number, job);
         }
         let function = Arc::clone(&self.function);
-        let (x, y) = (block.x, block.y);
+        let x = block.x;
+        let y = block.y;
         let compute: crate::jobs::Compute = match &self.table.values {
             Values::Files => {
                 Box::new(move |processes: &ChildProcesses| function.compute_file(x, y, processes))

@@ -320,7 +320,8 @@ impl Collector<'_> {
         name: &str,
     ) -> Result<BTreeMap<String, EntryNames>, ExitReason> {
         let mut matches: BTreeMap<String, EntryNames> = BTreeMap::new();
-        let (base_name, mut count) = (pattern.base(), 0);
+        let base_name = pattern.base();
+        let mut count = 0;
         let full_name =
             |path: &[u8]| format!("{base_name}/{}", os_text::encode_except(path, char::is_control));
         let add_link = |path: Vec<u8>| {
@@ -573,7 +574,8 @@ impl Collector<'_> {
     /// Returns the attributes of an output. If the file has the default permissions for the task's
     /// umask, the mode is reported as 666 or 777. The user's own umask is then applied on delivery.
     fn attributes_of(&self, stat: &Stat) -> FileAttributes {
-        let (mode, umask) = (stat.st_mode & 0o777, self.sources.umask.as_raw_mode());
+        let mode = stat.st_mode & 0o777;
+        let umask = self.sources.umask.as_raw_mode();
         let is_default = |default: &u32| mode == default & !umask;
         let whole_seconds_ns = stat.st_mtime.saturating_mul(1_000_000_000);
         FileAttributes {

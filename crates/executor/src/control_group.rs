@@ -303,8 +303,10 @@ fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBu
         // A line is `id parent device root mount_point ... - type source options`.
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
-        let (root, mount_point) = (mount.next()?, mount.next()?);
-        let (kind, options) = (file_system.split(' ').next()?, file_system.split(' ').next_back()?);
+        let root = mount.next()?;
+        let mount_point = mount.next()?;
+        let kind = file_system.split(' ').next()?;
+        let options = file_system.split(' ').next_back()?;
         let is_wanted = match controller {
             "" => kind == "cgroup2",
             _named => kind == "cgroup" && has_word(options, ',', controller),

@@ -28,7 +28,8 @@ pub(super) struct DirectOutput {
 /// Places an input in the current directory. Moves the copy that the command prepared in
 /// `direct_dir` if it still exists, and otherwise copies the user's original file.
 pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), ExitReason> {
-    let (copy, name) = (DirectInput::path(direct_dir, input.number), path_of(&input.name));
+    let copy = DirectInput::path(direct_dir, input.number);
+    let name = path_of(&input.name);
     let move_result = fs::rename(&copy, &name).or_else(|_| {
         // Fall back to copying, because files cannot be renamed into an overlay mount.
         let metadata = copy.metadata()?;

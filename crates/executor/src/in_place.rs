@@ -49,8 +49,8 @@ impl UserDirectory {
         };
         let dir = open(&spec.directory, OFlags::empty())?;
         let marker = open(&spec.marker, OFlags::NOFOLLOW)?;
-        let (dir_stat, marker_stat) =
-            (rustix::fs::fstat(&dir).ok()?, rustix::fs::fstat(&marker).ok()?);
+        let dir_stat = rustix::fs::fstat(&dir).ok()?;
+        let marker_stat = rustix::fs::fstat(&marker).ok()?;
         // Ignore the setgid bit, which the marker inherits in a group's project directory.
         let is_private = marker_stat.st_uid == rustix::process::geteuid().as_raw()
             && Mode::from_raw_mode(marker_stat.st_mode) - Mode::SGID == Mode::RWXU;

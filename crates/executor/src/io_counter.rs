@@ -31,7 +31,8 @@ impl IoCounter {
         let Some([process_io, thread_io]) = &self.files else {
             return [0; 2];
         };
-        let (process_io, thread_io) = (read_counters(process_io), read_counters(thread_io));
+        let process_io = read_counters(process_io);
+        let thread_io = read_counters(thread_io);
         let before = self.previous_totals;
         self.previous_totals =
             [0, 1].map(|index| process_io[index].saturating_sub(thread_io[index]));

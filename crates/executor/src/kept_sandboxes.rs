@@ -97,7 +97,8 @@ fn copy_tree(source: &Path, copy: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let (from, to) = (entry.path(), to.join(entry.file_name()));
+            let from = entry.path();
+            let to = to.join(entry.file_name());
             let kind = entry.file_type()?;
             if kind.is_dir() {
                 directories.push((from, to));

@@ -56,7 +56,8 @@ struct Stage {
 impl Stage {
     /// Inspects a process through `/proc`. A process that has exited has no pipes.
     fn read(pid: Pid) -> Stage {
-        let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
+        let mut inputs = Vec::new();
+        let mut outputs = Vec::new();
         let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
         for link in descriptors.into_iter().flatten().flatten().take(DESCRIPTORS_INSPECTED_MAX) {
             let Some(pipe) =

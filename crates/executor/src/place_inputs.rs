@@ -113,7 +113,8 @@ impl Sandbox {
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
         self.place_direct_inputs(run)?;
-        let (slot, work) = (self.slot.as_fd(), self.work_dir.as_fd());
+        let slot = self.slot.as_fd();
+        let work = self.work_dir.as_fd();
         for tree in trees.iter().filter(|_| !mounted_inputs.has_trees) {
             let places = TreeDirectories { slot, work };
             (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
@@ -184,7 +185,8 @@ impl Sandbox {
         run: &RunSpec,
         umask: Mode,
     ) -> Result<Vec<Unpacked>, ExitReason> {
-        let (mut placed, mut overlays) = (Vec::new(), Vec::new());
+        let mut placed = Vec::new();
+        let mut overlays = Vec::new();
         for made in &run.made_inputs {
             let mut unpacked = self.unpack_made_input(store, run, made, umask)?.unwrap_or_default();
             if let Some(overlay) = &made.overlay {

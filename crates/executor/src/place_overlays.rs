@@ -51,7 +51,8 @@ pub(super) fn place_overlays(
         let last_step = versions.iter().map(|(staged, _)| staged.overlay.step).max();
         versions.retain(|(staged, _)| Some(staged.overlay.step) == last_step);
         let (first, name) = versions[0];
-        let (source, destination) = (Entry::open(work, name)?, Entry::open(work, target)?);
+        let source = Entry::open(work, name)?;
+        let destination = Entry::open(work, target)?;
         match find_conflicting_producer(work, &source, &versions[1..])? {
             None => source.move_to(&destination)?,
             Some(other_producer) => {
@@ -148,7 +149,8 @@ impl Entry {
 
     /// Returns the entry's type, and a digest of a file's contents or a symbolic link's target.
     fn hash_contents(&self) -> io::Result<(Option<FileType>, blake3::Hash)> {
-        let (kind, mut hasher) = (self.kind()?, blake3::Hasher::new());
+        let kind = self.kind()?;
+        let mut hasher = blake3::Hasher::new();
         if kind == Some(FileType::Symlink) {
             hasher.update(rustix::fs::readlinkat(&self.parent, &*self.name, [])?.as_bytes());
         } else if kind == Some(FileType::RegularFile) {

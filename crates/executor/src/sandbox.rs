@@ -213,7 +213,8 @@ impl Sandbox {
         }
         let to_exit_reason = |error| staging_failure(&run.inputs[0].name, &error);
         self.enter(0).map_err(to_exit_reason)?;
-        let (slot, root) = (self.slot.as_fd(), self.root.as_fd());
+        let slot = self.slot.as_fd();
+        let root = self.root.as_fd();
         match layer::mount_layer(slot, root, &files, &lower_trees, self.mounts) {
             Ok(merged) => {
                 self.underlying_root = Some(std::mem::replace(&mut self.root, merged));
@@ -326,7 +327,8 @@ impl Sandbox {
             self.store_links.release();
             return Ok(());
         }
-        let (slot, work) = (self.slot.as_fd(), self.work_dir.as_fd());
+        let slot = self.slot.as_fd();
+        let work = self.work_dir.as_fd();
         (self.slot_trees).reclaim(
             TreeDirectories { slot, work },
             self.cache_bytes_max / IDLE_TREES_CACHE_DIVISOR,

@@ -106,7 +106,9 @@ impl SharedTrees {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut trees = Vec::from_iter(entries.filter_map(|entry| CachedTree::of(entry.path())));
         trees.sort_by_key(|tree| std::cmp::Reverse(tree.last_used));
-        let (mut bytes_left, mut kept_count, mut has_removed) = (bytes_max, 0, false);
+        let mut bytes_left = bytes_max;
+        let mut kept_count = 0;
+        let mut has_removed = false;
         for tree in trees {
             let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {
                 continue;
@@ -155,7 +157,8 @@ fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
             Err(_) => return None,
         }
     }
-    let (locked_metadata, path_metadata) = (dir.metadata().ok()?, fs::symlink_metadata(path).ok()?);
+    let locked_metadata = dir.metadata().ok()?;
+    let path_metadata = fs::symlink_metadata(path).ok()?;
     (locked_metadata.dev() == path_metadata.dev() && locked_metadata.ino() == path_metadata.ino())
         .then_some(dir)
 }

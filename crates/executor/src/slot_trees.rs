@@ -164,7 +164,8 @@ impl SlotTrees {
 impl SlotTree {
     /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
     fn move_in(mut self, dirs: TreeDirectories<'_>) -> io::Result<Option<Self>> {
-        let (idle_dir, idle_name) = (open_idle_dir(dirs.slot)?, self.digest.to_string());
+        let idle_dir = open_idle_dir(dirs.slot)?;
+        let idle_name = self.digest.to_string();
         let TreeEntry { name, stamp } = &mut self.entries[0];
         let is_root_unchanged = read_stamp(idle_dir.as_fd(), idle_name.as_bytes())
             .is_ok_and(|current_stamp| current_stamp == *stamp);
@@ -190,7 +191,8 @@ impl SlotTree {
         if self.entries.is_empty() || !directories.all(|entry| is_unchanged(dirs.work, entry)) {
             return Ok(None);
         }
-        let (idle_dir, idle_name) = (open_idle_dir(dirs.slot)?, self.digest.to_string());
+        let idle_dir = open_idle_dir(dirs.slot)?;
+        let idle_name = self.digest.to_string();
         let TreeEntry { name, stamp } = &mut self.entries[0];
         rename(dirs.work, name, idle_dir.as_fd(), idle_name.as_bytes())?;
         *stamp = read_stamp(idle_dir.as_fd(), idle_name.as_bytes())?;
@@ -211,7 +213,8 @@ fn rename(from: BorrowedFd<'_>, old: &[u8], to: BorrowedFd<'_>, new: &[u8]) -> i
 
 /// Returns the ancestors of `name` that are below `root`.
 fn parents_within(name: &RelPath, root: &RelPath) -> Vec<Vec<u8>> {
-    let (name, prefix_length) = (name.as_bytes(), root.as_bytes().len() + 1);
+    let name = name.as_bytes();
+    let prefix_length = root.as_bytes().len() + 1;
     let slashes = (name.iter().enumerate().skip(prefix_length)).filter(|(_, byte)| **byte == b'/');
     slashes.map(|(index, _)| name[..index].to_vec()).collect()
 }

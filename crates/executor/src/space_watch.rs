@@ -51,7 +51,8 @@ impl SpaceWatch {
     /// Records a measurement. Returns true if space was running out and has now increased, which
     /// suggests that the disk filled up in between.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
-        let (free_before, free) = (self.last_sample.unwrap_or(space).free_bytes, space.free_bytes);
+        let free_before = self.last_sample.unwrap_or(space).free_bytes;
+        let free = space.free_bytes;
         let has_recovered = self.is_running_out() && free > free_before;
         (self.last_sample, self.last_decrease_bytes) =
             (Some(space), free_before.saturating_sub(free));

@@ -159,8 +159,8 @@ impl ProgramStarter {
     /// there is no limit. The job's wrapper reads it for `--signal`. Returns the file's path.
     pub fn publish_time_limit(&self, run: &RunSpec, limit: Option<Span>) -> Option<PathBuf> {
         run.user_variables().find(|(name, _)| name == BATCH_JOB)?;
-        let (path, new_path) =
-            (self.slot_dir.join("time-limit"), self.slot_dir.join("time-limit.new"));
+        let path = self.slot_dir.join("time-limit");
+        let new_path = self.slot_dir.join("time-limit.new");
         let seconds = limit.map(|limit| (limit.0 / 1_000_000).to_string()).unwrap_or_default();
         fs::write(&new_path, seconds).and_then(|()| fs::rename(new_path, &path)).ok()?;
         Some(path)

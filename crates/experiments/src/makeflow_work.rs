@@ -70,7 +70,8 @@ pub fn jobs_of(
         rule_files.iter().map(|rule_file| files[rule_file.file as usize].clone()).collect()
     };
     let job = |(number, rule): (u32, &Rule)| {
-        let (resources, run_time_us) = (makeflow.resources(rule), run_us(number));
+        let resources = makeflow.resources(rule);
+        let run_time_us = run_us(number);
         ParsedJob {
             kind: JobKind {
                 category: rule.category.to_string(),

@@ -87,7 +87,8 @@ impl ManyWorkers {
     /// Starts the workers, spread evenly over the foremen. Returns the seconds until all are
     /// connected.
     pub async fn start_workers(&mut self, count: u32) -> Result<f64, CommandError> {
-        let (clock, foremen) = (Clock::start(), self.parents.len() as u32 - 1);
+        let clock = Clock::start();
+        let foremen = self.parents.len() as u32 - 1;
         // Keep each process within the file descriptor limit. A worker needs two sockets, and a
         // third while it tries TCP.
         let workers_per_process = (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX) / 4)
@@ -183,7 +184,8 @@ impl ManyWorkers {
     /// with a spinning thread. The master then saturates long before the worker processes, which
     /// get the other cores.
     pub fn slow_master_down(&self) -> io::Result<()> {
-        let (mut other_cores, mut master_core) = (sched_getaffinity(None)?, CpuSet::new());
+        let mut other_cores = sched_getaffinity(None)?;
+        let mut master_core = CpuSet::new();
         let core = (0..CpuSet::MAX_CPU).find(|cpu| other_cores.is_set(*cpu)).unwrap_or(0);
         master_core.set(core);
         if other_cores.count() > 1 {

@@ -91,7 +91,8 @@ pub async fn run_at_site(
     };
     // The master alone, without sites or workers.
     let home = plan("home", 0, 0);
-    let (keys, federation) = (home.keys(), EmbeddedFederation::start(home).await?);
+    let keys = home.keys();
+    let federation = EmbeddedFederation::start(home).await?;
     let client = federation.client();
     let proxy = UdpProxy::start(client.address(), 0).map_err(SystemError)?;
     let address = link.map_or(client.address(), |link| {
@@ -124,7 +125,8 @@ pub async fn run_layers(
     layers: &[Vec<TaskBody>],
 ) -> Result<RunSummary, CommandError> {
     let traffic_before = traffic(&client.status().await?);
-    let (clock, mut submitted) = (Clock::start(), Vec::new());
+    let clock = Clock::start();
+    let mut submitted = Vec::new();
     for bodies in layers {
         submitted.extend(client.submit(&template(category.to_owned()), bodies.clone()).await?);
     }
@@ -141,7 +143,8 @@ pub async fn await_successes(
     client: &Client,
     tasks: Vec<TaskRange>,
 ) -> Result<Vec<Outcome>, CommandError> {
-    let (mut watch, mut all_outcomes) = (OutcomeWatch::of(client, tasks), Vec::new());
+    let mut watch = OutcomeWatch::of(client, tasks);
+    let mut all_outcomes = Vec::new();
     while let Some(outcomes) = watch.next_outcomes().await? {
         if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_done()) {
             let text = format!(

@@ -97,7 +97,8 @@ impl CostMeter {
 
     async fn measure_batches(&mut self) -> Result<(), CommandError> {
         self.baseline_bytes = self.federation.resident_bytes();
-        let (phase, count) = (self.begin_phase(), (200 * self.workers).min(BATCH_TASKS_MAX));
+        let phase = self.begin_phase();
+        let count = (200 * self.workers).min(BATCH_TASKS_MAX);
         let submitted = self.submit(vec![TaskBody::default(); count as usize]).await?;
         self.record_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
         self.federation.start_workers(1).await?;
@@ -118,7 +119,9 @@ impl CostMeter {
     ///
     /// Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, run_time: Span) -> Result<f64, CommandError> {
-        let (phase, start_ms, workers) = (self.begin_phase(), wall_ms(), u64::from(self.workers));
+        let phase = self.begin_phase();
+        let start_ms = wall_ms();
+        let workers = u64::from(self.workers);
         let rounds = (TASK_PHASE_MIN.0 / run_time.0).min(TASKS_MAX / workers).max(2);
         let mut submitted = self
             .submit((1..=workers).map(|n| sleep_task(Span(run_time.0 * n / workers))).collect())
@@ -161,7 +164,8 @@ impl CostMeter {
 
     /// Measures the cost per task in bursts. Each burst has one zero-length task per worker.
     pub async fn measure_bursts(&mut self) -> Result<(), CommandError> {
-        let (phase, rounds) = (self.begin_phase(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
+        let phase = self.begin_phase();
+        let rounds = BURST_TASKS_MIN.div_ceil(self.workers).min(10);
         for _ in 0..rounds {
             self.run(vec![sleep_task(Span::ZERO); self.workers as usize]).await?;
         }
@@ -204,7 +208,8 @@ impl CostMeter {
     /// `task_us = batch_task_us + 5 * message + 2 * wake_up`. Three of the messages are exchanged
     /// with the worker, and two with the client.
     fn costs_with(&self, message_us: f64) -> Result<Costs, SystemError> {
-        let (master, span) = (&self.roles[0], |us: f64| Span(us.round() as u64));
+        let master = &self.roles[0];
+        let span = |us: f64| Span(us.round() as u64);
         Ok(Costs {
             handshake: span(master.handshake_us),
             connection: span(master.connection_us),
@@ -242,14 +247,13 @@ impl CostMeter {
         count: u32,
         bytes: u64,
     ) -> Result<Vec<TaskBody>, CommandError> {
-        let (mut bodies, mut files, mut contents) =
-            (Vec::new(), Vec::new(), vec![7; bytes as usize]);
+        let mut bodies = Vec::new();
+        let mut files = Vec::new();
+        let mut contents = vec![7; bytes as usize];
         for number in 0..count {
             contents[..4].copy_from_slice(&number.to_le_bytes());
-            let (digest, path) = (
-                Digest(*blake3::hash(&contents).as_bytes()),
-                self.federation.dir().join(format!("input{number}")),
-            );
+            let digest = Digest(*blake3::hash(&contents).as_bytes());
+            let path = self.federation.dir().join(format!("input{number}"));
             fs::write(&path, &contents).map_err(SystemError)?;
             files.push((digest, path));
             let input = InputFile {
@@ -322,8 +326,8 @@ fn sleep_task(run_time: Span) -> TaskBody {
 }
 
 fn disk_bytes_per_s(dir: &Path) -> io::Result<u64> {
-    let (contents, mut file) =
-        (vec![7; 8 * LARGE_FILE_BYTES as usize], File::create(dir.join("disk"))?);
+    let contents = vec![7; 8 * LARGE_FILE_BYTES as usize];
+    let mut file = File::create(dir.join("disk"))?;
     let clock = Clock::start();
     file.write_all(&contents)?;
     file.sync_data()?;

@@ -152,7 +152,8 @@ fn similarity(a: &str, b: &str) -> f64 {
         let letters: Vec<char> = word.to_lowercase().chars().collect();
         letters.windows(2).map(|pair| [pair[0], pair[1]]).collect()
     };
-    let (a, mut unmatched) = (pairs(a), pairs(b));
+    let a = pairs(a);
+    let mut unmatched = pairs(b);
     let count = a.len() + unmatched.len();
     let mut common = 0;
     for pair in a {

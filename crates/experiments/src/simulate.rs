@@ -48,7 +48,8 @@ pub fn simulate_all(
     repeats: Repeats,
     mut on_report: impl FnMut(&RunReport) -> Result<(), CommandError>,
 ) -> Result<Vec<Vec<RunReport>>, CommandError> {
-    let (seeds, next_run_index) = (repeats.seeds as usize, &AtomicUsize::new(0));
+    let seeds = repeats.seeds as usize;
+    let next_run_index = &AtomicUsize::new(0);
     let bytes_max = simulations
         .iter()
         .map(|simulation| expected_bytes(&simulation.scenario, repeats))
@@ -88,8 +89,9 @@ pub fn simulate_all(
             });
         }
         // Threads finish in any order, so hold each report until all earlier reports have arrived.
-        let (mut reports, mut out_of_order, mut next_to_report) =
-            (vec![Vec::new(); simulations.len()], BTreeMap::new(), 0);
+        let mut reports = vec![Vec::new(); simulations.len()];
+        let mut out_of_order = BTreeMap::new();
+        let mut next_to_report = 0;
         for (run_index, report) in receiver {
             out_of_order.insert(run_index, report);
             while let Some(mut report) = out_of_order.remove(&next_to_report) {

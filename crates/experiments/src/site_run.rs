@@ -72,7 +72,8 @@ impl Sites<'_> {
         // The `(site name, address)` of each daemon that accepts workers. The master has no site.
         let mut parents = vec![(None, master)];
         for site in &scenario.sites {
-            let (name, rate) = (&site.name, site.link.bandwidth.0);
+            let name = &site.name;
+            let rate = site.link.bandwidth.0;
             let arguments = format!(
                 "foreman --site {name} --name {name} --parent {master} --share none --link-rate {rate}"
             );
@@ -136,10 +137,13 @@ fn submit_command(
     work: &WorkSpec,
     master: SocketAddr,
 ) -> io::Result<Command> {
-    let (name, kinds, input_bytes) = (&work.category, work.kinds(), work.own_input_bytes.0);
+    let name = &work.category;
+    let kinds = work.kinds();
+    let input_bytes = work.own_input_bytes.0;
     let mut table = "seconds,cores,memory,file\n".to_owned();
     for job in work.listed() {
-        let (kind, file) = (&kinds[job.kind], format!("{name}-{}", job.id));
+        let kind = &kinds[job.kind];
+        let file = format!("{name}-{}", job.id);
         table += &format!(
             "{},{},{}B,{file}\n",
             job.run_time.as_secs_f64(),
@@ -215,7 +219,9 @@ fn read_events(log: &Path) -> io::Result<Vec<Event>> {
 }
 
 fn summarise(events: &[Event]) -> RunSummary {
-    let (mut summary, mut first_submit_s, mut ends) = (RunSummary::default(), None, Vec::new());
+    let mut summary = RunSummary::default();
+    let mut first_submit_s = None;
+    let mut ends = Vec::new();
     for event in events {
         let at_s = event.at_ms().unwrap_or(0) as f64 / 1e3;
         if let Event::TasksSubmitted { count, .. } = event {

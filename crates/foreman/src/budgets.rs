@@ -78,7 +78,8 @@ impl Foreman {
             }
             return;
         }
-        let (mut spent_budgets, mut times_until_spent) = (Vec::new(), Vec::new());
+        let mut spent_budgets = Vec::new();
+        let mut times_until_spent = Vec::new();
         for (budget, recorded) in &self.budget_sums.0 {
             let Some(Spending { used, running_cores_milli }) =
                 self.spending(now, budget, *recorded)
@@ -113,7 +114,8 @@ impl Foreman {
             self.links.parents.request_update();
             self.links.parents.withdraw_refusals();
             self.apply_reserve_rule();
-            let (policy, spool) = (&self.policy, self.journal.spool());
+            let policy = &self.policy;
+            let spool = self.journal.spool();
             return_unstarted(
                 &mut self.leases,
                 &mut self.cache,
@@ -144,7 +146,8 @@ impl Foreman {
                     },
                 );
             (is_visible && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
-                let (budget, contact) = (budget.clone(), self.policy.rules.contact.clone());
+                let budget = budget.clone();
+                let contact = self.policy.rules.contact.clone();
                 if budget.is_paid {
                     NoteKind::PaidBudgetLow { budget, used, contact }
                 } else {

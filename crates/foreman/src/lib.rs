@@ -163,7 +163,8 @@ impl Foreman {
         let results = spool.results.values().flat_map(|run_result| run_result.files());
         results.for_each(|file| cache.insert_pinned(file));
         for ((_, digest), bytes) in &spool.retained {
-            let (digest, bytes) = (*digest, *bytes);
+            let digest = *digest;
+            let bytes = *bytes;
             cache.begin_retention(FileRef { digest, bytes });
         }
         let lessees = spool.lessees.iter().cloned();

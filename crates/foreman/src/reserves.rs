@@ -99,7 +99,8 @@ impl SiteReserves {
 impl Foreman {
     /// Returns the size and limits of the reserve that the site requests from its masters.
     pub(crate) fn reserve_offer(&self) -> Option<ReserveOffer> {
-        let (rules, bytes) = (&self.policy.rules, self.cache.reserve_bytes_max());
+        let rules = &self.policy.rules;
+        let bytes = self.cache.reserve_bytes_max();
         // Round the byte limit down to four significant bits, so that for example anything from 960
         // to 1,023 MiB becomes 960 MiB. The limit tracks the free disk space, so every stored file
         // would otherwise trigger a new offer to the masters.

@@ -189,7 +189,8 @@ impl Foreman {
                 // This frame normally answers `ReadOutput`. But a foreman of an older release,
                 // which cannot write files, also sends it in reply to a write request. So fail any
                 // pending write that has this request number (`ask`).
-                let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
+                let ask = reply.ask;
+                let result = Err(WriteFailure::NotWritable);
                 self.writes.answer(cache, Some(link), DataWritten { ask, result }, out);
                 self.queries.forward_output(link, reply, out)
             }

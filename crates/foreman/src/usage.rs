@@ -56,7 +56,8 @@ impl Foreman {
         frame: &Frame,
         out: &mut Vec<Effect>,
     ) {
-        let (leases, children) = (&self.leases, &self.links.children);
+        let leases = &self.leases;
+        let children = &self.links.children;
         let Some(ledger) = &mut self.ledger else {
             return;
         };

@@ -329,7 +329,8 @@ impl ResultPlaces {
         let mut origin = state.origins.get(&task).copied().unwrap_or_default();
         // Protect changes made since the submit or the command's start, whichever is earlier.
         origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
-        let (source, file_key) = (origin.recorded, key(name));
+        let source = origin.recorded;
+        let file_key = key(name);
         let other = state.recent_results.get(&file_key);
         let other = other.or_else(|| state.older_results.get(&file_key)).copied();
         let mut result = WrittenResult {

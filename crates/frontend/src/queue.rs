@@ -66,7 +66,8 @@ impl QueueConnection {
         state: Arc<QueueState>,
     ) -> Result<QueueConnection, CallError> {
         let (connected_sender, connected_receiver) = mpsc::sync_channel(1);
-        let (thread_state, scratch) = (Arc::clone(&state), Arc::clone(&parts.scratch));
+        let thread_state = Arc::clone(&state);
+        let scratch = Arc::clone(&parts.scratch);
         let thread = thread::Builder::new().name("muster-line".to_owned());
         let thread = thread.spawn(move || {
             let serve = async {

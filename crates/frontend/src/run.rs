@@ -247,7 +247,8 @@ impl<'a> Run<'a> {
         mut plan: RunPlan,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
-        let (client, policy) = (self.client, &self.delivery.policy);
+        let client = self.client;
+        let policy = &self.delivery.policy;
         let mut adopted = adoption::adopt(client, &mut plan, observer).await?;
         let mut window_end = watch::Sender::new(u64::MAX).subscribe();
         if policy.is_windowed {

@@ -116,7 +116,8 @@ pub async fn fetch_submits(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<Vec<RememberedSubmit>, ClientError> {
-    let (mut submits, mut seen) = (Vec::new(), TaskSet::default());
+    let mut submits = Vec::new();
+    let mut seen = TaskSet::default();
     let (Some(signer), Some((_, last))) = (Signer::read(), tasks.ranges().next_back()) else {
         return Ok(submits);
     };
@@ -155,7 +156,8 @@ pub async fn record_update(
     changes: &TaskChanges,
     reach: UpdateReach,
 ) -> Result<(), CommandError> {
-    let (index, state) = (complete_index(client).await?, dirs::state()?);
+    let index = complete_index(client).await?;
+    let state = dirs::state()?;
     let mut numbers_by_run: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     for (part, number) in
         tasks.tasks().filter_map(|task| index.place_in_run(&client.known_numbering(), task))

@@ -85,7 +85,8 @@ impl EarlierRuns {
     /// Reads the entries of a study, which must have been read with its files. Takes its runs.
     pub fn load(study: &mut Study) -> Result<EarlierRuns, FileError> {
         let mut earlier = EarlierRuns { runs: std::mem::take(&mut study.runs), ..Self::default() };
-        let (mut reader, mut lines) = (EntryReader::default(), Vec::new());
+        let mut reader = EntryReader::default();
+        let mut lines = Vec::new();
         for (index, run) in earlier.runs.iter_mut().enumerate() {
             earlier.directories.extend(std::mem::take(&mut run.files.directories));
             lines.extend(run.files.touched_lines.iter().map(|at| (index, *at, WriteLine::Shared)));
@@ -151,7 +152,8 @@ impl EarlierRuns {
         offset: u64,
         reader: &mut EntryReader,
     ) -> Result<(), FileError> {
-        let (one, run) = (&row.tries[index], &self.runs[row.tries[index].run]);
+        let one = &row.tries[index];
+        let run = &self.runs[row.tries[index].run];
         let mut end = reader.end(run, offset)?;
         // A task gets a second entry if its first delivery left some outputs unwritten (`kept`).
         // Carry over the files that the first delivery did write.

@@ -125,7 +125,8 @@ pub fn files_below(
     entries_max: usize,
     is_excluded: &dyn Fn(&str) -> bool,
 ) -> FilesBelow {
-    let (mut listing, mut count) = (FilesBelow::default(), 0);
+    let mut listing = FilesBelow::default();
+    let mut count = 0;
     let mut pending = std::collections::VecDeque::from([(directory.to_owned(), String::new())]);
     while let Some((directory, prefix)) = pending.pop_front() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

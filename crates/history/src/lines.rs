@@ -62,8 +62,8 @@ pub(super) fn read<T: DeserializeOwned>(
     visit: &mut dyn FnMut(u64, T),
 ) -> Result<u64, FileError> {
     let mut read = || {
-        let (mut reader, mut line) =
-            (BufReader::with_capacity(READ_BYTES, File::open(path)?), Vec::new());
+        let mut reader = BufReader::with_capacity(READ_BYTES, File::open(path)?);
+        let mut line = Vec::new();
         reader.seek(SeekFrom::Start(offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             if let Ok(entry) = serde_json::from_slice(&line) {

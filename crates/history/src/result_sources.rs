@@ -26,8 +26,8 @@ impl ResultSources {
     /// Fails if the state directory cannot be read.
     pub fn read(results: &Path, sources: &[&Path]) -> Result<ResultSources, CommandError> {
         let name = short_digest(&text_of(path::absolute(results).unwrap_or_default()));
-        let (path, mut recorded) =
-            (dirs::state()?.join(format!("sources/{name:016x}")), BTreeMap::new());
+        let path = dirs::state()?.join(format!("sources/{name:016x}"));
+        let mut recorded = BTreeMap::new();
         lines::read(&path, 0, &mut |_, source: (String, u64)| recorded.extend([source]))?;
         let current =
             sources.iter().map(|source| (text_of(source), fingerprint::of_path(source))).collect();

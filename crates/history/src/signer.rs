@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn only_the_signing_computer_uses_a_path_outside_the_current_directory() {
-        let (signer, other_signer) = (Signer([1; 32]), Signer([2; 32]));
+        let signer = Signer([1; 32]);
+        let other_signer = Signer([2; 32]);
         for (path, trusted_path, untrusted_path) in [
             ("out/1", "/data/out/1", Some("./out/1")),
             ("../out", "/data/../out", None),

@@ -66,8 +66,8 @@ impl StreamWriter {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let (kind, segment_bytes_max) =
-            (usize::from(!has_succeeded), self.bytes_max / FULL_SEGMENTS_MAX);
+        let kind = usize::from(!has_succeeded);
+        let segment_bytes_max = self.bytes_max / FULL_SEGMENTS_MAX;
         // Take the segment out while writing, so that it is not reused after an error leaves its
         // length unknown.
         let current = self.segments[kind]

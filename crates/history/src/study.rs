@@ -116,7 +116,8 @@ impl Study {
         runs: &BTreeSet<u64>,
         history: History,
     ) -> Result<BTreeMap<String, u64>, CommandError> {
-        let (state, index) = (dirs::state()?, SubmittedTasks::read(numbering.master)?);
+        let state = dirs::state()?;
+        let index = SubmittedTasks::read(numbering.master)?;
         // An earlier run matters too if it was retried after the first task of `runs`.
         let first_task = index.tasks_of_runs(numbering, runs).first().map(|(_, rows)| rows.first);
         let later_tasks = TaskSet::from_iter(first_task.map(|first| (first, TaskId(u64::MAX))));
@@ -148,9 +149,11 @@ impl Study {
     }
 
     fn new(runs: Vec<RecordedRun>, master: &MasterTasks) -> Study {
-        let (mut study, finder) = (Study::default(), TryFinder::new(&runs, master));
+        let mut study = Study::default();
+        let finder = TryFinder::new(&runs, master);
         for (index, run) in runs.iter().enumerate() {
-            let (mut listed, mut has_submitted) = (0, false);
+            let mut listed = 0;
+            let mut has_submitted = false;
             finder.visit_tries(index, &mut |identity, new: Try| {
                 let row = study.add_row(identity);
                 let is_listed = row.tries.last().is_some_and(|last| last.run == index);
@@ -316,7 +319,8 @@ impl Study {
 
     /// Returns the outputs of successful rows that no longer exist.
     pub fn find_deleted_outputs(&self) -> Result<Vec<String>, FileError> {
-        let (mut reader, mut deleted) = (EntryReader::default(), Vec::new());
+        let mut reader = EntryReader::default();
+        let mut deleted = Vec::new();
         for one in self.wanted_rows().map(Row::current) {
             if one.state == KnownState::Done && !one.is_pending {
                 let run = self.run_of(one);
@@ -475,7 +479,8 @@ fn read_runs(
     first_run: u64,
     detail: Detail,
 ) -> Result<Vec<RecordedRun>, CommandError> {
-    let (index, mut runs) = (RunIndex::open(&dirs::state()?), Vec::new());
+    let index = RunIndex::open(&dirs::state()?);
+    let mut runs = Vec::new();
     for record in index.records_in(directory).rev() {
         let record = record?;
         if record.number < first_run {

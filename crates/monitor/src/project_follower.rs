@@ -178,7 +178,8 @@ impl ProjectFollower {
     }
 
     async fn fetch_failures(&self, client: &Client) -> Result<(), ClientError> {
-        let (failed, at_ms) = (self.project().phases().failed, self.project().overview.at_ms);
+        let failed = self.project().phases().failed;
+        let at_ms = self.project().overview.at_ms;
         let previous = self.last_failures_fetch.get();
         if failed != previous.failed && at_ms.abs_diff(previous.at_ms) >= FAILURES_INTERVAL_MS {
             let failures = client.failures().await?.unwrap_or_default();

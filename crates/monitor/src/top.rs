@@ -131,7 +131,8 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
 /// Returns the most recent failed tasks, at most `FAILED_MAX`. Searches backwards from the newest
 /// task, one range of task numbers per request.
 async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
-    let (numbering, mut failed) = (client.numbering().await?, Vec::new());
+    let numbering = client.numbering().await?;
+    let mut failed = Vec::new();
     let mut next_range_end = numbering.last_task();
     for _ in 0..LIST_REQUESTS_MAX {
         let Some(range_end) = next_range_end.filter(|_| failed.len() < FAILED_MAX) else {

@@ -195,7 +195,8 @@ mod tests {
     #[test]
     fn short_help_fits_one_screen() {
         for name in ["run", "submit"] {
-            let (short, long) = (help_of(&[name, "-h"]), help_of(&[name, "--help"]));
+            let short = help_of(&[name, "-h"]);
+            let long = help_of(&[name, "--help"]);
 
             assert!(short.lines().count() < 24, "{short}");
             assert!(short.contains("--output <") && short.contains("--help"), "{short}");

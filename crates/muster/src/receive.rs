@@ -114,7 +114,8 @@ impl<'a> Waiter<'a> {
         mut self,
         selection: impl Future<Output = Result<WaitSelection, CommandError>>,
     ) -> Result<ExitCode, CommandError> {
-        let (client, mut interrupt) = (self.client, Interrupt::listen()?);
+        let client = self.client;
+        let mut interrupt = Interrupt::listen()?;
         let limit = self.args.timeout.map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let wait_and_report = async {
             let selection = selection.await?;
@@ -169,8 +170,8 @@ impl<'a> Waiter<'a> {
         tasks: &TaskSet,
         all: Option<&mut WaitForAll<'_>>,
     ) -> Result<(), CommandError> {
-        let (client, task_label) =
-            (self.client, |task| tasks.contains(task).then(|| task.to_string()));
+        let client = self.client;
+        let task_label = |task| tasks.contains(task).then(|| task.to_string());
         tokio::select! {
             downloaded = self.download_quietly(tasks, all) => downloaded,
             never = watch_blocked(client, &|| true, &task_label, print_note) => match never {},

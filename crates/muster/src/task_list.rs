@@ -215,8 +215,8 @@ impl TaskFilter {
         mut visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         if let Some(name) = &self.study_at {
-            let (tasks, mut result) =
-                (read_study(client, name).await?.states().all_tasks(), Ok(()));
+            let tasks = read_study(client, name).await?.states().all_tasks();
+            let mut result = Ok(());
             let visit = |mut record| {
                 locations.fill_in(&mut record);
                 result = std::mem::replace(&mut result, Ok(())).and_then(|()| visit(&record));

@@ -128,7 +128,8 @@ mod tests {
     #[test]
     fn legacy_directory_is_migrated_once_unlocked() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (legacy, new) = (dir.path().join("1"), dir.path().join("node7-1"));
+        let legacy = dir.path().join("1");
+        let new = dir.path().join("node7-1");
         fs::create_dir(&legacy).expect("a directory");
         fs::write(legacy.join("cached"), "a file").expect("the file is written");
         let lock = DirLock::acquire(&legacy).expect("the legacy directory is not locked yet");

@@ -94,7 +94,8 @@ impl Hours {
         };
         let minute = |time: &str| {
             let (hours, minutes) = time.split_once(':')?;
-            let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
+            let hours: u32 = hours.parse().ok()?;
+            let minutes: u32 = minutes.parse().ok()?;
             let minute = hours.checked_mul(60)?.checked_add(minutes)?;
             (minutes < 60 && minute <= DAY_MINUTES).then_some(minute)
         };
@@ -279,7 +280,9 @@ mod tests {
             let hours = Hours::parse(text).expect("the time window parses");
             hours.contains(day, hour * 60)
         };
-        let (monday, friday, saturday) = (0, 4, 5);
+        let monday = 0;
+        let friday = 4;
+        let saturday = 5;
         let nights = "Mon-Fri 18:00-08:00";
         assert!(contain(nights, monday, 18) && contain(nights, friday, 23));
         assert!(contain(nights, saturday, 7), "Friday's window extends into Saturday morning");

@@ -338,7 +338,8 @@ impl SiteStorage {
         write: &FileWrite,
         abort: &AtomicBool,
     ) -> Result<(), WriteFailure> {
-        let (path, file) = (&request.frame.place.path, write.version.file);
+        let path = &request.frame.place.path;
+        let file = write.version.file;
         let to_failure = |error| to_write_failure(path, &error);
         let mark = Mark {
             project: request.project.clone(),
@@ -431,7 +432,8 @@ fn store_file(
     store: &ContentStore,
     expected: Option<FileRef>,
 ) -> Result<(Digest, u64), muster_store::ContentError> {
-    let (mut writer, mut chunk) = (store.writer(bytes)?, vec![0; muster_transfer::CHUNK_BYTES]);
+    let mut writer = store.writer(bytes)?;
+    let mut chunk = vec![0; muster_transfer::CHUNK_BYTES];
     while let count @ 1.. = file.read(&mut chunk)? {
         writer.write_all(&chunk[..count])?;
     }

@@ -179,7 +179,8 @@ impl TaskRunner {
     /// Reads a running attempt's output on a thread, because the disk may be slow.
     fn read_live_output(&mut self, request: Box<OutputRead>) {
         let slot = self.slot_by_run.get(&request.run).copied();
-        let (fork_server, events) = (Arc::clone(&self.fork_server), self.event_sender.clone());
+        let fork_server = Arc::clone(&self.fork_server);
+        let events = self.event_sender.clone();
         let threads = self.threads.clone();
         self.tasks.spawn("look", async move {
             let OutputRead { source, from, .. } = (*request).clone();

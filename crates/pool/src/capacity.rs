@@ -140,9 +140,12 @@ impl Job {
 /// Each group is paired with the worker limits predicted for it. `counted` stands for custom
 /// resources, such as licences.
 fn fill_worker(groups: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
-    let (mut used, mut used_counted, mut taken) = (Resources::default(), Counted::NONE, 0);
+    let mut used = Resources::default();
+    let mut used_counted = Counted::NONE;
+    let mut taken = 0;
     for (tasks, worker) in groups {
-        let (request, mut counted) = (tasks.request(), worker.counted.clone());
+        let request = tasks.request();
+        let mut counted = worker.counted.clone();
         counted.subtract(&used_counted, 1);
         let capacity = request.times_in(&worker.shape.minus(&used), &counted);
         let count = capacity.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));

@@ -105,13 +105,11 @@ impl Pool {
                 .filter(|sample| resource(&sample.limits.shape) > resource(&sample.request.shape));
             larger.map(|sample| resource(&sample.limits.shape)).min()
         };
-        let (task, cores) = (
-            tasks.resources,
-            definition
-                .cores_milli
-                .or_else(|| granted_beyond_request(|shape| shape.cores_milli))
-                .or_else(|| Some(definition.job_shape().cores?.saturating_mul(1_000))),
-        );
+        let task = tasks.resources;
+        let cores = definition
+            .cores_milli
+            .or_else(|| granted_beyond_request(|shape| shape.cores_milli))
+            .or_else(|| Some(definition.job_shape().cores?.saturating_mul(1_000)));
         let by_cores = cores.and_then(|cores| cores.checked_div(task.cores_milli));
         if task.gpus == 0 {
             return by_cores.unwrap_or(1).max(1).into();
@@ -185,7 +183,8 @@ impl Prediction<'_> {
 
     /// Predicts the worker's shape: its cores, GPUs, memory and disk space.
     fn shape(&mut self, typical_slots: u32) -> Resources {
-        let (task, requested) = (self.tasks.resources, self.request.shape);
+        let task = self.tasks.resources;
+        let requested = self.request.shape;
         let cores = self.amount(|shape| shape.cores_milli.into());
         let memory = self.amount(|shape| shape.memory_bytes);
         // A job without a GPU request gets none, unless the user's batch options add GPUs.
@@ -218,7 +217,8 @@ impl Prediction<'_> {
     /// If the resource is not requested, the batch system's default applies. That default may
     /// depend on the core count, so only earlier jobs with the same core count are considered.
     fn amount(&self, resource: fn(&Resources) -> u64) -> Option<u64> {
-        let (requested, cores) = (resource(&self.request.shape), self.request.shape.cores_milli);
+        let requested = resource(&self.request.shape);
+        let cores = self.request.shape.cores_milli;
         let is_similar = |sample: &&&Sample| {
             resource(&sample.request.shape) == requested
                 && sample.request.owned_nodes == self.request.owned_nodes

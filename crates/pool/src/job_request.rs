@@ -48,7 +48,8 @@ impl JobRequest {
         }
         // `user_options.fixes_*` means that the user's own batch options already set that resource.
         // The request then leaves the resource at 0.
-        let (task, user_options) = (&tasks.resources, definition.job_shape());
+        let task = &tasks.resources;
+        let user_options = definition.job_shape();
         // Tasks that share a GPU run in one job, for example four tasks that each need a quarter of
         // a GPU. For all other tasks, this is 1.
         let tasks_per_gpu =

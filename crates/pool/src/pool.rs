@@ -186,7 +186,8 @@ impl Pool {
         self.ends.expire(now);
         // `lost` collects the jobs that have just lost their workers, so that the pool can find out
         // why. Each entry is `(number, job, connected time in ms)`.
-        let (mut changes, mut lost) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut lost = Vec::new();
         for (number, job) in &mut self.jobs {
             let load = job.observe_workers(now, &definition.job_name(*number), workers);
             let utilisation =

@@ -41,7 +41,8 @@ impl Pool {
 
     /// Returns what currently keeps the pool from starting workers, if anything.
     pub fn obstacle(&self, now: WallMs, definition: &Definition) -> Option<String> {
-        let (name, reason) = (&definition.name, &self.hold.reason);
+        let name = &definition.name;
+        let reason = &self.hold.reason;
         if definition.desired != Desired::Running {
             Some("it is paused or being removed".to_owned())
         } else if self.hold.is_final {
@@ -86,7 +87,8 @@ impl Pool {
         tasks: &WaitingTasks,
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
-        let (mut largest, size_class) = (tasks.clone(), tasks.size().step());
+        let mut largest = tasks.clone();
+        let size_class = tasks.size().step();
         // A larger job might be refused, and `request_holds` can store only a few refusals. So once
         // several are stored, keep the original size.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
@@ -272,7 +274,8 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
     let Some(misfit) = tasks.misfit(worker, Span::ZERO) else {
         return Ok(());
     };
-    let (task, shape) = (&tasks.resources, &worker.shape);
+    let task = &tasks.resources;
+    let shape = &worker.shape;
     let cores = |milli: u32| f64::from(milli) / 1e3;
     let bytes = |resource: &str, needed: u64, available: u64| {
         format!(

@@ -147,7 +147,8 @@ impl Pool {
             job.live.is_half_idle
                 && proposals.iter().filter(|(tasks, _)| capacity(job, tasks) > 0).any(
                     |(tasks, proposal)| {
-                        let (request, shape) = (proposal.request, proposal.request.shape);
+                        let request = proposal.request;
+                        let shape = proposal.request.shape;
                         proposal.is_larger_than(job)
                             && shape.gpus == job.shape.gpus
                             && (shape.cores_milli == job.shape.cores_milli

@@ -162,8 +162,10 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
 /// precedence. Otherwise the worker offers what the batch system granted or, if the system does not
 /// report that, what the job requested.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
-    let (shape, user_shape) = (&job.shape, definition.job_shape());
-    let (cores, memory_mib) = (shape.cores_milli / 1_000, shape.memory_bytes.div_ceil(1 << 20));
+    let shape = &job.shape;
+    let user_shape = definition.job_shape();
+    let cores = shape.cores_milli / 1_000;
+    let memory_mib = shape.memory_bytes.div_ceil(1 << 20);
     let reports_grant = definition.system.reports_grant();
     let layout = job.request().layout();
     let mut options = Vec::from_iter(layout.map(|layout| format!("--job-layout={layout}")));

@@ -126,7 +126,8 @@ impl Numbering {
         if last <= self.last_used {
             return;
         }
-        let (first, incarnation) = (self.next_task(), self.incarnation);
+        let first = self.next_task();
+        let incarnation = self.incarnation;
         match self.issued.last_mut() {
             Some(range) if (range.last, range.incarnation) == (self.last_used, incarnation) => {
                 range.last = last;
@@ -189,7 +190,8 @@ mod tests {
             numbering.issue_up_to(TaskId(task_number), Epoch(1));
         }
         let knows_identity = |number| {
-            let (task, incarnation) = (TaskId(number), Incarnation(number));
+            let task = TaskId(number);
+            let incarnation = Incarnation(number);
             numbering.contains(TaskIdentity { task, incarnation })
         };
         assert!(numbering.is_valid() && knows_identity(*numbers.end()) && !knows_identity(101));

@@ -113,7 +113,9 @@ macro_rules! tagged_fields {
                         let $fixed = parts.next_element()?.ok_or_else(truncated)?;
                         $(
                             let split = $codec::split($fixed);
-                            let ($fixed, $($joined),*) = (split.$fixed, $(split.$joined),*);
+                            let $fixed = split.$fixed;
+let $($joined) = $(split.$joined);
+let * = *;
                         )?
                     )*
                     let mut value = $name {

@@ -100,7 +100,8 @@ impl TaskSet {
 
     /// Returns the parts of a range that are not in the set, in order.
     pub fn absent_in(&self, (first, last): TaskRange) -> Vec<TaskRange> {
-        let (mut absent, mut next) = (Vec::new(), Some(first));
+        let mut absent = Vec::new();
+        let mut next = Some(first);
         for (begin, end) in self.present_in((first, last)) {
             let gap = next.filter(|next| *next < begin);
             absent.extend(gap.map(|next| (next, TaskId(begin.0 - 1))));
@@ -209,7 +210,8 @@ mod tests {
         for _ in 0..500 {
             let added: Vec<TaskRange> = (0..10).map(|_| random_range(15)).collect();
             let model: BTreeSet<TaskId> = added.iter().copied().flat_map(tasks_of).collect();
-            let (set, query) = (TaskSet::from_iter(added), random_range(60));
+            let set = TaskSet::from_iter(added);
+            let query = random_range(60);
             let (present, absent): (Vec<_>, Vec<_>) =
                 tasks_of(query).partition(|task| model.contains(task));
             assert!(set.present_in(query).flat_map(tasks_of).eq(present));

@@ -83,7 +83,8 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
     };
     // `first..=last` is normally a range of task numbers in this queue, here of a single task. As a
     // special case, a `first` of 0 means that `last` is a task id at the master.
-    let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
+    let first = TaskId(if is_id { 0 } else { number });
+    let last = TaskId(number);
     Ok(Dependency { first, last, kind })
 }
 

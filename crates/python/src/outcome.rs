@@ -32,7 +32,8 @@ pub struct Written {
 
 impl From<LiveChunk> for Written {
     fn from(LiveChunk { number, source, chunk }: LiveChunk) -> Written {
-        let (is_error, attempt) = (source == OutputSource::Stderr, chunk.attempt_no.to_string());
+        let is_error = source == OutputSource::Stderr;
+        let attempt = chunk.attempt_no.to_string();
         Written { number, is_error, attempt, at: chunk.at, data: chunk.bytes.to_vec() }
     }
 }

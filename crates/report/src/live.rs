@@ -64,7 +64,8 @@ impl LiveProject {
     /// Replaces the overview and appends a load sample to the history.
     pub fn set_overview(&mut self, overview: Overview) {
         (self.overview, self.last_error) = (overview, None);
-        let (at_ms, phases) = (self.overview.at_ms, self.phases());
+        let at_ms = self.overview.at_ms;
+        let phases = self.phases();
         let last = self.history.samples().last();
         // An idle project whose counts have not changed needs no new sample.
         if phases.running == 0 && last.is_some_and(|last| last.phases == phases) {
@@ -149,7 +150,8 @@ impl LiveProject {
     /// The rate covers the last minute, or a longer time if fewer than ten tasks ended in that
     /// minute. Cancelled tasks do not count.
     pub fn rate(&self) -> Option<f64> {
-        let (now_ms, phases) = (self.overview.at_ms, self.phases());
+        let now_ms = self.overview.at_ms;
+        let phases = self.phases();
         let finished = |phases: &PhaseCounts| phases.ended().saturating_sub(phases.cancelled);
         let mut window = None;
         for sample in self.history.samples().iter().rev() {

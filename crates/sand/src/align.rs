@@ -83,7 +83,8 @@ fn trace_back(
     step_at: impl Fn(usize, usize) -> AlignmentStep,
 ) -> Alignment {
     let [mut i, mut j] = end;
-    let (mut steps, mut errors) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut errors = 0;
     while i > 0 && j > 0 {
         let next = step_at(i, j);
         match next {
@@ -134,7 +135,8 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
                 [middle - band, middle + band]
                     .map(|position| position.clamp(0, max as i32) as usize)
             };
-            let (w, h) = (width as i32, height as i32);
+            let w = width as i32;
+            let h = height as i32;
             [range(w - offset, height), range(h + offset, width)]
         }
     }

@@ -106,7 +106,8 @@ impl KmerSettings {
             return;
         };
         let top_base_shift = 2 * (self.length - 1);
-        let (mut kmer, mut complement) = (0_u64, 0_u64);
+        let mut kmer = 0_u64;
+        let mut complement = 0_u64;
         let mut window = VecDeque::with_capacity(self.window);
         // The window's minimizer. Like the entries of `window`, it is paired with its sort key.
         let mut smallest: Option<(u64, Minimizer)> = None;
@@ -233,7 +234,8 @@ pub fn write_candidates(
         first.get(number).unwrap_or_else(|| &second[number - first.len()])
     };
     for pair in candidate_pairs {
-        let (first_read, second_read) = (read(pair.first), read(pair.second));
+        let first_read = read(pair.first);
+        let second_read = read(pair.second);
         output.write_all(&first_read.name)?;
         output.write_all(b"\t")?;
         output.write_all(&second_read.name)?;

@@ -50,7 +50,8 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
     let Some((name, metadata)) = read_header(input)? else {
         return Ok(None);
     };
-    let (mut bases, mut line) = (Vec::new(), Vec::new());
+    let mut bases = Vec::new();
+    let mut line = Vec::new();
     while input.fill_buf()?.first().is_some_and(|next| *next != b'>') {
         line.clear();
         input.read_until(b'\n', &mut line)?;

@@ -18,7 +18,8 @@ struct Overhangs {
 }
 
 fn overhangs(alignment: &Alignment) -> Overhangs {
-    let ([first_start, second_start], [first_end, second_end]) = (alignment.starts, alignment.ends);
+    let [first_start, second_start] = alignment.starts;
+    let [first_end, second_end] = alignment.ends;
     // The number of bases in each read after the aligned region.
     let [first_rest, second_rest] =
         [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
@@ -114,8 +115,8 @@ pub fn write_alignment(
         .collect();
     let [mut i, mut j] = alignment.starts;
     for step in &alignment.steps {
-        let (has_first, has_second) =
-            (*step != AlignmentStep::Second, *step != AlignmentStep::First);
+        let has_first = *step != AlignmentStep::Second;
+        let has_second = *step != AlignmentStep::First;
         let pair = [
             if has_first { letter(0, i) } else { b'.' },
             if has_second { letter(1, j) } else { b'.' },

@@ -160,7 +160,8 @@ mod tests {
     #[test]
     fn source_and_workers_each_serve_at_most_two_copies() {
         let mut trees = BroadcastTrees::default();
-        let (mut served, mut hops) = (vec![0; 1_000], vec![0; 1_000]);
+        let mut served = vec![0; 1_000];
+        let mut hops = vec![0; 1_000];
         let mut from_source = 0;
         for number in 0..1_000 {
             let peers = trees.join(FILE_DIGEST, &worker(number), address(number), |_| true);

@@ -390,7 +390,8 @@ impl Cache {
     /// tasks that must wait again because a file has stopped streaming. A task with two such files
     /// is listed twice.
     pub fn disconnect(&mut self, link: LinkId) -> Vec<TaskKey> {
-        let (mut waiting_again, mut unneeded) = (Vec::new(), Vec::new());
+        let mut waiting_again = Vec::new();
+        let mut unneeded = Vec::new();
         for (digest, entry) in &mut self.files {
             if let FileState::Fetching(fetch) = &mut entry.state
                 && fetch.link == Some(link)
@@ -445,7 +446,8 @@ impl Cache {
         entry.is_stored_without_fetch = true;
         entry.pins += 1;
         if entry.pins == 1 {
-            let (bytes, last_used) = (entry.bytes, entry.last_used);
+            let bytes = entry.bytes;
+            let last_used = entry.last_used;
             self.pinned_bytes += bytes;
             self.idle.remove(&(last_used, file.digest));
         }

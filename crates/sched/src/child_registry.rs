@@ -199,7 +199,8 @@ impl ChildRegistry {
         let child = self.by_link.remove(&link)?;
         self.inventories.remove(&child);
         let entry = self.children.get_mut(&child)?;
-        let (mut until, mut extended_ends) = (now + WORKER_GRACE, BTreeMap::new());
+        let mut until = now + WORKER_GRACE;
+        let mut extended_ends = BTreeMap::new();
         // A site keeps working without its link, and giving up a task wastes the time that it has
         // run. So a task that has run for longer gets a longer grace period. See `SiteGrace`.
         if entry.peer.role == Role::Foreman {

@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn workers_are_counted_by_pool_and_a_foreman_reports_its_own_site_only() {
-        let (mut children, mut sched) = (ChildRegistry::default(), Scheduler::new(0));
+        let mut children = ChildRegistry::default();
+        let mut sched = Scheduler::new(0);
         let mut table = PoolTable::default();
         let offer = Offer {
             host: "node".to_owned(),
@@ -163,7 +164,8 @@ mod tests {
             (Role::Foreman, "head"),
         ];
         for (link, (role, name)) in (1..).map(LinkId).zip(peers) {
-            let (site, name) = ("a".to_owned(), name.to_owned());
+            let site = "a".to_owned();
+            let name = name.to_owned();
             children.connect(link, Peer { role, site, name }, &mut sched);
             table.set_offer(link, &offer, &children);
         }

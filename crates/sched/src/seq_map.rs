@@ -304,7 +304,8 @@ mod tests {
     #[test]
     fn behaves_like_a_btree_map() {
         let mut rng = Rng::new(3);
-        let (mut map, mut model) = (SeqMap::new(), BTreeMap::new());
+        let mut map = SeqMap::new();
+        let mut model = BTreeMap::new();
         for step in 0..20_000_u64 {
             let key = TaskId(1 + step / 4 + rng.below(400));
             match rng.below(5) {
@@ -321,7 +322,8 @@ mod tests {
             }
             if step % 997 == 0 {
                 assert_matches_model(&map, &model);
-                let (first, last) = (TaskId(step / 4), TaskId(step / 4 + 200));
+                let first = TaskId(step / 4);
+                let last = TaskId(step / 4 + 200);
                 let in_range = map.range(first..=last);
                 assert!(in_range.eq(model.range(first..=last).map(|(key, value)| (*key, value))));
                 assert_eq!(map.count(first..=last), model.range(first..=last).count());

@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn behaves_like_a_btree_map() {
         let mut rng = Rng::new(9);
-        let (mut map, mut model) = (SmallMap::new(), BTreeMap::new());
+        let mut map = SmallMap::new();
+        let mut model = BTreeMap::new();
         for step in 0..5_000_u64 {
             let key = rng.below(8);
             match rng.below(5) {

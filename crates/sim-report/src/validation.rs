@@ -119,7 +119,8 @@ impl ValidationResult {
     pub fn text(&self) -> String {
         let caption = format!("{}: {}", self.workload, self.description);
         let mut table = Table::new(caption, ["", "real", "simulated", "simulated / real"]);
-        let (real, simulated) = (&self.real, &self.simulated);
+        let real = &self.real;
+        let simulated = &self.simulated;
         let mut row =
             |name: &str, format_value: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
                 let ratio = amounts::ratio(simulated, real);
@@ -137,8 +138,8 @@ impl ValidationResult {
             row(name, &count, count_of(real) as f64, count_of(simulated) as f64);
         }
         for (real, simulated) in real.links.iter().zip(&simulated.links) {
-            let (down, up) =
-                (format!("bytes to {}", real.site), format!("bytes from {}", real.site));
+            let down = format!("bytes to {}", real.site);
+            let up = format!("bytes from {}", real.site);
             let bytes = amounts::bytes;
             row(&down, &bytes, real.down_bytes as f64, simulated.down_bytes as f64);
             row(&up, &bytes, real.up_bytes as f64, simulated.up_bytes as f64);
@@ -147,8 +148,8 @@ impl ValidationResult {
     }
 
     fn verdict_line(&self) -> String {
-        let (error_percent, tolerance_percent) =
-            ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
+        let error_percent = (self.ratio() - 1.0) * 100.0;
+        let tolerance_percent = self.error_max() * 100.0;
         let check = if self.is_within_tolerance() { "within" } else { "beyond" };
         format!(
             "  the simulated makespan is off by {error_percent:+.1} %, {check} {tolerance_percent:.0} %; simulating took {:.2} s\n",

@@ -224,7 +224,8 @@ fn run_phases(
         operator.finish(world);
     }
     let deadline = world.now() + RECOVERY_MAX + generated.total_work;
-    let (mut previous_run_count, mut last_run_at) = (0, world.now());
+    let mut previous_run_count = 0;
+    let mut last_run_at = world.now();
     while !is_finished(world) {
         let run_count = world.observer.checkers.totals().runs;
         if std::mem::replace(&mut previous_run_count, run_count) < run_count
@@ -363,7 +364,8 @@ fn describe_task_states(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
                 return None;
             };
             (master.state().master == key.master).then(|| {
-                let (task, now) = (key.task, world.local_time(actor));
+                let task = key.task;
+                let now = world.local_time(actor);
                 let state = master.current_state(now, task);
                 Explanation::State { task, state }.to_string()
             })

@@ -96,8 +96,8 @@ fn run_to_end(
     let mut is_measuring = false;
     for step in 1_u64.. {
         if step.is_multiple_of(PROGRESS_STEPS) {
-            let (simulated, tasks_ended) =
-                (world.now().since(Time(0)), world.observer.tasks_ended());
+            let simulated = world.now().since(Time(0));
+            let tasks_ended = world.observer.tasks_ended();
             on_progress(Progress { simulated, tasks_ended, tasks: task_count });
         }
         // Measure CPU load from the first submit onwards.
@@ -135,7 +135,8 @@ fn run_to_end(
     if let Some(deadline) = deadline.filter(|_| world.observer.tasks_ended() < task_count) {
         world.run_until(deadline);
     }
-    let (job_time, exhausted_pools) = (pools.job_time(), pools.exhausted_pools(scenario));
+    let job_time = pools.job_time();
+    let exhausted_pools = pools.exhausted_pools(scenario);
     metrics::make_report(scenario, options, world, job_time, exhausted_pools, task_count)
 }
 

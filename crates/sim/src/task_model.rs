@@ -142,7 +142,8 @@ impl TaskModel {
     /// Returns the result of an attempt whose run time has elapsed. The worker's name in the result
     /// is left empty, for the worker to fill in.
     pub fn run_result(&self, run: &SimulatedRun, speed: f64) -> RunResult {
-        let (attempt, remaining) = (run.attempt, self.time_left(run, speed));
+        let attempt = run.attempt;
+        let remaining = self.time_left(run, speed);
         let wall = remaining
             .into_iter()
             .chain(run.stop_after)

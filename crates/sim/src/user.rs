@@ -231,7 +231,8 @@ impl User {
 
     fn send(&self, frame: impl Into<Frame>, out: &mut UserOutputs) {
         if let Some(link) = self.link {
-            let (frame, gate) = (frame.into(), Gate::Now);
+            let frame = frame.into();
+            let gate = Gate::Now;
             out.push(Output::Send { link, frame, gate });
         }
     }

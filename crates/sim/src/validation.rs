@@ -25,7 +25,8 @@ pub use workload::{SITES, WORKERS, Workload, WorkloadFiles, WorkloadKind};
 pub fn mean_completion_times_s<'a>(
     tasks: impl Iterator<Item = (&'a str, Range<f64>)>,
 ) -> BTreeMap<String, f64> {
-    let (mut first_submit_s, mut sums) = (f64::MAX, BTreeMap::<&str, (f64, f64)>::new());
+    let mut first_submit_s = f64::MAX;
+    let mut sums = BTreeMap::<&str, (f64, f64)>::new();
     for (category, times) in tasks {
         first_submit_s = first_submit_s.min(times.start);
         let (sum, count) = sums.entry(category).or_default();

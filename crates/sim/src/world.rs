@@ -565,7 +565,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn schedule_wake(&mut self, actor: ActorId) {
-        let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        let now = self.now;
+        let incarnation = self.actors[actor.0].incarnation;
         let clock = self.actors[actor.0].clock;
         let turn_end = self.actors[actor.0]
             .processor
@@ -614,7 +615,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn wake(&mut self, actor: ActorId, incarnation: u32) {
-        let (now, local_now) = (self.now, self.local_time(actor));
+        let now = self.now;
+        let local_now = self.local_time(actor);
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };

@@ -120,7 +120,8 @@ impl Allocation {
         if pattern == "none" {
             return "/dev/null".into();
         }
-        let (mut name, mut rest) = (String::new(), pattern);
+        let mut name = String::new();
+        let mut rest = pattern;
         while let Some((text, after)) = rest.split_once('%') {
             name += text;
             let mut letters =

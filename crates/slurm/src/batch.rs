@@ -119,8 +119,8 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let spooled_job = allocation.files();
     let launch = spooled_job.read_launch().context("cannot read the job's script and settings")?;
     let [input, output, error] = allocation.stream_paths();
-    let (output, mut error) =
-        (open_output(&output, &allocation.job)?, open_output(&error, &allocation.job)?);
+    let output = open_output(&output, &allocation.job)?;
+    let mut error = open_output(&error, &allocation.job)?;
     let variables = if allocation.job.nodes > 1 {
         variables_in_real_job(launch.environment, allocation.variables()?)
     } else {
@@ -185,8 +185,8 @@ async fn supervise_script(
 ) -> Result<Option<ExitStatus>> {
     // Catch SIGTERM, so that the wrapper keeps running during the script's grace period. The worker
     // sends SIGTERM to the script as well.
-    let (_terminate, mut child_ended) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
+    let _terminate = signal(SignalKind::terminate())?;
+    let mut child_ended = signal(SignalKind::child())?;
     let clock = Clock::start();
     let started = clock.now();
     let mut warning = job.warning;
@@ -196,9 +196,11 @@ async fn supervise_script(
             time_limit_s(job).map(|limit_s| limit_s.saturating_sub(warning.before_s).max(1));
         delay_s.is_some_and(|delay_s| clock.now() >= started + Span::secs(delay_s))
     };
-    let (mut handled_count, mut requeue_at) = (0, None);
+    let mut handled_count = 0;
+    let mut requeue_at = None;
     loop {
-        let (status, requests) = (script.try_wait()?, spooled_job.requests());
+        let status = script.try_wait()?;
+        let requests = spooled_job.requests();
         if requests.contains(&ControlRequest::Requeue) {
             let deadline = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
             if status.is_some() || clock.now() >= deadline {

@@ -25,7 +25,8 @@ impl Dependencies {
     /// Parses a dependency list such as `afterok:1:2,afterany:3`, and looks up its jobs.
     pub async fn find(client: &Client, text: &str, job: &SbatchJob) -> Result<Dependencies> {
         ensure!(!text.contains('?'), "--dependency: Muster does not support alternatives with `?`");
-        let (mut dependencies, mut type_name) = (Dependencies::default(), "afterany");
+        let mut dependencies = Dependencies::default();
+        let mut type_name = "afterany";
         for part in text.split(',').filter(|part| !part.is_empty()) {
             // `singleton` waits for the user's unfinished jobs that have the same name.
             if part == "singleton" {

@@ -19,7 +19,8 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
 /// Formats a job for `squeue --json`. `exit_code` is a `wait` status: the script's exit code in the
 /// high byte, and the signal in the low byte.
 pub fn squeue_job(entry: &JobWithState) -> Value {
-    let (job, element) = (entry.job(), entry.allocation.element);
+    let job = entry.job();
+    let element = entry.allocation.element;
     let [input, output, error] =
         entry.allocation.stream_paths().map(|path| path.display().to_string());
     let fields = json!({
@@ -53,7 +54,8 @@ pub fn squeue_job(entry: &JobWithState) -> Value {
 
 /// Formats a job for `sacct --json`.
 pub fn sacct_job(entry: &JobWithState) -> Value {
-    let (job, element) = (entry.job(), entry.allocation.element);
+    let job = entry.job();
+    let element = entry.allocation.element;
     let exit = match entry.exit() {
         (0, 0) => json!({ "status": "SUCCESS", "return_code": 0 }),
         (code, 0) => json!({ "status": "ERROR", "return_code": code }),

@@ -53,7 +53,8 @@ pub async fn list_unfinished(client: &Client) -> Result<Vec<JobWithState>> {
     // the two calls, the scan looks for one task too many. It then takes longer, but misses no job.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
-    let (mut pages, mut unfinished_left) = (Vec::new(), tasks.waiting + tasks.leased);
+    let mut pages = Vec::new();
+    let mut unfinished_left = tasks.waiting + tasks.leased;
     let mut next_to_read = numbering.last_task();
     while let Some(TaskId(last)) = next_to_read.filter(|_| unfinished_left > 0) {
         let before = last.saturating_sub(PAGE_TASKS);
@@ -86,7 +87,8 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
 }
 
 fn jobs_from_records(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
-    let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(RETENTION_S));
+    let mut jobs = BTreeMap::new();
+    let oldest_s = now_s().saturating_sub(RETENTION_S);
     // The last JSON description and its parsed form. The elements of an array are consecutive and
     // share one description, so it is parsed only once.
     let mut cached: (String, Option<Rc<SbatchJob>>) = Default::default();

@@ -160,7 +160,8 @@ impl JobOptions {
     /// Returns the variables that make `srun` start the requested ranks in the real job of `job`,
     /// which has one rank for each core.
     pub fn rank_variables(&self, job: &SbatchJob) -> Vec<(String, String)> {
-        let (nodes, each) = (job.node_count(), job.tasks.unwrap_or(1));
+        let nodes = job.node_count();
+        let each = job.tasks.unwrap_or(1);
         let all = self.size.0.ntasks.unwrap_or(nodes.saturating_mul(each)).max(nodes);
         if all == job.total_cores() {
             return Vec::new();
@@ -217,7 +218,9 @@ impl JobOptions {
 
 /// Splits a list at commas that are not within quotes, and removes the quotes.
 fn split_unquoted(list: &str) -> Vec<String> {
-    let (mut items, mut item, mut quote) = (Vec::new(), String::new(), None);
+    let mut items = Vec::new();
+    let mut item = String::new();
+    let mut quote = None;
     for character in list.chars() {
         match (character, quote) {
             (',', None) => items.push(std::mem::take(&mut item)),

@@ -158,7 +158,8 @@ fn task_bodies(
             .collect(),
         None => vec![None],
     };
-    let (mut bodies, mut bytes) = (Vec::new(), template_bytes);
+    let mut bodies = Vec::new();
+    let mut bytes = template_bytes;
     for element in elements {
         let body = TaskBody {
             argv: task_command(element)?,
@@ -308,7 +309,8 @@ fn directives(script: &str) -> Result<Vec<String>> {
 /// Strips the comment from a directive. A comment starts at a `#` that is neither quoted nor
 /// escaped.
 fn without_comment(line: &str) -> &str {
-    let (mut quote, mut is_escaped) = (None, false);
+    let mut quote = None;
+    let mut is_escaped = false;
     let end = line.find(|character: char| {
         let was_escaped = std::mem::replace(&mut is_escaped, false);
         match character {

@@ -108,7 +108,8 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
         jobs.truncate(1);
     }
     for entry in jobs {
-        let (allocation, files) = (&entry.allocation, entry.allocation.files());
+        let allocation = &entry.allocation;
+        let files = entry.allocation.files();
         ensure!(
             !entry.job().is_never_requeued,
             "job {} was submitted with --no-requeue",
@@ -138,7 +139,8 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
 }
 
 fn describe_job(entry: &JobWithState) -> Vec<String> {
-    let (allocation, job) = (&entry.allocation, entry.job());
+    let allocation = &entry.allocation;
+    let job = entry.job();
     let array = allocation.element.map(|element| {
         format!(" ArrayJobId={} ArrayTaskId={}", allocation.array_number(), element.index)
     });
@@ -148,18 +150,20 @@ fn describe_job(entry: &JobWithState) -> Vec<String> {
     let [submit, start, end] =
         [entry.submit_s(), entry.start_s(), entry.end_s()].map(|at_s| date(at_s, "Unknown"));
     let [input, output, error] = allocation.stream_paths();
-    let ((code, signal), restarts) = (entry.exit(), entry.attempt().map_or(0, |run| run.restarts));
-    let (state, reason, requeue) =
-        (entry.state().0, entry.reason(), u8::from(!job.is_never_requeued));
+    let (code, signal) = entry.exit();
+    let restarts = entry.attempt().map_or(0, |run| run.restarts);
+    let state = entry.state().0;
+    let reason = entry.reason();
+    let requeue = u8::from(!job.is_never_requeued);
     let [host, dependency] =
         [entry.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
-    let (cores, tasks, cpus_per_task) = (
-        job.total_cores(),
-        job.tasks.unwrap_or(1).saturating_mul(job.node_count()),
-        job.cpus_per_task.unwrap_or(1),
-    );
-    let (elapsed, limit) = (long_time(entry.elapsed_s()), time_limit(job, long_time));
-    let (number, array) = (allocation.number, array.unwrap_or_default());
+    let cores = job.total_cores();
+    let tasks = job.tasks.unwrap_or(1).saturating_mul(job.node_count());
+    let cpus_per_task = job.cpus_per_task.unwrap_or(1);
+    let elapsed = long_time(entry.elapsed_s());
+    let limit = time_limit(job, long_time);
+    let number = allocation.number;
+    let array = array.unwrap_or_default();
     let mut lines = vec![
         format!("JobId={number}{array} JobName={}", job.name),
         format!("UserId={}({})", job.user, job.uid),

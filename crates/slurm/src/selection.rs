@@ -122,7 +122,8 @@ impl JobSelection {
         let passes = |list: &[String], values: &[&str]| {
             list.is_empty() || list.iter().any(|item| values.contains(&item.as_str()))
         };
-        let (job, State(state, abbreviation)) = (entry.job(), entry.state());
+        let job = entry.job();
+        let State(state, abbreviation) = entry.state();
         passes(&self.names, &[&job.name])
             && passes(&self.users, &[&job.user, &job.uid.to_string()])
             && passes(&self.partitions, &job.label("partition").split(',').collect::<Vec<_>>())

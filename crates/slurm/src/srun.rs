@@ -140,7 +140,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         .iter()
         .map(|number| signal(SignalKind::from_raw(*number)))
         .collect::<io::Result<_>>()?;
-    let (mut commands, mut label_threads) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut label_threads = Vec::new();
     // Build all commands before spawning any. Building a command truncates its output files, which
     // other tasks may share.
     for rank in 0..step.tasks.unwrap_or(1) {
@@ -297,7 +298,8 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
     let mut time_is_over = std::pin::pin!(sleep(
         limit.map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes))
     ));
-    let (mut worst, mut is_killed) = (ExitStatus::default(), false);
+    let mut worst = ExitStatus::default();
+    let mut is_killed = false;
     while !tasks.is_empty() {
         let next_signal = poll_fn(|context| {
             let index = signals.iter_mut().position(|signal| signal.poll_recv(context).is_ready());

@@ -149,7 +149,8 @@ impl<'a, R> TableFormat<'a, R> {
     fn line(&self, cell: impl Fn(&Column<'_, R>) -> String) -> String {
         let mut line = self.prefix.clone();
         for column in &self.columns {
-            let (text, width) = (cell(column), column.char_width());
+            let text = cell(column);
+            let width = column.char_width();
             line += &match column.width {
                 0 => text,
                 ..0 => format!("{text:<width$.width$}"),

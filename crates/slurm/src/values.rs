@@ -50,7 +50,9 @@ pub fn parse_array(text: &str) -> Result<ArraySpec> {
     for part in list.trim_matches(['[', ']']).trim_end_matches(',').split(',') {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last, step): (u32, u32, usize) = (first.parse()?, last.parse()?, step.parse()?);
+        let first: u32 = first.parse()?;
+        let last: u32 = last.parse()?;
+        let step: usize = step.parse()?;
         ensure!(first <= last && step > 0, "{part} is empty");
         indexes.extend((first..=last).step_by(step).take(ARRAY_MAX + 1));
         ensure!(indexes.len() <= ARRAY_MAX, "an array can have at most {ARRAY_MAX} jobs");

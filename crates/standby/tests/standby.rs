@@ -15,7 +15,8 @@ use muster_standby::{
 #[test]
 fn installing_a_snapshot_restarts_the_take_over_timeout() {
     let mut standby = Standby::new(Time(0), "p".to_owned(), 2, None);
-    let (installed_at, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
+    let installed_at = Time(0) + Span::secs(60);
+    let mirror = Some(MirrorId(9));
     let copy = LocalCopy { id: CopyId(2), epoch: Epoch(1), mirror };
     standby.handle(installed_at, StandbyInput::Installed(copy), &mut Vec::new());
     let record = PrimaryRecord {
@@ -28,8 +29,8 @@ fn installing_a_snapshot_restarts_the_take_over_timeout() {
 
     // The timeout counts from the installation, not from the standby's start 60 s earlier.
     let tried_take_over = [Span::secs(1), PRIMARY_TIMEOUT].map(|delay| {
-        let (found, mut outputs) =
-            (VersionedRecord { version: 3, record: record.clone() }, Vec::new());
+        let found = VersionedRecord { version: 3, record: record.clone() };
+        let mut outputs = Vec::new();
         standby.handle(
             installed_at + delay,
             StandbyInput::Catalog(CatalogAnswer::Found(Some(found))),
@@ -52,16 +53,15 @@ fn suspended_standby_waits_to_reconnect_before_taking_over() {
         process: 1,
         standby: mirror,
     };
-    let (mut standby, woke_at) =
-        (Standby::new(Time(0), "p".to_owned(), 2, Some(copy)), Time(0) + Span::secs(3_600));
+    let mut standby = Standby::new(Time(0), "p".to_owned(), 2, Some(copy));
+    let woke_at = Time(0) + Span::secs(3_600);
     standby.handle(woke_at, StandbyInput::WokeUp, &mut Vec::new());
 
     // After waking up, a standby has 15 s to reconnect to the primary.
     let tried_take_over = [1, 15].map(|seconds| {
-        let (found, mut outputs) = (
-            CatalogAnswer::Found(Some(VersionedRecord { version: 3, record: record.clone() })),
-            Vec::new(),
-        );
+        let found =
+            CatalogAnswer::Found(Some(VersionedRecord { version: 3, record: record.clone() }));
+        let mut outputs = Vec::new();
         standby.handle(woke_at + Span::secs(seconds), StandbyInput::Catalog(found), &mut outputs);
         matches!(outputs[..], [StandbyOutput::Catalog(CatalogCall::Swap { .. })])
     });

@@ -71,10 +71,8 @@ impl<W: Write> ArchiveWriter<W> {
     /// Returns a new entry's header. First writes a PAX extension if the modification time does not
     /// fit into the header.
     fn begin_entry(&mut self, kind: EntryType, attributes: FileAttributes) -> io::Result<Header> {
-        let (seconds, nanoseconds) = (
-            attributes.modified_ns.div_euclid(NANOSECONDS_PER_SECOND),
-            attributes.modified_ns.rem_euclid(NANOSECONDS_PER_SECOND),
-        );
+        let seconds = attributes.modified_ns.div_euclid(NANOSECONDS_PER_SECOND);
+        let nanoseconds = attributes.modified_ns.rem_euclid(NANOSECONDS_PER_SECOND);
         if nanoseconds != 0 || seconds < 0 {
             // PAX writes a time before 1970 as a sign and an absolute value.
             let time = match attributes.modified_ns {
@@ -102,7 +100,8 @@ pub fn parse_time(text: &[u8]) -> Option<i64> {
     let text = str::from_utf8(text).ok()?;
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
-    let (seconds, nanoseconds) = (seconds.parse::<i64>().ok()?, digits.parse::<i64>().ok()?);
+    let seconds = seconds.parse::<i64>().ok()?;
+    let nanoseconds = digits.parse::<i64>().ok()?;
     let sign = if text.starts_with('-') { -1 } else { 1 };
     seconds.checked_mul(1_000_000_000)?.checked_add(sign * nanoseconds)
 }

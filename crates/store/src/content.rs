@@ -506,7 +506,8 @@ pub(crate) fn hash_file(path: &Path) -> Result<(Digest, u64), ContentError> {
 /// Returns [`ContentError::Changed`] if the file was modified while it was read. Also fails on an
 /// IO error.
 pub fn hash_open_file(file: File) -> Result<(Digest, u64), ContentError> {
-    let (path, stamp) = (PathBuf::new(), Stamp::of(&file.metadata()?));
+    let path = PathBuf::new();
+    let stamp = Stamp::of(&file.metadata()?);
     let mut source = SourceFile { path, file, stamp };
     Ok((source.hash()?.digest, stamp.size))
 }

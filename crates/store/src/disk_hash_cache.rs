@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_written_and_a_corrupt_one_is_ignored() {
-        let (fingerprint, digest) = ([1, 2, 3, 4, u64::MAX], Digest([7; 32]));
+        let fingerprint = [1, 2, 3, 4, u64::MAX];
+        let digest = Digest([7; 32]);
         let record = encode(&fingerprint, digest);
         assert_eq!(decode(&record), Some((fingerprint, digest)));
         for index in 0..RECORD_BYTES {
@@ -194,7 +195,8 @@ mod tests {
     #[test]
     fn a_digest_is_cached_until_the_file_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, cache_path) = (dir.path().join("file"), dir.path().join("digests"));
+        let path = dir.path().join("file");
+        let cache_path = dir.path().join("digests");
         fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
         let (digest, bytes) = DiskHashCache::open(cache_path.clone()).hash(&path).unwrap();
         assert_eq!(bytes, CACHED_FILE_BYTES_MIN);

@@ -107,7 +107,8 @@ mod tests {
         symlink("../secret", root.join("outer")).expect("the symbolic link is created");
         symlink("a", root.join("dir")).expect("the symbolic link is created");
         let dir = fs::File::open(&root).expect("the sandbox directory opens");
-        let (no_links, no_mounts) = (ResolveFlags::NO_SYMLINKS, ResolveFlags::NO_XDEV);
+        let no_links = ResolveFlags::NO_SYMLINKS;
+        let no_mounts = ResolveFlags::NO_XDEV;
         let beneath = ResolveFlags::BENEATH;
         for path in [".", "a/b/file", "inner", "outer", "dir/b/file", "missing", "a/missing"] {
             for resolve_flags in [no_mounts, beneath | no_mounts, beneath | no_mounts | no_links] {

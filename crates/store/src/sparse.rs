@@ -94,7 +94,8 @@ mod tests {
                 writer.write_all(piece).unwrap();
             }
 
-            let (mut file, mut read_back) = (writer.finish().unwrap(), Vec::new());
+            let mut file = writer.finish().unwrap();
+            let mut read_back = Vec::new();
             file.rewind().unwrap();
             file.read_to_end(&mut read_back).unwrap();
             assert!(read_back == [&contents[..], &zeros].concat(), "steps of {step}");

@@ -86,13 +86,15 @@ where
             let length = malformed.len();
             assert_eq!(decoded, Err(InvalidRecord::Malformed), "{name}, {length} bytes");
         }
-        let (kind, schema) = (bytes[0], newest_schema + 1);
+        let kind = bytes[0];
+        let schema = newest_schema + 1;
         let newer = [&[kind, schema], &bytes[2..]].concat();
         let expected_error = Err(InvalidRecord::Newer { kind, schema });
         assert_eq!(R::decode(&newer), expected_error, "{name}");
     }
     // An unknown kind must also be reported as coming from a newer release.
-    let (kind, schema) = (200, 1);
+    let kind = 200;
+    let schema = 1;
     let expected_error = Err(InvalidRecord::Newer { kind, schema });
     assert_eq!(R::decode(&[kind, schema]), expected_error);
 }

@@ -132,9 +132,11 @@ pub async fn receive(
     bytes: u64,
     file: &mut IncomingFile,
 ) -> Result<(), ReceiveError> {
-    let (mut bytes_left, mut chunk) = (bytes, Vec::new());
+    let mut bytes_left = bytes;
+    let mut chunk = Vec::new();
     while bytes_left > 0 || !chunk.is_empty() {
-        let (next_bytes, unlimited) = (bytes_left.min(CHUNK_BYTES as u64), RateLimiter::default());
+        let next_bytes = bytes_left.min(CHUNK_BYTES as u64);
+        let unlimited = RateLimiter::default();
         // Write the previous chunk to disk while reading the next chunk.
         let (written, next_chunk) =
             tokio::join!(file.write(chunk), stream::read_small(stream, next_bytes, &unlimited));
@@ -239,7 +241,8 @@ impl SmallFileFetch<'_> {
             () = pushes.wait_for_files(&digests) => missing.iter().map(|index| (*index, 0)).collect(),
             pushed = self.request_files(link, missing) => pushed?,
         };
-        let (mut not_received, mut are_pushes_arriving) = (Vec::new(), true);
+        let mut not_received = Vec::new();
+        let mut are_pushes_arriving = true;
         for (index, push_number) in pushed {
             // After one push has stalled, stop waiting for the others. The files are requested
             // again below, which reports the error.

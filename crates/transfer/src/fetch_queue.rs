@@ -305,7 +305,8 @@ impl SizeClass {
             return None;
         }
         self.stream_urgencies.push(urgency);
-        let (mut batch, mut bytes) = (Vec::new(), 0_u64);
+        let mut batch = Vec::new();
+        let mut bytes = 0_u64;
         while let Some(next) = self.waiting.first_entry() {
             let is_first = batch.is_empty();
             bytes = bytes.saturating_add(next.get().bytes);
@@ -478,7 +479,8 @@ mod tests {
 
     #[test]
     fn fetch_from_the_requesting_peer_does_not_count_as_under_way() {
-        let (mut queue, digest) = (FetchQueue::default(), file(1, 10).digest);
+        let mut queue = FetchQueue::default();
+        let digest = file(1, 10).digest;
         assert!(!queue.is_in_progress(digest, None));
         queue.push(LINK, file(1, 10), Urgency::Staging);
         assert!(queue.is_in_progress(digest, None));

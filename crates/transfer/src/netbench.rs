@@ -84,7 +84,8 @@ pub fn measure_transfer(
     lengths: &[u64],
 ) -> Result<Measurement, BenchError> {
     let TestFiles { source, target, wanted } = TestFiles::create(dir, lengths)?;
-    let (sender_store, receiver_store) = (StoreHandle::start(source)?, StoreHandle::start(target)?);
+    let sender_store = StoreHandle::start(source)?;
+    let receiver_store = StoreHandle::start(target)?;
     transfer(conditions, sender_store, receiver_store, &wanted)
 }
 
@@ -177,7 +178,8 @@ fn transfer(
 ) -> Result<Measurement, BenchError> {
     let accepted = Arc::new(ConnectionPool::default());
     let serve_link = move |link: Link| {
-        let (accepted, sender_store) = (Arc::clone(&accepted), sender_store.clone());
+        let accepted = Arc::clone(&accepted);
+        let sender_store = sender_store.clone();
         async move {
             if link.is_parallel() {
                 return parallel::accept(link, &accepted, sender_store).await;
@@ -231,11 +233,14 @@ async fn fetch_all(
     wanted.iter().for_each(|file| queue.push(link, *file, Urgency::default()));
     let (sender, mut finished_batches) = tokio::sync::mpsc::channel(1);
     let mut transfers = Tasks::new();
-    let (mut files_left, mut missing) = (wanted.len(), 0);
+    let mut files_left = wanted.len();
+    let mut missing = 0;
     while files_left > 0 {
         while let Some(mut batch) = queue.next_batch() {
-            let (connections, store) = (Arc::clone(connections), store.clone());
-            let (peer, sender) = (peer.clone(), sender.clone());
+            let connections = Arc::clone(connections);
+            let store = store.clone();
+            let peer = peer.clone();
+            let sender = sender.clone();
             transfers.spawn("transfer", async move {
                 let results = fetch(&connections, &store, &peer, &mut batch, &mut |_| false).await;
                 // Ignore errors, because the receiver is gone if the measurement was aborted.
@@ -313,7 +318,8 @@ async fn time_transfer(
     bytes: u64,
     transfer: impl Future<Output = Result<(), BenchError>>,
 ) -> Result<Measurement, BenchError> {
-    let (stopwatch, mut first_half_seconds) = (Stopwatch::start(), 0.0);
+    let stopwatch = Stopwatch::start();
+    let mut first_half_seconds = 0.0;
     let mut transfer = std::pin::pin!(transfer);
     loop {
         if let Ok(result) = tokio::time::timeout(SAMPLE_INTERVAL, &mut transfer).await {

@@ -176,8 +176,9 @@ impl FileReader {
     /// # Errors
     /// Fails if the file cannot be read or has become shorter.
     pub async fn read(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
-        let (file, offset, bytes) =
-            (Arc::clone(&self.file), self.offset, self.remaining.min(bytes_max as u64));
+        let file = Arc::clone(&self.file);
+        let offset = self.offset;
+        let bytes = self.remaining.min(bytes_max as u64);
         self.offset += bytes;
         self.remaining -= bytes;
         let read = move || {

@@ -53,7 +53,9 @@ pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle
 /// Adds connections as the transfer rate grows. Once the transfers have ended, closes the added
 /// connections and returns.
 async fn scale_connections(link: &Link, credentials: &Credentials, store: &StoreHandle) {
-    let (mut server_tasks, mut dial_count, mut last_used) = (Tasks::new(), 0, Instant::now());
+    let mut server_tasks = Tasks::new();
+    let mut dial_count = 0;
+    let mut last_used = Instant::now();
     loop {
         let target_count = connections_for(measure_rate(link).await).min(transfer_threads());
         if link
@@ -71,7 +73,8 @@ async fn scale_connections(link: &Link, credentials: &Credentials, store: &Store
             dial_count += 1;
             match dial_parallel(link.remote_address(), credentials, link.peer().role).await {
                 Ok(added) if added.peer() == link.peer() => {
-                    let (primary, store) = (link.clone(), store.clone());
+                    let primary = link.clone();
+                    let store = store.clone();
                     server_tasks.spawn("parallel connection", async move {
                         serve_parallel(&primary, added, store).await
                     });
@@ -87,7 +90,8 @@ async fn scale_connections(link: &Link, credentials: &Credentials, store: &Store
 
 /// Measures the transfer rate in the busier direction, in bytes per second.
 async fn measure_rate(link: &Link) -> u64 {
-    let (start, before) = (Instant::now(), link.statistics());
+    let start = Instant::now();
+    let before = link.statistics();
     sleep(before.rtt.max(MEASURED_TIME_MIN)).await;
     let after = link.statistics();
     let bytes =
@@ -161,9 +165,11 @@ mod tests {
     /// primary connection, whose statistics include their bytes.
     #[tokio::test]
     async fn a_parent_fetches_a_file_over_all_parallel_connections_of_its_child() {
-        let (authority, dir) = (Authority::ephemeral().unwrap(), tempfile::tempdir().unwrap());
+        let authority = Authority::ephemeral().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let [(master, target), (foreman, source)] = [Role::Master, Role::Foreman].map(|role| {
-            let (site, name) = ("campus".to_owned(), role.to_string());
+            let site = "campus".to_owned();
+            let name = role.to_string();
             let store = Arc::new(ContentStore::open(&dir.path().join(&name)).unwrap());
             (
                 authority.issue(&Peer { role, site, name }).unwrap(),
@@ -174,14 +180,16 @@ mod tests {
         (1..=40).for_each(|byte| writer.write_all(&vec![byte; 1 << 20]).unwrap());
         let (digest, bytes) = writer.finish(None).unwrap();
         let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Foreman]).unwrap();
-        let (address, pool, mut tasks) =
-            (listener.local_address(), Arc::<ConnectionPool>::default(), Tasks::new());
+        let address = listener.local_address();
+        let pool = Arc::<ConnectionPool>::default();
+        let mut tasks = Tasks::new();
         let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master]).await.unwrap();
         let accepted = listener.accept().await.unwrap();
         let _guard = pool.insert(accepted.clone());
         for _ in 0..3 {
             let added = dial_parallel(address, &foreman, Role::Master).await.unwrap();
-            let (primary, source) = (dialled.clone(), source.clone());
+            let primary = dialled.clone();
+            let source = source.clone();
             tasks.spawn("test", async move { serve_parallel(&primary, added, source).await });
             assert!(accepted.add_parallel(listener.accept().await.unwrap()).is_parallel());
         }

@@ -114,7 +114,8 @@ async fn renew_claim(
     digest: Digest,
     claim: Option<DropOn<FetchClaim>>,
 ) -> std::convert::Infallible {
-    let (claim, mut last_received) = (claim.map(Arc::new), 0);
+    let claim = claim.map(Arc::new);
+    let mut last_received = 0;
     loop {
         sleep(CLAIM_RENEW_INTERVAL).await;
         let received = store.received_bytes(digest);
@@ -204,7 +205,8 @@ pub(super) async fn fetch_missing(
     // A peer other than a master deletes its copy once the file is acknowledged, so our copy must
     // be synced to disk first. A master keeps its copy, which makes the sync unnecessary.
     if link.peer().role != Role::Master {
-        let (content_store, complete_file) = (Arc::clone(store.contents()), Arc::clone(incoming));
+        let content_store = Arc::clone(store.contents());
+        let complete_file = Arc::clone(incoming);
         let sync = move || {
             content_store
                 .sync_partial(complete_file.partial())

@@ -270,8 +270,8 @@ mod tests {
     async fn three_consecutive_failures_pause_peer_transfers() {
         let authority = Authority::ephemeral().expect("an authority");
         let dir = tempfile::tempdir().expect("a directory");
-        let (server, client) =
-            (worker(&authority, "w1", dir.path()), worker(&authority, "w2", dir.path()));
+        let server = worker(&authority, "w1", dir.path());
+        let client = worker(&authority, "w2", dir.path());
         let address = SocketAddr::new(
             LOCALHOST,
             server.open_listener(LOCALHOST).expect("peer transfers are not paused"),

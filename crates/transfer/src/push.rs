@@ -277,7 +277,9 @@ mod tests {
     #[test]
     fn a_small_file_is_pushed_once_and_its_second_request_gets_the_contents() {
         let pushes = Pushes::default();
-        let (small, large, sent) = (file(1, 10), file(2, PUSHED_BYTES_MAX + 1), file(3, 10));
+        let small = file(1, 10);
+        let large = file(2, PUSHED_BYTES_MAX + 1);
+        let sent = file(3, 10);
         pushes.record_transfers(&[sent.digest]);
 
         pushes.push([small, large, sent, small]);

@@ -91,7 +91,8 @@ impl RangeReader {
                 opened => opened.map_err(|_| TransferError::Stalled)?,
             };
             let (mut sending, stream) = opened.map_err(|_| TransferError::ConnectionLost)?;
-            let (digest, offset) = (self.file.digest, self.offset);
+            let digest = self.file.digest;
+            let offset = self.offset;
             let bytes_left = (self.file.bytes - offset).min(SEGMENT_BYTES);
             let credit = self.link.window().reserve_receive(bytes_left);
             sending.set_priority(stream::REQUEST_PRIORITY).ok();

@@ -47,7 +47,8 @@ pub fn serve(
         let mut streams = Tasks::new();
         let pushes = connections.pushes(link.peer());
         if let Some(pushes) = pushes.clone() {
-            let (link, store) = (link.clone(), store.clone());
+            let link = link.clone();
+            let store = store.clone();
             streams.spawn("pushes", async move { pushes.send(&link, &store).await });
         }
         let uploader = Arc::new(Uploader {
@@ -185,7 +186,9 @@ impl RequestHandler {
         sending: &mut Direction<SendStream>,
         receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
-        let (link, connections, store) = (&self.link, &self.connections, &self.store);
+        let link = &self.link;
+        let connections = &self.connections;
+        let store = &self.store;
         let role = link.peer().role;
         match request {
             BulkRequest::Get(digests) => {

@@ -305,7 +305,8 @@ impl StoreHandle {
         digest: Digest,
         ranges: Vec<Range<u64>>,
     ) -> io::Result<Option<PartsSource>> {
-        let (store, wanted) = (Arc::clone(&self.store), ranges.clone());
+        let store = Arc::clone(&self.store);
+        let wanted = ranges.clone();
         match self.threads.open(move || store.open_parts(digest, &wanted)).await {
             Ok(reader) => Ok(Some(PartsSource { reader, progress: None })),
             Err(ContentError::Absent { .. }) => {
@@ -459,7 +460,8 @@ impl StoreHandle {
         digests: Vec<Digest>,
         bytes: u64,
     ) -> io::Result<Vec<OutgoingFile>> {
-        let (store, threads) = (Arc::clone(&self.store), Arc::clone(&self.threads));
+        let store = Arc::clone(&self.store);
+        let threads = Arc::clone(&self.threads);
         let opened = self.threads.open(move || {
             let mut pack = Vec::new();
             let mut total_bytes = 0;

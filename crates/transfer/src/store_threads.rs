@@ -72,7 +72,8 @@ impl StoreThreads {
         open: impl FnOnce() -> Result<T, ContentError> + Clone + Send + 'static,
     ) -> Result<DropOn<T>, ContentError> {
         loop {
-            let (open, pool) = (open.clone(), self.pool.clone());
+            let open = open.clone();
+            let pool = self.pool.clone();
             match self.run_long(move || open().map(|files| pool.drop_on_pool(files))).await? {
                 Err(ContentError::Disk(error)) if limits::lacks_descriptors(&error) => {
                     limits::warn_limit_reached(&error)

@@ -270,7 +270,8 @@ impl Download<'_> {
     /// Starts `curl` at the byte offset of `group`.
     async fn start_curl(&self, group: u64) -> Result<(Curl, ChildStdout), DownloadError> {
         let bytes = self.incoming.partial().tree().bytes;
-        let (url, from) = (self.source_url.clone(), group * GROUP_BYTES);
+        let url = self.source_url.clone();
+        let from = group * GROUP_BYTES;
         // Dropping the `Curl` kills the process, which also ends any read of its output.
         let curl = blocking(move || Curl::restricted(&url, from, bytes)).await;
         curl.map_err(DownloadError::Curl)

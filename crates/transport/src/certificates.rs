@@ -59,10 +59,8 @@ pub async fn redeem_worker_token(
 ) -> Result<String, IdentityError> {
     // Generate the key outside the loop, because a retry must use the same key.
     let applicant = Applicant::new(token.federation())?;
-    let (request, anonymous) = (
-        applicant.request_with_token(token, Some(Role::Worker), "worker")?,
-        applicant.credentials()?,
-    );
+    let request = applicant.request_with_token(token, Some(Role::Worker), "worker")?;
+    let anonymous = applicant.credentials()?;
     let mut last_error = String::new();
     let retry_loop = async {
         loop {

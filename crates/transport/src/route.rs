@@ -104,8 +104,8 @@ impl SshRoute {
 
     /// Returns the placeholder address of a destination.
     pub fn address(&self, destination: Destination) -> SocketAddr {
-        let (mut table, entry) =
-            (placeholders(), Placeholder { key_dir: self.key_dir.clone(), destination });
+        let mut table = placeholders();
+        let entry = Placeholder { key_dir: self.key_dir.clone(), destination };
         let index = table.iter().position(|other| *other == entry).unwrap_or_else(|| {
             table.push(entry);
             table.len() - 1

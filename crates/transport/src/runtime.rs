@@ -187,7 +187,8 @@ impl<T> PerProcess<T> {
     }
 
     pub(crate) fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
-        let (process, mut value) = (std::process::id(), lock(&self.value));
+        let process = std::process::id();
+        let mut value = lock(&self.value);
         // After a fork, leak the parent's value, whose threads do not exist in this process.
         std::mem::forget(value.take_if(|(owner, _)| *owner != process));
         let (_, current) = value.get_or_insert_with(|| (process, (self.create)()));

@@ -191,7 +191,8 @@ impl Worker {
             return;
         };
         if attempt.template.command == Command::Noop && attempt.body.argv.is_empty() {
-            let (id, mut run_result) = (attempt.id(key), self.result_without_run(Ok(())));
+            let id = attempt.id(key);
+            let mut run_result = self.result_without_run(Ok(()));
             self.end_with_result(key, &mut run_result);
             return self.report(id, AttemptEnd::Ran(run_result));
         }
@@ -237,9 +238,10 @@ impl Worker {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
-        let (mut free, mut runs_left) =
-            (self.slots.free(), self.slots.remaining_run_capacity().min(allowed));
-        let (mut chosen, mut skipped) = (Vec::new(), 0);
+        let mut free = self.slots.free();
+        let mut runs_left = self.slots.remaining_run_capacity().min(allowed);
+        let mut chosen = Vec::new();
+        let mut skipped = 0;
         for position in &self.waiting {
             let Some(attempt) = self.attempts.get(&position.key) else {
                 continue;
@@ -415,7 +417,8 @@ impl Worker {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
         };
-        let (id, stop) = (attempt.id(key), attempt.stop);
+        let id = attempt.id(key);
+        let stop = attempt.stop;
         let mut checkpoints = attempt.body.checkpoint().into_iter().chain(run_result.checkpoint());
         if checkpoints.any(|checkpoint| checkpoint.has_lost_output) {
             Arc::make_mut(&mut run_result).has_lost_output = true;

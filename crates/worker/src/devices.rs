@@ -64,7 +64,8 @@ impl Devices {
         if !needs_devices(request) && cpu_count == 0 {
             return Some(DeviceGrant::default());
         }
-        let (gpu_count, gpu_share) = (request.resources.gpus as usize, request.milli_of_each_gpu());
+        let gpu_count = request.resources.gpus as usize;
+        let gpu_share = request.milli_of_each_gpu();
         let shareable = self.gpu_use.iter().filter(|(_, used)| **used + gpu_share <= WHOLE_GPU);
         let fullest = shareable.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
         let idle_gpus = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
@@ -182,7 +183,8 @@ mod tests {
 
     /// Returns a random host with one GPU per NUMA node, and its number of threads per core.
     fn random_topology(rng: &mut Rng) -> (Topology, usize) {
-        let (nodes, threads) = (*rng.pick(&[1, 2, 4]), *rng.pick(&[1, 2, 4]));
+        let nodes = *rng.pick(&[1, 2, 4]);
+        let threads = *rng.pick(&[1, 2, 4]);
         let cores = nodes * rng.pick(&[1, 3, 8]);
         let [has_adjacent_threads, is_interleaved, is_reversed] =
             [(); 3].map(|()| rng.permille(500));
@@ -228,10 +230,8 @@ mod tests {
                 let idle_gpus = Vec::from_iter(
                     (0..nodes).filter(|gpu| running.iter().all(|(.., gpus)| !gpus.contains(gpu))),
                 );
-                let (count, gpus) = (
-                    *rng.pick(&[1, 2, 3, 4, 8]),
-                    u32::from(!idle_gpus.is_empty() && rng.permille(400)),
-                );
+                let count = *rng.pick(&[1, 2, 3, 4, 8]);
+                let gpus = u32::from(!idle_gpus.is_empty() && rng.permille(400));
 
                 let grant = devices
                     .allocate(&request(gpus, 0), count)

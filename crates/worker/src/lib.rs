@@ -437,7 +437,8 @@ impl Worker {
     }
 
     fn status(&self) -> StatusReply {
-        let (attempt_count, result_count) = (self.attempts.len() as u64, self.results.len() as u64);
+        let attempt_count = self.attempts.len() as u64;
+        let result_count = self.results.len() as u64;
         let leased = self.slots.running_count() as u64;
         let tasks = TaskCounts {
             submitted: attempt_count + result_count,

@@ -26,7 +26,8 @@ impl Worker {
     /// Stages parked attempts in start order, for as long as their inputs fit.
     pub(crate) fn admit_parked(&mut self, out: &mut Vec<Effect>) {
         loop {
-            let (cache, attempts) = (&self.cache, &self.attempts);
+            let cache = &self.cache;
+            let attempts = &self.attempts;
             let missing_bytes = |position: StartPosition| {
                 let attempt = attempts.get(&position.key);
                 attempt.map_or(0, |attempt| cache.unpinned_bytes(&attempt.template, &attempt.body))
@@ -43,7 +44,8 @@ impl Worker {
         let Some(attempt) = self.attempts.get_mut(&key) else {
             return;
         };
-        let (template, body) = (&attempt.template, &attempt.body);
+        let template = &attempt.template;
+        let body = &attempt.body;
         let missing = self.cache.request_inputs(key, template, body, link, out);
         attempt.stage = AttemptStage::Staging { missing };
         if missing == 0 {
@@ -85,7 +87,8 @@ impl Worker {
             let key = position.key;
             self.waiting.remove(position);
             if let Some(attempt) = self.attempts.get(&key) {
-                let (template, body) = (&attempt.template, &attempt.body);
+                let template = &attempt.template;
+                let body = &attempt.body;
                 let mut unneeded = self.cache.release_inputs(key, template, body);
                 // Delete partial downloads. The files are requested again when the attempt is
                 // resumed.

@@ -70,7 +70,8 @@ impl Pairs {
         while !*self.is_open.get(self.next)? {
             self.next += 1;
         }
-        let (row, column) = (self.next / self.width, self.next % self.width);
+        let row = self.next / self.width;
+        let column = self.next % self.width;
         let columns = column..(column + width.max(1)).min(self.width);
         let mut block = PairBlock::new();
         for row in row..(row + height.max(1)).min(self.height) {

@@ -61,7 +61,9 @@ fn harness_summary(lines: &[String]) -> String {
         lines.iter().map(String::as_str).filter(|line| line.starts_with("test result: ")).collect();
     let count =
         |label: &str| -> u64 { results.iter().filter_map(|line| parse_count(line, label)).sum() };
-    let (passed, failed, ignored) = (count("passed"), count("failed"), count("ignored"));
+    let passed = count("passed");
+    let failed = count("failed");
+    let ignored = count("ignored");
     let run = passed + failed;
     let binaries = results.len();
     format!(

@@ -47,7 +47,8 @@ impl SkipLog {
     /// one of these users counts as skipped only if it ran neither time.
     pub fn parse(text: &str) -> Result<Self> {
         let mut log = Self::default();
-        let (mut wrong_user, mut ran) = (BTreeMap::new(), BTreeSet::new());
+        let mut wrong_user = BTreeMap::new();
+        let mut ran = BTreeSet::new();
         for line in text.lines() {
             let [event, test, case, reason] = line.split('\t').collect::<Vec<_>>()[..] else {
                 bail!("the skip log has a malformed line: {line}");

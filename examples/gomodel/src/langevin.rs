@@ -53,7 +53,8 @@ pub fn integrate(
     let noise_scale = ((1.0 - damping * damping) * bath.temperature).sqrt();
     let mut forces = vec![[0.0; 3]; state.beads.len()];
     let mut energy = field.apply(&state.beads, &mut forces);
-    let (mut energy_sum, mut kinetic_sum) = (0.0, 0.0);
+    let mut energy_sum = 0.0;
+    let mut kinetic_sum = 0.0;
 
     for _ in 0..steps {
         for ((bead, velocity), force) in

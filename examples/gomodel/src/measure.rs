@@ -27,7 +27,8 @@ pub fn contacts_formed(contacts: &[Contact], beads: &[Vec3]) -> f64 {
 /// rotation is the largest eigenvalue of a symmetric 4x4 matrix built from the correlations of the
 /// two structures.
 pub fn rmsd(beads: &[Vec3], native: &[Vec3]) -> f64 {
-    let (beads, native) = (centred(beads), centred(native));
+    let beads = centred(beads);
+    let native = centred(native);
     let mut sum_of_squares = 0.0;
     let mut correlation = [[0.0; 3]; 3];
     for (a, b) in beads.iter().zip(&native) {

@@ -42,7 +42,8 @@ impl Random {
     fn next(&mut self) -> u64 {
         let [a, b, c, d] = self.words;
         let output = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
-        let (c, d) = (c ^ a, d ^ b);
+        let c = c ^ a;
+        let d = d ^ b;
         self.words = [a ^ d, b ^ c, c ^ (b << 17), d.rotate_left(45)];
         output
     }

@@ -17,7 +17,8 @@ fn chained_runs_are_reproducible() {
     for name in ["a", "b"] {
         let first = folder.step(&["--out", &format!("{name}1"), "--temperature", "0.8"]);
         assert!(first.status.success(), "{}", stderr_of(&first));
-        let (from, to) = (format!("{name}1"), format!("{name}2"));
+        let from = format!("{name}1");
+        let to = format!("{name}2");
         let second = folder.step(&["--state", &from, "--out", &to, "--temperature", "0.9"]);
         assert!(second.status.success(), "{}", stderr_of(&second));
         fs::write(folder.path.join(format!("{name}.json")), second.stdout).unwrap();

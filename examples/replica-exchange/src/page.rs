@@ -55,7 +55,8 @@ fn introduction(exchange: &Exchange) -> String {
 
 fn headline_numbers(record: &Record) -> Markup {
     let headline = |number: String, what: &str| Headline { number, label: what.to_owned() };
-    let (tasks, counters) = (&record.last_status().tasks, record.counted());
+    let tasks = &record.last_status().tasks;
+    let counters = record.counted();
     headlines(&[
         headline(tasks.submitted.to_string(), "tasks"),
         headline(counters.attempts.to_string(), "attempts"),

@@ -104,7 +104,8 @@ impl<'a> Rounds<'a> {
     /// Returns a sentence for each task that failed.
     pub fn finish(&mut self, mut round: Round<'_>) -> Result<Vec<Answer>, Vec<String>> {
         round.outcomes.sort_by_key(|outcome| outcome.task);
-        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut failures = Vec::new();
         for (task, outcome) in round.tasks.iter().zip(&round.outcomes) {
             match parse_outcome(outcome) {
                 Ok((answer, state)) => {

@@ -41,7 +41,8 @@ impl<'a> Run<'a> {
     ) -> Run<'a> {
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (rounds, progress) = (Rounds::new(client, exchange), Progress::new(clock.now()));
+        let rounds = Rounds::new(client, exchange);
+        let progress = Progress::new(clock.now());
         Run { clock, client, rounds, round_count, record, progress, polls }
     }
 

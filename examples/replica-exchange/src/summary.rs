@@ -55,7 +55,8 @@ pub fn pair_name(temperatures: &[f64]) -> String {
 
 /// Returns a table that accounts for all attempts, followed by run times and worker counts.
 pub fn ledger(record: &Record) -> Table {
-    let (tasks, counters) = (&record.last_status().tasks, record.counted());
+    let tasks = &record.last_status().tasks;
+    let counters = record.counted();
     let caption = "Attempts by result";
     let mut table = Table::new(caption, ["what", "value"]);
     let received = u64::from(record.received());
@@ -100,7 +101,8 @@ pub fn workers(record: &Record) -> u32 {
 
 /// Summarizes the numbers of a run in one sentence.
 pub fn counts(record: &Record) -> String {
-    let (tasks, counters) = (&record.last_status().tasks, record.counted());
+    let tasks = &record.last_status().tasks;
+    let counters = record.counted();
     let sites: Vec<String> =
         record.sites().map(|site| format!("{} {}", site.name, site.runs.len())).collect();
     format!(
@@ -138,7 +140,8 @@ pub fn checks(exchange: &Exchange, record: &Record) -> Vec<(CheckResult, String)
     );
     let mut checks = vec![tasks];
     if exchange.round() < ensemble::ROUNDS {
-        let (completed, needed) = (exchange.round(), ensemble::ROUNDS);
+        let completed = exchange.round();
+        let needed = ensemble::ROUNDS;
         let sentence =
             format!("{completed} rounds are too few to check the physics; {needed} are enough");
         checks.push((CheckResult::Open, sentence));
@@ -160,7 +163,8 @@ fn passed_checks(exchange: &Exchange) -> [String; 2] {
         .zip(energies.last())
         .map_or((0.0, 0.0), |(cold, hot)| (cold.mean(), hot.mean()));
     let rates = || exchange.pairs().iter().filter_map(|pair| pair.acceptance());
-    let (lowest, highest) = (rates().fold(1.0, f64::min), rates().fold(0.0, f64::max));
+    let lowest = rates().fold(1.0, f64::min);
+    let highest = rates().fold(0.0, f64::max);
     [
         format!("the mean energy rises with the temperature, from {:.1} to {:.1}", ends.0, ends.1),
         format!(

@@ -79,7 +79,8 @@ impl Timeline {
 pub(crate) fn running_tasks(runs: &[(f64, f64)], end: f64) -> Vec<(f64, f64)> {
     let width = end / f64::from(BINS);
     let points = (0..=BINS).map(|bin| {
-        let (from, to) = (f64::from(bin) * width, f64::from(bin + 1) * width);
+        let from = f64::from(bin) * width;
+        let to = f64::from(bin + 1) * width;
         let busy = runs.iter().map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
         let mean = busy.sum::<f64>() / width;
         // The last point only closes the last bin.

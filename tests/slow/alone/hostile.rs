@@ -114,8 +114,11 @@ fn violation(case: &'static str, role: Role, bytes: &[&[u8]]) -> Violation {
 }
 
 fn protocol_violations() -> Vec<Violation> {
-    let (user, worker, foreman) = (Role::User, Role::Worker, Role::Foreman);
-    let (hello, status) = (hello(), encoded(Status {}));
+    let user = Role::User;
+    let worker = Role::Worker;
+    let foreman = Role::Foreman;
+    let hello = hello();
+    let status = encoded(Status {});
     // A frame starts with a 4-byte length and a 2-byte type. Replace them in a valid frame.
     let oversized = [&(1_u32 << 31).to_le_bytes()[..], &status[4..]].concat();
     let unknown_type =

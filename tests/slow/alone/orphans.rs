@@ -102,7 +102,8 @@ fn kill_workers(rounds: u32) {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
         let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
-        let (script, mark) = (sh(&format!("{START_DETACHED}; sleep 1000")), fixture.mark());
+        let script = sh(&format!("{START_DETACHED}; sleep 1000"));
+        let mark = fixture.mark();
         let line = format!("submit --project p --cores 1 --array 1-2 -- {script} mark {mark} {{}}");
         fixture.run(line, SOON).ended_with(0);
         until_true("the daemons run", SOON, || count_detached(&fixture) >= 2);

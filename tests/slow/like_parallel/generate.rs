@@ -157,7 +157,8 @@ const KNOWN_DIFFERENCES: [(&str, &str); 9] = [
 impl Case {
     /// Generates a case from `seed`.
     pub fn generate(seed: u64) -> Case {
-        let (mut rng, mut case) = (Rng::new(seed), Case::default());
+        let mut rng = Rng::new(seed);
+        let mut case = Case::default();
         for name in ["ref.txt", "beside.txt", "in/beside.txt", "parts/1.txt", "parts/2.txt"] {
             case.add_file(name.as_bytes());
         }

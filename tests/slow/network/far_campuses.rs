@@ -109,7 +109,8 @@ fn work_goes_on_through_nat_a_proxy_and_a_changing_firewall() {
             format!("worker 127.0.0.1:9124 --site {name} --keys {keys} --cores 4"),
         ] {
             let process = line.split(' ').next().unwrap_or_default().to_owned();
-            let (label, prefix) = (format!("{process}-{name}"), prefix.clone());
+            let label = format!("{process}-{name}");
+            let prefix = prefix.clone();
             daemons.push(Daemon::spawn_with_prefix(&fixture, &label, line, prefix));
         }
     }

@@ -159,7 +159,8 @@ pub extern "C" fn muster_update(
     value: Text,
 ) -> c_int {
     code_of(|| {
-        let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
+        let queue = check_queue(queue)?;
+        let number = in_range("the id", id)?;
         if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
@@ -174,7 +175,8 @@ pub extern "C" fn muster_update(
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int {
     code_of(|| {
-        let (queue, number) = (check_queue(queue)?, in_range("the id", id)?);
+        let queue = check_queue(queue)?;
+        let number = in_range("the id", id)?;
         if !lock(&queue.tasks).pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
@@ -257,7 +259,8 @@ impl muster_queue {
 
     pub fn wait(&self, timeout: Duration) -> Result<muster_result, Error> {
         let clock = Clock::start();
-        let (start, state) = (clock.now(), self.queue.state());
+        let start = clock.now();
+        let state = self.queue.state();
         loop {
             let mut tasks = lock(&self.tasks);
             if let Some(ended) = state.take_ended(1).pop() {

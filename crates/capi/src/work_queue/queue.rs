@@ -103,7 +103,8 @@ pub unsafe extern "C" fn work_queue_submit(
     task: Option<NonNull<work_queue_task>>,
 ) -> c_int {
     let id = with_manager("submit", queue, |manager| {
-        let (state, mut pointer) = (&present(queue)?.state, present(task)?);
+        let state = &present(queue)?.state;
+        let mut pointer = present(task)?;
         // SAFETY: the caller passes a valid task that it owns.
         let task = unsafe { pointer.as_mut() };
         // A task refers to a queue only from its submission until it is returned.

@@ -85,7 +85,8 @@ impl Directory {
     /// Panics if a derived value does not match the state.
     pub fn check(&self) {
         let mut sum = 0_u64;
-        let (mut bytes, mut counts) = (0, BTreeMap::new());
+        let mut bytes = 0;
+        let mut counts = BTreeMap::new();
         for (key, item) in &self.items {
             let encoded = hash_and_size(key, item);
             sum = sum.wrapping_add(encoded.hash);

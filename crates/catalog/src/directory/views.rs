@@ -73,8 +73,9 @@ impl Directory {
             return Err(oldest);
         }
         let skipped = (since.0 - oldest.0).min(kept_count) as usize;
-        let (mut changes, mut complete_through, mut bytes) =
-            (Vec::new(), since.max(self.revision), 0);
+        let mut changes = Vec::new();
+        let mut complete_through = since.max(self.revision);
+        let mut bytes = 0;
         for change in self.changes.range(skipped..) {
             if changes.len() >= PAGE_ITEMS_MAX || bytes >= PAGE_BYTES_MAX {
                 complete_through = Revision(change.revision.0 - 1);

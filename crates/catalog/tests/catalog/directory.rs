@@ -214,7 +214,8 @@ fn expiry_is_refused_after_a_renewal() {
 #[test]
 fn an_invitation_is_used_once() {
     let mut fixture = Fixture::default();
-    let (hash, lease) = ([7; 32], Span::secs(600));
+    let hash = [7; 32];
+    let lease = Span::secs(600);
     let grant = Grant { role: Role::Foreman, site: "east".to_owned(), name: None };
     let invite = CatalogCommand::Invite { hash, grant: grant.clone(), lease };
     assert_eq!(expect_refusal(&fixture.run(&master("fold"), invite.clone())), Refusal::NotAllowed);
@@ -323,7 +324,8 @@ fn user_raises_the_command_version_one_step_at_a_time() {
 
 #[test]
 fn only_the_owner_can_replace_the_project_that_claims_a_name() {
-    let (mut fixture, requester) = (Fixture::default(), master("fold"));
+    let mut fixture = Fixture::default();
+    let requester = master("fold");
     let name = key(KeyKind::Project, "fold");
     let claim = |id, owner: &str, epoch, replaces| CatalogCommand::Claim {
         key: name.clone(),
@@ -387,7 +389,8 @@ fn set_primary(
 
 #[test]
 fn primary_record_outlives_the_registration_and_fences_older_epochs() {
-    let (mut fixture, requester) = (Fixture::default(), master("fold"));
+    let mut fixture = Fixture::default();
+    let requester = master("fold");
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
     let name = key(KeyKind::Project, "fold");
     let claim = |id, epoch| CatalogCommand::Claim {
@@ -433,7 +436,8 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
 
 #[test]
 fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
-    let (mut fixture, requester) = (Fixture::default(), master("fold"));
+    let mut fixture = Fixture::default();
+    let requester = master("fold");
     fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     for id in 1..=muster_proto::limits::PRIMARIES_MAX as u64 + 1 {
@@ -490,7 +494,8 @@ fn lists_are_paginated_and_filtered() {
     let list = |names, after: Option<&str>, limit| {
         fixture.directory.list(&filter(names), after, limit, Span::ZERO)
     };
-    let (mut names, mut after) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut after = None;
     loop {
         let page = list(Pattern::All, after.as_deref(), u32::MAX);
         assert!(page.items.len() <= PAGE_ITEMS_MAX);
@@ -516,7 +521,8 @@ fn change_feed_is_complete_or_reports_compaction() {
         fixture.run(&user(), put(&format!("n{}", number % 7), b"", Precondition::Any));
     }
     let filter = Filter { kind: KeyKind::Setting, names: Pattern::Prefix("n3".to_owned()) };
-    let (mut since, mut change_count) = (Revision(0), 0);
+    let mut since = Revision(0);
+    let mut change_count = 0;
     loop {
         let (changes, complete_through) =
             fixture.directory.changes(since, &filter).expect("no change has been discarded yet");
@@ -580,7 +586,8 @@ fn random_command(rng: &mut Rng) -> CatalogCommand {
     };
     let expect = [Precondition::Any, Precondition::Absent, Precondition::Version(rng.below(4))]
         [rng.below(3) as usize];
-    let (hash, lease) = ([rng.below(2) as u8; 32], Span::secs(rng.below(100)));
+    let hash = [rng.below(2) as u8; 32];
+    let lease = Span::secs(rng.below(100));
     let grant = Grant { role: Role::Worker, site: name.to_owned(), name: None };
     match rng.below(11) {
         0 => CatalogCommand::OpenSession,
@@ -600,11 +607,13 @@ fn random_command(rng: &mut Rng) -> CatalogCommand {
 fn random_commands_keep_two_directories_equal_and_consistent() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
-        let (mut original, mut replica) = (Fixture::default(), Fixture::default());
+        let mut original = Fixture::default();
+        let mut replica = Fixture::default();
         for step in 0..400 {
             let role = Role::ALL[rng.below(5) as usize];
             let requester = identity(role, ["p", "q"][rng.below(2) as usize]);
-            let (session, seq) = (rng.below(40), rng.below(50));
+            let session = rng.below(40);
+            let seq = rng.below(50);
             let command_id = rng.permille(800).then_some(CommandId { session, seq });
             let command = random_command(&mut rng);
             let reply = original.apply(&requester, command_id, command.clone());

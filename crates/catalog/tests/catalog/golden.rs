@@ -45,7 +45,8 @@ fn grant() -> Grant {
 /// Returns a sample of the variant that follows `command`. The exhaustive match forces a sample to
 /// be added for every new variant.
 fn next_command(command: &CatalogCommand) -> Option<CatalogCommand> {
-    let (project, lease) = (key(KeyKind::Project, "fold"), Span::secs(60));
+    let project = key(KeyKind::Project, "fold");
+    let lease = Span::secs(60);
     let value = Value::Project(Project {
         addresses: vec!["m1:7777".to_owned()],
         epoch: Epoch(3),
@@ -154,12 +155,14 @@ fn directory() -> Directory {
 fn registrations() -> Vec<(Peer, CatalogCommand)> {
     let user = || identity(Role::User, "ada");
     let register = |kind, name, value| {
-        let (key, lease) = (key(kind, name), Span::secs(60));
+        let key = key(kind, name);
+        let lease = Span::secs(60);
         let command = CatalogCommand::Register { key, value, lease };
         (identity(Role::Foreman, "f1"), command)
     };
     let put = |kind, name, value| {
-        let (key, expect) = (key(kind, name), Precondition::Any);
+        let key = key(kind, name);
+        let expect = Precondition::Any;
         (user(), CatalogCommand::Put { key, value, expect })
     };
     let samples = commands();
@@ -212,7 +215,9 @@ fn log_update() -> CatalogRecord {
 
 /// Returns a sample of the variant that follows `body`, among the variants in wire version 1.
 fn next_body(body: &MessageBody) -> Option<MessageBody> {
-    let (index, commit, context) = (300, 299, vec![1, 2]);
+    let index = 300;
+    let commit = 299;
+    let context = vec![1, 2];
     let rejection = VoteResult::Rejected { commit, commit_term: 2 };
     Some(match body {
         MessageBody::Append { .. } => MessageBody::AppendAccepted { index, commit },

@@ -202,7 +202,8 @@ impl MessageGenerator<'_> {
 
     fn body(&mut self, term: u64) -> MessageBody {
         let kind = if self.rng.permille(500) { VoteKind::PreVote } else { VoteKind::Vote };
-        let (index, commit) = (self.index_or_term(), self.index_or_term());
+        let index = self.index_or_term();
+        let commit = self.index_or_term();
         match self.rng.below(11) {
             0..=2 => self.append(term),
             3 => MessageBody::AppendAccepted { index, commit },
@@ -237,8 +238,9 @@ impl MessageGenerator<'_> {
     }
 
     fn append(&mut self, term: u64) -> MessageBody {
-        let (index, log_term, commit) =
-            (self.index_or_term(), self.past_term(), self.index_or_term());
+        let index = self.index_or_term();
+        let log_term = self.past_term();
+        let commit = self.index_or_term();
         // Indexes usually advance by 1, but occasionally repeat.
         let mut next = index.saturating_add(u64::from(self.rng.permille(970)));
         let mut entries = Vec::new();
@@ -319,7 +321,8 @@ fn fuzz(victim: &mut Victim, seed: u64) -> usize {
 
 #[test]
 fn c9_forged_messages_do_not_panic_a_leader_or_follower() {
-    let (mut forged_count, mut sent) = (0, 0);
+    let mut forged_count = 0;
+    let mut sent = 0;
     for seed in 0..150 {
         let mut world = running_catalog(seed % 7, 3, CatalogMutant::None);
         let leader = world.current_leader().expect("the catalog has a leader");

@@ -348,7 +348,8 @@ fn watch_waits_for_a_change_and_delivers_it() {
 fn invalid_membership_change_is_refused() {
     let mut world = running_catalog(7, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("the catalog has a leader");
-    let (leader_id, other) = (world.hosts[leader].node_id, world.member_of((leader + 1) % 3));
+    let leader_id = world.hosts[leader].node_id;
+    let other = world.member_of((leader + 1) % 3);
     // These changes are invalid because all three replicas are voters already.
     for invalid_change in [
         MembershipChange::AddLearner(other),

@@ -127,7 +127,8 @@ impl Queue {
     ) -> Result<(), Error> {
         let value =
             value.map_or(OptionValue::Flag(true), |text| OptionValue::Text(text.to_owned()));
-        let (queue, settings) = (self.clone(), [(option.to_owned(), value)]);
+        let queue = self.clone();
+        let settings = [(option.to_owned(), value)];
         unblock(move || queue.0.handle.update(vec![task.0], &settings)).await??;
         Ok(())
     }

@@ -574,7 +574,8 @@ impl From<&str> for Time {
 /// Parses `NUMBER` or `FIRST-LAST`.
 fn parse_range(text: &str) -> Option<(TaskId, TaskId)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    let first = first.trim().parse().ok()?;
+    let last = last.trim().parse().ok()?;
     (1 <= first && first <= last).then_some((TaskId(first), TaskId(last)))
 }
 

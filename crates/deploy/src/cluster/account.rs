@@ -19,8 +19,8 @@ pub fn identities() -> Vec<Peer> {
 /// Checks that this account may run a daemon with `role` at `site`. If not, returns the account's
 /// first role as the error.
 pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
-    let (own_identities, daemon) =
-        (identities(), Peer { role, site: site.to_owned(), name: String::new() });
+    let own_identities = identities();
+    let daemon = Peer { role, site: site.to_owned(), name: String::new() };
     // The daemon needs a certificate that is derived from one of the account's identities.
     // `derived_lifetime_ms` returns `None` if an identity is not entitled to that certificate.
     match own_identities.first() {

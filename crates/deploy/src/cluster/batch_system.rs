@@ -84,7 +84,8 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
 /// Lists the user's jobs with the same commands that a pool uses, to check that `system` works.
 fn list_jobs(system: &BatchSystem) -> Result<(), String> {
     let definition = Definition::new("up", "0", system.clone());
-    let (jobs, user) = (BTreeMap::new(), rustix::process::geteuid().as_raw());
+    let jobs = BTreeMap::new();
+    let user = rustix::process::geteuid().as_raw();
     for command in system.list(&definition, &jobs, user) {
         let output = run_command(&command.line, &definition.environment);
         system.listed(&definition, &jobs, output.result()?)?;

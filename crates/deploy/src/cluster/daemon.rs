@@ -179,7 +179,9 @@ impl Daemon {
         if self.location()? == ServiceLocation::Stopped
             && let Some(holder) = self.lock_holder()
         {
-            let (role, name, holder) = (self.role, self.name.clone(), holder.to_string());
+            let role = self.role;
+            let name = self.name.clone();
+            let holder = holder.to_string();
             return Err(ClusterError::StartedByHand { role, name, holder }.into());
         }
         Ok(())
@@ -274,8 +276,8 @@ impl Daemon {
         let role = self.role.to_owned();
         let change = match self.location()? {
             ServiceLocation::Elsewhere(host) if self.arguments() == desired.words() => {
-                let (address, change) =
-                    (desired.last_address().unwrap_or_default(), ServiceChange::LeftOn(host));
+                let address = desired.last_address().unwrap_or_default();
+                let change = ServiceChange::LeftOn(host);
                 return Ok(Started { role, address, change });
             }
             ServiceLocation::Elsewhere(host) => {

@@ -40,7 +40,8 @@ pub fn plan(
         // data options such as `--data`.
         arguments.retain(|argument| OfferedDataArgs::is_data_argument(argument));
     }
-    let (kind, previous) = (SiteKind::Joined, GivenOptions::from_words(arguments));
+    let kind = SiteKind::Joined;
+    let previous = GivenOptions::from_words(arguments);
     let options = given.clone().or(previous).parse().map_err(|error| {
         let message = error.to_string();
         SiteError::Usage(
@@ -74,8 +75,8 @@ fn current_options(
     site: &Site,
     choice: PoolChoice,
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {
-    let (kind, mut arguments) =
-        (SiteKind::Joined, OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.arguments()));
+    let kind = SiteKind::Joined;
+    let mut arguments = OfferedDataArgs::data_arguments_in(Daemon::foreman(site)?.arguments());
     let pool = kind.main_pool(site, choice)?;
     arguments.extend(
         // Turn the pool's definition back into command-line options.

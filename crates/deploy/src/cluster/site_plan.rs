@@ -92,7 +92,8 @@ impl SitePlan {
         let site = Site::named(name)?;
         // Fail now if the data options are invalid.
         options.data.offers()?;
-        let (foreman, mut data) = (Daemon::foreman(&site)?, options.data.to_arguments());
+        let foreman = Daemon::foreman(&site)?;
+        let mut data = options.data.to_arguments();
         foreman.refuse_manual_start()?;
         if data.is_empty() {
             data = OfferedDataArgs::data_arguments_in(foreman.arguments());
@@ -110,7 +111,8 @@ impl SitePlan {
     }
 
     fn plan_pool(&self, options: &SiteOptions) -> Result<Option<PoolChange>, CommandError> {
-        let (site, options) = (&self.site, &options.pool);
+        let site = &self.site;
+        let options = &options.pool;
         let existing = self.kind.main_pool(site, self.choice)?;
         // Options after `--` imply that the user wants a batch system.
         let needs_batch = options.has_batch_options();
@@ -202,8 +204,8 @@ impl SitePlan {
 
     /// Reports the data that is no longer offered, and the other pools that keep running.
     fn report_old_data_and_pools(&self) -> Result<Vec<Step>, CommandError> {
-        let (mut steps, mut withdrawn) =
-            (Vec::new(), OfferedDataArgs::data_arguments_in(self.foreman.arguments()));
+        let mut steps = Vec::new();
+        let mut withdrawn = OfferedDataArgs::data_arguments_in(self.foreman.arguments());
         withdrawn.retain(|argument| !self.data_arguments.contains(argument));
         if !withdrawn.is_empty() {
             steps.push(Step::DataWithdrawn(withdrawn));
@@ -279,7 +281,8 @@ impl SitePlan {
     }
 
     fn apply_pool(&self) -> Result<Vec<Step>, CommandError> {
-        let (site, marker) = (&self.site, self.site.state_dir.join(NO_POOL_FILE));
+        let site = &self.site;
+        let marker = self.site.state_dir.join(NO_POOL_FILE);
         if let Some(change) = &self.pool {
             let steps =
                 change.apply(site, &PoolDir::new(&site.pools_dir(), &change.definition().name))?;

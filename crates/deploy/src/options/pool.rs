@@ -214,7 +214,8 @@ impl PoolOptions {
 
     /// Rejects options that conflict with each other or that the batch system does not support.
     pub fn check(&self, definition: &Definition) -> Result<(), String> {
-        let (system, max_workers) = (&definition.system, definition.max_workers);
+        let system = &definition.system;
+        let max_workers = definition.max_workers;
         if definition.name.len() > NAME_BYTES_MAX {
             Err(format!("the name of a pool may have at most {NAME_BYTES_MAX} letters"))
         } else if self.min_workers > max_workers {

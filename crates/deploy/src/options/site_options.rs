@@ -31,7 +31,8 @@ pub struct GivenOptions {
 impl GivenOptions {
     /// Groups arguments by option name. Values must be written as `--name=value`.
     pub fn from_words(arguments: impl IntoIterator<Item = String>) -> GivenOptions {
-        let (mut arguments, mut given) = (arguments.into_iter(), GivenOptions::default());
+        let mut arguments = arguments.into_iter();
+        let mut given = GivenOptions::default();
         for argument in arguments.by_ref().take_while(|argument| argument != "--") {
             let option = argument.split('=').next().unwrap_or_default().to_owned();
             given.named.entry(option).or_default().push(argument);
@@ -106,7 +107,8 @@ impl FromArgMatches for GivenOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<GivenOptions, clap::Error> {
         let mut given = GivenOptions::default();
         for option in parser().get_arguments() {
-            let (id, name) = (option.get_id().as_str(), long_flag(option));
+            let id = option.get_id().as_str();
+            let name = long_flag(option);
             if matches.value_source(id) != Some(ValueSource::CommandLine) {
                 continue;
             }

@@ -123,7 +123,8 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<bool> {
 fn serve(site: &Site) -> Result<(), FileError> {
     // The probe port is 0, because only the relay of a user's tunnel opens one.
     send(&Hello::new(0))?;
-    let (mut responders, mut suspension) = (Vec::new(), None);
+    let mut responders = Vec::new();
+    let mut suspension = None;
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
         // Close the test ports that `check` opened, so that the daemons can bind them.
         responders.drain(..).for_each(Responder::stop);
@@ -219,7 +220,8 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
 /// agent's Unix account already has it.
 fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
-    let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());
+    let dir = dirs::keys().map_err(CommandError::from)?;
+    let mut steps = Vec::new();
     let saved_addresses =
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
     let previous_addresses = saved_addresses();
@@ -251,8 +253,9 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
 
 fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     crate::services::environment::warn_of_fatal_limits();
-    let (manager, project, catalog) =
-        (Manager::find_persistent(), &wanted.project, Daemon::catalog()?);
+    let manager = Manager::find_persistent();
+    let project = &wanted.project;
+    let catalog = Daemon::catalog()?;
     let mut steps = Vec::new();
     if wanted.has_replica || catalog.installed.is_some() {
         steps.push(Step::Daemon(

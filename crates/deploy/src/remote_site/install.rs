@@ -89,10 +89,8 @@ fn run_script(
         .stderr(stderr)
         .spawn()
         .map_err(ssh_error)?;
-    let (mut replies, host) = (
-        BufReader::new(child.stdout.take().expect("the streams of ssh are piped")),
-        ssh.host.clone(),
-    );
+    let mut replies = BufReader::new(child.stdout.take().expect("the streams of ssh are piped"));
+    let host = ssh.host.clone();
     let mut state = protocol::receive(&mut replies);
     if state == Some(ScriptState::NeedsProgram) {
         notify(&Notice::Uploading { host: host.clone() });

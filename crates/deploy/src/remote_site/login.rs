@@ -75,8 +75,8 @@ fn read_login_environment(program: &Path) -> Option<(Variables, ProcessSettings)
 /// Directories that the profile prepended stay first. For example, the login path `new:a` and the
 /// original path `old:a` give `new:old:a`.
 fn merge_paths(login_path: &str, original_path: &str) -> String {
-    let (mut merged, original_path) =
-        (Vec::from_iter(login_path.split(':')), Vec::from_iter(original_path.split(':')));
+    let mut merged = Vec::from_iter(login_path.split(':'));
+    let original_path = Vec::from_iter(original_path.split(':'));
     let dropped = Vec::from_iter(original_path.iter().copied().filter(|dir| !merged.contains(dir)));
     let first_common =
         merged.iter().position(|dir| original_path.contains(dir)).unwrap_or(merged.len());

@@ -44,7 +44,8 @@ impl Responder {
         let (tcp, udp) = bind(port).or_else(|_| bind(0)).or_else(|_| bind(0))?;
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;
-        let (local, number) = (udp.local_addr()?, super::random().to_le_bytes());
+        let local = udp.local_addr()?;
+        let number = super::random().to_le_bytes();
         let (stop, stop_receiver) = mpsc::sync_channel(1);
         let thread = spawn_thread(move || {
             while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -85,14 +86,15 @@ impl Listening {
 }
 
 fn probe_tcp(address: SocketAddr) -> io::Result<[u8; 8]> {
-    let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT)?, [0; 8]);
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    let mut answer = [0; 8];
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.read_exact(&mut answer).map(|()| answer)
 }
 
 fn probe_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
-    let (socket, mut answer) =
-        (UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?, [0; 8]);
+    let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    let mut answer = [0; 8];
     socket.set_read_timeout(Some(TIMEOUT))?;
     // Send the probe three times, because UDP packets may be lost.
     for _ in 0..3 {

@@ -95,10 +95,8 @@ impl Replicas {
         let credentials = Arc::new(user_credentials(master.keys.clone())?);
         runtime()?.block_on(async {
             let client = CatalogClient::new(addresses, Arc::clone(&credentials));
-            let (members, voters) = (
-                client.members(ANSWER_TIMEOUT).await?,
-                client.status(ANSWER_TIMEOUT).await?.voters,
-            );
+            let members = client.members(ANSWER_TIMEOUT).await?;
+            let voters = client.status(ANSWER_TIMEOUT).await?.voters;
             client.close().await;
             let replicas = members.into_iter().map(async |member| {
                 let client =
@@ -174,8 +172,8 @@ impl Replicas {
             .iter()
             .map(|replica| &replica.member)
             .partition(|member| is_leaving(&member.peer));
-        let (runtime, addresses) =
-            (runtime()?, Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())));
+        let runtime = runtime()?;
+        let addresses = Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone()));
         for member in leaving {
             let try_once = || {
                 runtime.block_on(async {

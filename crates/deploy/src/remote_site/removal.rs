@@ -50,7 +50,8 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
         ))
         .into());
     }
-    let (manager, mut standbys) = (Manager::find_persistent(), Vec::new());
+    let manager = Manager::find_persistent();
+    let mut standbys = Vec::new();
     Daemon::foreman(site)?.on_this_host()?.start_if_installed(manager)?;
     for master in standby_masters(site)? {
         let project = master.name.clone();
@@ -135,7 +136,8 @@ enum Progress {
 
 fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
     let clock = Clock::start();
-    let (mut unblocked_at, mut next_message) = (clock.now(), clock.now());
+    let mut unblocked_at = clock.now();
+    let mut next_message = clock.now();
     loop {
         thread::sleep(POLL_INTERVAL);
         let message = match check_progress(site) {
@@ -166,7 +168,8 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
 fn check_progress(site: &Site) -> Option<Progress> {
     // Read the status before the spool. A finishing task moves from the status to the spool, so the
     // opposite order could miss it.
-    let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
+    let status = foreman_status(site)?;
+    let spool = read_spool(&site.state_dir)?;
     // A foreman's status has notes about its condition, for example that it has just restarted.
     let note_kinds = || status.notes.iter().filter_map(|note| Some(&note.typed()?.kind));
     let parents =
@@ -176,8 +179,8 @@ fn check_progress(site: &Site) -> Option<Progress> {
     let is_master_connected = |project: &str| {
         parents.iter().any(|peer| peer.role == Role::Foreman || peer.name == project)
     };
-    let (projects, tasks): (BTreeSet<&str>, _) =
-        (spool.projects_with_files(), status.tasks.waiting + status.tasks.leased);
+    let projects: BTreeSet<&str> = spool.projects_with_files();
+    let tasks = status.tasks.waiting + status.tasks.leased;
     Some(if let Some(child_site) = status.sites.first() {
         Progress::Blocked(format!("the site {} is connected through it", child_site.peer.site))
     } else if let Some(project) = projects.iter().find(|project| !is_master_connected(project)) {
@@ -236,7 +239,8 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
 /// uses them.
 pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
     crate::cluster::joined_site::forget(site)?;
-    let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
+    let catalog = Daemon::catalog()?;
+    let mut steps = Vec::new();
     if has_role(site, Role::Catalog) && catalog.installed.is_some() {
         catalog.uninstall()?;
         // Delete the replica's state, because a replica that has left the catalog cannot start

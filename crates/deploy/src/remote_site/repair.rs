@@ -33,7 +33,8 @@ use crate::{services, tunnel};
 /// master at `location`. Returns a line of the report (`Step`) for each site that was started or is
 /// not ready.
 pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
-    let (records, (sender, receiver)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
+    let records = SiteRecord::all()?;
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     // A command that has selected a site's keys acts as that site, so it repairs no other sites.
     if records.is_empty() || site_keys::selected().is_some() {
         return Ok(Vec::new());
@@ -42,10 +43,8 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
     let mut results = BTreeMap::new();
     for (site, record) in records {
         let (replicas, masters) = token_addresses(location, &record.addresses)?;
-        let (addresses, sender) = (
-            CurrentAddresses { federation: federation.clone(), replicas, masters },
-            sender.clone(),
-        );
+        let addresses = CurrentAddresses { federation: federation.clone(), replicas, masters };
+        let sender = sender.clone();
         // This error remains if the site's thread does not report in time.
         results.insert(site.clone(), Err("ssh does not answer".to_owned()));
         spawn_thread(move || {
@@ -93,7 +92,8 @@ fn wait_for_sites(
     location: &MasterLocation,
     results: &BTreeMap<String, Result<Repaired, String>>,
 ) -> BTreeSet<String> {
-    let (clock, mut connected) = (Clock::start(), BTreeSet::new());
+    let clock = Clock::start();
+    let mut connected = BTreeSet::new();
     let reconnect_deadline = clock.now() + RECONNECT_TIME;
     wait_for("the sites to connect to the master", SITES_CONNECT_TIMEOUT, || {
         let status = primary::status(location)?;
@@ -128,10 +128,8 @@ pub(super) fn repair_local_site(
     if let Some(host) = joined::host(None).filter(|host| {
         host.route().is_none() && host.credentials.federation() == current.federation
     }) {
-        let (saved_addresses, current_addresses) = (
-            [host.unresolved_addresses(), host.replicas()].concat(),
-            [current.replicas.clone(), current.masters.clone()].concat(),
-        );
+        let saved_addresses = [host.unresolved_addresses(), host.replicas()].concat();
+        let current_addresses = [current.replicas.clone(), current.masters.clone()].concat();
         // Update the addresses only if none of the saved ones is still valid, because the foreman
         // can learn the rest from a single valid address.
         if !current_addresses

@@ -21,7 +21,8 @@ use crate::waiting::wait_for;
 /// stopped on purpose has no definition any more, or is left to systemd.
 pub(super) fn keep_services_running(site: &Site) {
     let is_stopped = || stopped_services(site).is_ok_and(|services| !services.is_empty());
-    let (mut pause, mut running_time) = (CHECK_INTERVAL, Duration::ZERO);
+    let mut pause = CHECK_INTERVAL;
+    let mut running_time = Duration::ZERO;
     restart(site);
     if Manager::find_persistent() == Manager::Systemd {
         return;

@@ -83,7 +83,8 @@ pub fn all_variables() -> Variables {
 
 /// Returns the variables to save in a service's definition.
 pub fn stored_variables() -> Variables {
-    let (mut variables, unstored) = (all_variables(), unstored_variables());
+    let mut variables = all_variables();
+    let unstored = unstored_variables();
     variables.retain(|name, _| !is_session_variable(name) && !unstored.contains_key(name));
     variables
 }
@@ -91,7 +92,8 @@ pub fn stored_variables() -> Variables {
 /// Returns the variables that a service inherits but that are never saved: secrets, and the
 /// variables of the batch job in which this process runs.
 pub fn unstored_variables() -> Variables {
-    let (mut variables, is_in_job) = (all_variables(), is_in_batch_job());
+    let mut variables = all_variables();
+    let is_in_job = is_in_batch_job();
     variables.retain(|name, _| is_in_job && is_job_variable(name));
     variables.extend(secrets());
     variables

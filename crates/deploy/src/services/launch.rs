@@ -60,7 +60,8 @@ impl Launch {
     /// Waits until the service reports that it is ready and is still running shortly afterwards.
     /// Returns its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
-        let (definition, clock) = (self.definition.clone(), Clock::start());
+        let definition = self.definition.clone();
+        let clock = Clock::start();
         let is_different_executable = self.uses_different_executable();
         let started = clock.now();
         self.wait(|| {
@@ -88,7 +89,8 @@ impl Launch {
             });
         }
         let clock = Clock::start();
-        let (started, mut last_seen_running) = (clock.now(), clock.now());
+        let started = clock.now();
+        let mut last_seen_running = clock.now();
         loop {
             if let Some(value) = check() {
                 return Ok(value);
@@ -102,7 +104,8 @@ impl Launch {
                 || now.since(last_seen_running) > SPAWN_TIMEOUT
                 || now.since(started) > READY_TIMEOUT
             {
-                let (service, log) = (self.definition.name().to_owned(), self.describe_log());
+                let service = self.definition.name().to_owned();
+                let log = self.describe_log();
                 return Err(NotReady { service, log }.into());
             }
             thread::sleep(POLL_INTERVAL);
@@ -110,7 +113,8 @@ impl Launch {
     }
 
     fn describe_log(&self) -> String {
-        let (path, name) = (self.definition.log(), self.definition.name());
+        let path = self.definition.log();
+        let name = self.definition.name();
         let log = fs::read(&path).unwrap_or_default();
         let Some(log) = log.get(self.log_bytes as usize..).filter(|new| !new.is_empty()) else {
             return format!(

@@ -83,8 +83,9 @@ fn render_unit(definition: &ServiceDefinition) -> String {
     let arguments = [definition.program().to_string_lossy().into_owned()]
         .into_iter()
         .chain(definition.start_arguments());
-    let (name, host, command) =
-        (definition.name(), this_host(), Vec::from_iter(arguments.map(quote)).join(" "));
+    let name = definition.name();
+    let host = this_host();
+    let command = Vec::from_iter(arguments.map(quote)).join(" ");
     format!(
         "[Unit]\nDescription={name}\nConditionHost={host}\n\n\
          [Service]\nExecStart={command}\nRestart=always\nRestartSec=5\nKillMode=process\nOOMPolicy=continue\n\n\

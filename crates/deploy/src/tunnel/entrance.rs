@@ -32,7 +32,8 @@ impl Entrance {
     /// Binds a port and writes it to a file in the key directory `keys`, where local processes look
     /// for it.
     pub async fn for_keys(keys: &Path) -> io::Result<Entrance> {
-        let (mut entrance, file) = (Entrance::bind().await?, route::port_file(keys));
+        let mut entrance = Entrance::bind().await?;
+        let file = route::port_file(keys);
         private_file::write(&file, &entrance.port).map_err(io::Error::other)?;
         entrance.file = Some(file);
         Ok(entrance)
@@ -43,7 +44,8 @@ impl Entrance {
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
-        let (mut tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let mut tasks = Tasks::new();
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let Ok((socket, _)) = self.listener.accept().await else {
                 sleep(ACCEPT_RETRY_DELAY).await;

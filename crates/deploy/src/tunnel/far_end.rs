@@ -47,7 +47,8 @@ pub struct Start {
 pub fn run_at_site(keys: &Path, supervise: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let runtime = runtime().map_err(io::Error::other)?;
     let entrance = runtime.block_on(Entrance::for_keys(keys))?;
-    let ((pipes, start), (opener, requests)) = (handshake(0)?, Opener::new());
+    let (pipes, start) = handshake(0)?;
+    let (opener, requests) = Opener::new();
     let forward = |socket| {
         let opener = opener.clone();
         async move { splice(opener.open().await?, socket).await }
@@ -70,7 +71,8 @@ pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
-    let ((pipes, start), (_opener, requests)) = (handshake(probe_port)?, Opener::new());
+    let (pipes, start) = handshake(probe_port)?;
+    let (_opener, requests) = Opener::new();
     let pulse = Arc::clone(&pipes.pulse);
     runtime().map_err(io::Error::other)?.block_on(async {
         tokio::select! {

@@ -27,7 +27,8 @@ impl<R> FrameReader<R> {
 
     /// Moves the bytes that belong to frames to the front, and returns their number.
     fn keep_frames(&mut self, bytes: &mut [u8]) -> usize {
-        let (mut read, mut kept) = (0, 0);
+        let mut read = 0;
+        let mut kept = 0;
         while read < bytes.len() {
             let count = self.body_bytes_left.min(bytes.len() - read);
             self.body_bytes_left -= count;
@@ -90,7 +91,8 @@ mod tests {
         let window_update = [0, 1, 0, 0, 0, 0, 0, 1, 0, 4, 0, 0];
         let mixed = [&b"Hello\n"[..], &data, b"quota: 9 GB", &window_update, b"\n", &data].concat();
         for read_bytes in 1..=mixed.len() {
-            let (mut reader, mut kept) = (FrameReader::new((), Arc::default()), Vec::new());
+            let mut reader = FrameReader::new((), Arc::default());
+            let mut kept = Vec::new();
             for bytes in mixed.clone().chunks_mut(read_bytes) {
                 let count = reader.keep_frames(bytes);
                 kept.extend_from_slice(&bytes[..count]);

@@ -134,12 +134,14 @@ impl Keeper<'_> {
             Login::Shared => self.state.save(&self.service)?,
         }
         self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
-        let (log_path, clock) = (self.service.log().with_file_name("ssh-messages"), Clock::start());
+        let log_path = self.service.log().with_file_name("ssh-messages");
+        let clock = Clock::start();
         let started = clock.now();
         let result = muster_node::daemon::runtime()?.block_on(self.run_session(login, &log_path));
         let duration = Duration::from_micros(clock.now().since(started).0);
         self.state.cancel_forward(&self.ssh);
-        let (log, was_open) = (SshLog::read(&log_path), std::mem::take(&mut self.state.is_open));
+        let log = SshLog::read(&log_path);
+        let was_open = std::mem::take(&mut self.state.is_open);
         let is_silent = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
         let mut reason = match result {
             Err(error) if !was_open || is_silent => error.to_string(),
@@ -170,7 +172,8 @@ impl Keeper<'_> {
     }
 
     async fn run_session(&mut self, login: Login, log_path: &Path) -> io::Result<()> {
-        let (name, mut legacy_entrance) = (&self.args.name, None);
+        let name = &self.args.name;
+        let mut legacy_entrance = None;
         let remote_command = SshLog::announcing(match self.args.kind {
             TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
             TunnelKind::Person => install::relay_command(),
@@ -231,13 +234,15 @@ impl Keeper<'_> {
         }
         let sends_heartbeats = hello.echoes_heartbeats;
         protocol::send(&mut to_remote, &Start { repairs_site: true, sends_heartbeats })?;
-        let (pulse, (opener, requests)) = (Arc::<Pulse>::default(), Opener::new());
+        let pulse = Arc::<Pulse>::default();
+        let (opener, requests) = Opener::new();
         let pipes = Pipes {
             input: from_remote.into(),
             output: to_remote.into(),
             pulse: Arc::clone(&pulse),
         };
-        let (ssh, service) = (self.ssh.clone(), self.service.clone());
+        let ssh = self.ssh.clone();
+        let service = self.service.clone();
         let watch = async {
             tokio::select! {
                 () = pulse.wait_for_silence() => {}

@@ -66,10 +66,8 @@ impl KnownDaemons {
                 }
             }
             Source::Person(keys) => {
-                let (host, login) = (
-                    joined::host(Some(keys)),
-                    route::read_settings(keys).and_then(|settings| settings.login),
-                );
+                let host = joined::host(Some(keys));
+                let login = route::read_settings(keys).and_then(|settings| settings.login);
                 KnownDaemons {
                     configured: with_loopback(
                         host.as_ref().map(|host| host.parents()).unwrap_or_default(),

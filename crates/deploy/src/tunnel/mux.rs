@@ -58,7 +58,8 @@ impl Pipes {
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
-        let (mut connection, mut tasks) = (self.connect(mode)?, Tasks::new());
+        let mut connection = self.connect(mode)?;
+        let mut tasks = Tasks::new();
         let mut pending_request = None;
         let session = poll_fn(|context| {
             loop {
@@ -99,10 +100,8 @@ impl Pipes {
             // socket pair.
             rustix::pipe::fcntl_setpipe_size(descriptor, PIPE_BYTES).ok();
         }
-        let (input, output) = (
-            pipe::Receiver::from_owned_fd_unchecked(self.input)?,
-            pipe::Sender::from_owned_fd_unchecked(self.output)?,
-        );
+        let input = pipe::Receiver::from_owned_fd_unchecked(self.input)?;
+        let output = pipe::Sender::from_owned_fd_unchecked(self.output)?;
         // Tune the allocator, because yamux allocates a buffer for each frame.
         muster_transport::memory::return_large_buffers();
         muster_transport::memory::reuse_transfer_buffers();

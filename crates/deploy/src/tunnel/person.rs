@@ -101,7 +101,8 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     if runtime()?.block_on(route.query_tunnel(&RouteRequest::Ping)).is_ok() {
         return Ok(());
     }
-    let (service, can_prompt) = (define_service(keys, host)?, super::can_prompt());
+    let service = define_service(keys, host)?;
+    let can_prompt = super::can_prompt();
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
     // Log in here if the user can type a password and was not rejected before, or if an open shared
@@ -148,8 +149,8 @@ fn save_route(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileEr
 }
 
 fn define_service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
-    let (name, keys) =
-        (service_name(keys), std::path::absolute(keys).map_err(DaemonError::System)?);
+    let name = service_name(keys);
+    let keys = std::path::absolute(keys).map_err(DaemonError::System)?;
     let arguments = [
         "__site",
         "tunnel",
@@ -184,11 +185,12 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     *lock_session() = Some((opener.clone(), Tasks::new()));
     route::set_relay(|address| Box::pin(connect_through_relay(address)));
-    let (resolver, pulse) =
-        (Resolver::new(Source::Person(keys.to_owned())), Arc::clone(&pipes.pulse));
+    let resolver = Resolver::new(Source::Person(keys.to_owned()));
+    let pulse = Arc::clone(&pipes.pulse);
     let serve_command = |socket| {
-        let (resolver, pulse, opener) =
-            (Arc::clone(&resolver), Arc::<Pulse>::clone(&pulse), opener.clone());
+        let resolver = Arc::clone(&resolver);
+        let pulse = Arc::<Pulse>::clone(&pulse);
+        let opener = opener.clone();
         async move {
             pulse.confirm_after_sleep(&opener).await;
             resolver.serve(socket).await

@@ -138,7 +138,8 @@ impl Resolver {
     pub async fn connect_by_address(&self, requested: SocketAddr) -> Option<TcpStream> {
         self.reload_known().await;
         self.watch_catalog().await;
-        let (any_daemon, mut address) = (&Destination::Authority, None);
+        let any_daemon = &Destination::Authority;
+        let mut address = None;
         for text in
             [self.addresses_from_catalog(any_daemon), self.known().given(any_daemon)].concat()
         {
@@ -184,7 +185,8 @@ impl Resolver {
 
     /// Returns the addresses that the catalog had for a destination when it last answered.
     fn addresses_from_catalog(&self, destination: &Destination) -> Vec<String> {
-        let (state, mut addresses) = (self.state(), Vec::new());
+        let state = self.state();
+        let mut addresses = Vec::new();
         for items in state.catalog.iter().flat_map(|catalog| [&catalog.members, &catalog.projects])
         {
             for (_, item) in items.borrow().iter().flatten() {
@@ -204,7 +206,8 @@ impl Resolver {
 
     /// Starts or renews the catalog watch if necessary, and waits briefly for its first answer.
     async fn watch_catalog(&self) -> Option<()> {
-        let (now, replicas) = (self.clock.now(), self.known().replicas.clone());
+        let now = self.clock.now();
+        let replicas = self.known().replicas.clone();
         let is_current = |watch: &CatalogWatch| {
             now.since(watch.started_at) < WATCH_LIFETIME
                 && replicas.iter().any(|text| watch.replicas.contains(text))
@@ -270,7 +273,8 @@ impl Resolver {
 
     /// Reads `known` from disk again. If the disk is slow, the previous value stays in use.
     async fn reload_known(&self) {
-        let (source, known) = (Arc::clone(&self.source), self.known.clone());
+        let source = Arc::clone(&self.source);
+        let known = self.known.clone();
         let read = async {
             let guard = Arc::clone(&self.read_lock).lock_owned().await;
             spawn_blocking(move || {
@@ -296,8 +300,8 @@ impl Resolver {
 
 impl CatalogWatch {
     fn start(now: Time, replicas: Vec<String>, credentials: Credentials) -> CatalogWatch {
-        let (client, mut tasks) =
-            (CatalogClient::new(replicas.clone(), Arc::new(credentials)), Tasks::new());
+        let client = CatalogClient::new(replicas.clone(), Arc::new(credentials));
+        let mut tasks = Tasks::new();
         let [projects, members] = [KeyKind::Project, KeyKind::Member].map(|kind| {
             let (sender, items) = watch::channel(None);
             tasks.spawn("catalog watch", watch_items(client.clone(), kind, sender));

@@ -117,7 +117,8 @@ impl KnownVariables<'_> {
             // The word contains a command substitution, which cannot be evaluated.
             return Vec::new();
         }
-        let (mut expansions, mut rest) = (vec![Value::new()], &word.parts[..]);
+        let mut expansions = vec![Value::new()];
+        let mut rest = &word.parts[..];
         while let Some((first, after)) = rest.split_first() {
             rest = after;
             let choices = match *first {
@@ -168,7 +169,8 @@ fn apply_expansion(operation: &str, value: &Value) -> Option<Value> {
     let Some(operator) = operation.chars().next() else {
         return Some(value.clone());
     };
-    let (text, operand) = (text_of(value), &operation[operator.len_utf8()..]);
+    let text = text_of(value);
+    let operand = &operation[operator.len_utf8()..];
     let (is_doubled, operand) = match operand.strip_prefix(operator) {
         Some(operand) => (true, operand),
         None => (false, operand),

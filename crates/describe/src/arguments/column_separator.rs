@@ -41,7 +41,8 @@ impl ColumnSeparator {
 
     /// Creates a separator that is matched literally.
     pub(super) fn literal(text: &str) -> ColumnSeparator {
-        let (text, pattern) = (text.to_owned(), None);
+        let text = text.to_owned();
+        let pattern = None;
         ColumnSeparator { text, pattern }
     }
 
@@ -69,7 +70,8 @@ impl ColumnSeparator {
 
     /// Splits an entry, and trims the whitespace around its parts.
     pub(super) fn split<'a>(&self, entry: &'a str) -> Vec<&'a str> {
-        let (mut parts, mut rest) = (Vec::new(), entry);
+        let mut parts = Vec::new();
+        let mut rest = entry;
         while let Some((start, end)) = self.find(rest) {
             parts.push(rest[..start].trim_ascii());
             rest = &rest[end..];

@@ -96,7 +96,9 @@ impl Edit {
 
 impl Substitution {
     fn apply(&self, text: &str) -> String {
-        let (mut output, mut copied_up_to, mut start) = (String::new(), 0, 0);
+        let mut output = String::new();
+        let mut copied_up_to = 0;
+        let mut start = 0;
         while let Some(groups) = self.pattern.captures_at(text, start) {
             let Some(matched) = groups.get(0) else { break };
             output.push_str(&text[copied_up_to..matched.start()]);
@@ -165,7 +167,8 @@ fn parse_substitution(text: &str) -> Option<(Substitution, &str)> {
 
 /// Splits `text` at the matching closing delimiter.
 fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> {
-    let (mut depth, mut characters) = (0, text.char_indices());
+    let mut depth = 0;
+    let mut characters = text.char_indices();
     while let Some((offset, character)) = characters.next() {
         match character {
             '\\' => drop(characters.next()),

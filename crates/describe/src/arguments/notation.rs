@@ -65,7 +65,8 @@ impl NotationChecker<'_> {
         words: &[String],
     ) -> Result<(), InvalidArguments> {
         for (braces, doubt) in text.doubts() {
-            let (written, width) = (braces.clone(), self.sources.width());
+            let written = braces.clone();
+            let width = self.sources.width();
             let is_whole_word = words.contains(braces);
             match doubt {
                 Doubt::Perl => return Err(InvalidArguments::Perl(written)),
@@ -106,7 +107,8 @@ impl NotationChecker<'_> {
         words: &[String],
     ) -> Result<(), InvalidArguments> {
         if let Some(column) = self.sources.closest_column_name(name) {
-            let (text, column) = (braces.trim_matches(['{', '}']).to_owned(), column.to_owned());
+            let text = braces.trim_matches(['{', '}']).to_owned();
+            let column = column.to_owned();
             return Err(InvalidArguments::Misspelt { text, column });
         }
         let columns = self.sources.describe_columns();

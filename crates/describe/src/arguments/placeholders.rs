@@ -52,7 +52,8 @@ impl PlaceholderText {
     /// Parses the placeholders that `sources` can fill. Other braces are kept as text, and so are
     /// all braces if there are no sources.
     pub fn new(text: &str, sources: &ArgumentSources) -> PlaceholderText {
-        let (mut pieces, mut doubts) = (Vec::new(), Vec::new());
+        let mut pieces = Vec::new();
+        let mut doubts = Vec::new();
         let mut literal = String::new();
         let mut rest = text;
         while let Some(open) = rest.find('{').filter(|_| !sources.is_empty()) {

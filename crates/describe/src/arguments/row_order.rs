@@ -36,7 +36,8 @@ impl RowOrder {
                 // example, with rows 0, 2 and 3 skipped, index 1 is old row 4, which follows three
                 // skipped rows. Count them by binary search, using the fact that `skipped[i]` has
                 // `skipped[i] - i` kept rows before it.
-                let (mut low, mut high) = (0, skipped.len());
+                let mut low = 0;
+                let mut high = skipped.len();
                 while low < high {
                     let middle = low.midpoint(high);
                     if skipped[middle] - middle as u64 <= index {

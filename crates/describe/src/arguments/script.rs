@@ -355,7 +355,8 @@ impl Parser<'_> {
         while self.peek(0).is_some_and(|next| next == ' ' || next == '\t') {
             self.position += 1;
         }
-        let (mut delimiter, mut is_literal) = (String::new(), false);
+        let mut delimiter = String::new();
+        let mut is_literal = false;
         while let Some(next) = self.peek(0) {
             match next {
                 '\'' | '"' | '\\' => is_literal = true,

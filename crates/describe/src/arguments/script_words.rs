@@ -51,7 +51,8 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
     if word.is_computed {
         return Vec::new();
     }
-    let (mut fields, mut current_field) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut current_field = Vec::new();
     for part in &word.parts {
         let WordPart::Placeholder(index) = *part else {
             current_field.push(*part);
@@ -109,7 +110,8 @@ pub(super) fn text_of(parts: &[WordPart]) -> String {
 
 /// Expands `{a,b}` and `{1..3}`, up to [`EXPANSIONS_MAX`] steps.
 fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
-    let (mut done, mut pending) = (Vec::new(), vec![word]);
+    let mut done = Vec::new();
+    let mut pending = vec![word];
     for _ in 0..EXPANSIONS_MAX {
         let Some(word) = pending.pop() else { break };
         match expand_first(&word) {
@@ -146,7 +148,8 @@ fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
 /// Expands a sequence expression such as `1..3`, `01..10..2` or `a..c`.
 fn expand_sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     let mut bounds = text.split("..");
-    let (first, last) = (bounds.next()?, bounds.next()?);
+    let first = bounds.next()?;
+    let last = bounds.next()?;
     let step = bounds.next().map_or(Ok(1), str::parse::<i32>).ok()?;
     let values = |first: i32, last: i32| {
         let direction = if first <= last { 1 } else { -1 };

@@ -65,7 +65,8 @@ pub(super) fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
 
 /// Returns the index of the script, if the shell at index `shell` is called with `-c`.
 fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
-    let (mut index, mut has_c_option) = (shell + 1, false);
+    let mut index = shell + 1;
+    let mut has_c_option = false;
     loop {
         let word = arguments.get(index)?.as_ref();
         let letters = word.strip_prefix(['-', '+']);

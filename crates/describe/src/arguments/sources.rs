@@ -135,7 +135,9 @@ impl Column {
         let (range, step) = text.split_once(':').unwrap_or((text, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let number = |text: &str| text.parse::<u64>().map_err(|_| invalid());
-        let (first, last, step) = (number(first)?, number(last)?, number(step)?);
+        let first = number(first)?;
+        let last = number(last)?;
+        let step = number(step)?;
         // Reject `u64::MAX`, so that computing the count and the values cannot overflow.
         if first > last || step == 0 || last == u64::MAX {
             return Err(invalid());

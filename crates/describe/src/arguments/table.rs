@@ -68,7 +68,8 @@ struct TableAmbiguity {
 
 impl TableAmbiguity {
     fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> TableAmbiguity {
-        let (cause, remedy) = (cause.into(), remedy.into());
+        let cause = cause.into();
+        let remedy = remedy.into();
         TableAmbiguity { line, cause, remedy }
     }
 
@@ -77,7 +78,8 @@ impl TableAmbiguity {
             Purpose::Arguments(_) => format!("{}; {}", self.cause, self.remedy),
             Purpose::Measurements => self.cause,
         };
-        let (file, line) = (file.to_owned(), self.line);
+        let file = file.to_owned();
+        let line = self.line;
         InvalidArguments::UnclearTable { file, line, what }
     }
 }

@@ -68,7 +68,8 @@ impl Listings {
         // Filter by the longest literal part first, which is much faster than glob matching.
         let before_bracket = name.split('[').next().unwrap_or_default();
         let longest = before_bracket.split(['*', '?']).max_by_key(|part| part.len());
-        let (longest, pattern) = (unescape(longest.unwrap_or_default()), PathPattern::new(name));
+        let longest = unescape(longest.unwrap_or_default());
+        let pattern = PathPattern::new(name);
         let is_match = |name: &str| name.contains(&longest) && pattern.covers(name);
         self.select(directory, &unescape(prefix), is_match)
     }

@@ -47,7 +47,8 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     };
     let (command, command_line_groups) = split_command_line(&spec.command, &mut read, &parse_list)?;
     let command = join_expressions(command);
-    let (mut groups, mut warnings) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut warnings = Vec::new();
     if let Some(array) = &spec.array {
         groups.push(Group::from(Column::parse_array(array)?));
     }

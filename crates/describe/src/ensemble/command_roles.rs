@@ -41,7 +41,8 @@ impl Ensemble {
         let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
         let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
         let targets = line.match_indices(">>").filter_map(|(offset, operator)| {
-            let (before, after) = (&line[..offset], &line[offset + operator.len()..]);
+            let before = &line[..offset];
+            let after = &line[offset + operator.len()..];
             let target = after.trim_start().split(is_separator).next()?;
             let is_first_mention = before.split(is_separator).all(|word| word != target);
             is_first_mention.then_some(target)

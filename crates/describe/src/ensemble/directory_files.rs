@@ -164,13 +164,15 @@ impl DirectoryFiles {
         let mut large = Vec::from_iter(files.iter().enumerate());
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
         large.sort_by_key(|(_, file)| Reverse(file.bytes));
-        let (mut is_separate, mut name_bytes) = (vec![false; files.len()], 0);
+        let mut is_separate = vec![false; files.len()];
+        let mut name_bytes = 0;
         for (index, file) in large.into_iter().take(LISTED_FILES_MAX) {
             name_bytes += file.name.len();
             // The total length of the names that a task lists is limited too.
             is_separate[index] = name_bytes <= LISTED_BYTES_MAX;
         }
-        let (mut separate, mut archived) = (Vec::new(), Vec::new());
+        let mut separate = Vec::new();
+        let mut archived = Vec::new();
         for (file, is_separate) in files.into_iter().zip(is_separate) {
             if is_separate {
                 separate.push(file);

@@ -127,7 +127,8 @@ pub(crate) fn copy_piece(path: &Path, first: u64, last: u64, copy: &mut File) ->
 pub(crate) fn parse_piece(text: &str) -> Option<(&str, (u64, u64))> {
     let (path, range) = text.rsplit_once(':')?;
     let (first, last) = range.split_once('-')?;
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
     (first <= last && last < u64::MAX).then_some((path, (first, last)))
 }
 

@@ -154,8 +154,8 @@ impl InputOption {
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
         // Find the first split that names local files. `matches` is `Some` if its path is a glob.
         let local_match = self.splits.iter().find_map(|split| {
-            let (source, pattern) =
-                (split.file_path(row)?, split.path.fill_with(row, escape_pattern));
+            let source = split.file_path(row)?;
+            let pattern = split.path.fill_with(row, escape_pattern);
             let matches = is_input_pattern(&pattern).then(|| matching_paths(&pattern).ok());
             let matches = matches.flatten().filter(|_| split.kind == InputOptionKind::Path);
             (matches.is_some() || local_path(&source).exists()).then_some((split, source, matches))

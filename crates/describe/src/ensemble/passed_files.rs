@@ -137,7 +137,8 @@ impl Ensemble {
             assignments: self.dependencies.clone(),
             ..PassedFiles::default()
         };
-        let (mut unrecorded_tasks, mut in_place_task) = (TaskSet::default(), None);
+        let mut unrecorded_tasks = TaskSet::default();
+        let mut in_place_task = None;
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
             let tasks = dependency.required_predecessors().into_iter().flat_map(tasks_of);
@@ -221,7 +222,8 @@ impl Ensemble {
         records: &mut RecordedTasks,
         current_dir: &Path,
     ) -> Result<OutputIndex, CommandError> {
-        let (direct_predecessors, mut index) = (self.predecessors(), OutputIndex::default());
+        let direct_predecessors = self.predecessors();
+        let mut index = OutputIndex::default();
         for task in records.with_ancestors(numbering, &direct_predecessors)? {
             let Some((recorded_task, planned)) = records
                 .find(numbering, task)?

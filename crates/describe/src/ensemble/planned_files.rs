@@ -160,8 +160,8 @@ impl Ensemble {
         let option_inputs = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
         // Task numbers start at 1, so 0 selects only the dependencies that all tasks share.
         let predecessor_inputs = self.dependencies_of(0).filter_map(|dependency| {
-            let (name, source) =
-                (dependency.input_name()?.to_string(), dependency.last.to_string());
+            let name = dependency.input_name()?.to_string();
+            let source = dependency.last.to_string();
             Some(PlannedInput { name, source })
         });
         let named_files = self.command_files.iter().cloned().map(PlannedInput::from);

@@ -237,7 +237,8 @@ impl SandboxFiles {
         let local_entries = self.files.iter().filter_map(|(name, file)| {
             let may_pack = matches!(file.contents, Contents::Local) && name.levels_up() == 0;
             let bytes = may_pack.then(|| fs::metadata(&file.path).ok())??.len();
-            let (name, path) = (name.as_bytes().into_owned(), file.path.clone());
+            let name = name.as_bytes().into_owned();
+            let path = file.path.clone();
             Some(LocalFile { name, path, bytes })
         });
         let DirectoryFiles { archived, .. } =

@@ -62,7 +62,8 @@ impl StepGraph {
         current_dir: &Path,
     ) -> Result<StepGraph, FileError> {
         let mut graph = StepGraph::default();
-        let (mut to_visit, mut seen) = (Vec::from_iter(predecessors.ranges()), TaskSet::default());
+        let mut to_visit = Vec::from_iter(predecessors.ranges());
+        let mut seen = TaskSet::default();
         while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
                 if let Some(recorded_task) = records.find(numbering, task)? {
@@ -89,7 +90,8 @@ impl StepGraph {
 
     /// Returns the tasks with pending outputs among `to_visit` and their transitive predecessors.
     fn find_pending(&self, mut to_visit: Vec<TaskRange>) -> BTreeMap<TaskId, &StepTask> {
-        let (mut pending_tasks, mut seen) = (BTreeMap::new(), TaskSet::default());
+        let mut pending_tasks = BTreeMap::new();
+        let mut seen = TaskSet::default();
         while let Some(range) = to_visit.pop() {
             for (first, last) in seen.absent_in(range) {
                 for (id, task) in self.tasks.range(first..=last) {
@@ -190,8 +192,9 @@ impl Ensemble {
         if directories.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut named_outputs, mut overlays, mut needs_overlays) =
-            (BTreeMap::new(), Vec::new(), false);
+        let mut named_outputs = BTreeMap::new();
+        let mut overlays = Vec::new();
+        let mut needs_overlays = false;
         for (id, task) in
             self.steps.find_pending(required_successes(self.dependencies_of(row.number)))
         {

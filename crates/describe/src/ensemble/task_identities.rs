@@ -102,7 +102,8 @@ impl TaskIdentities {
         let destinations = ensemble.destination_texts(sandbox_row);
         let result_paths = result_paths
             .chain(destinations.map(|(name, destination)| format!("{name}={destination}")));
-        let (mut inputs, mut outputs) = (Vec::from_iter(inputs), Vec::from_iter(outputs));
+        let mut inputs = Vec::from_iter(inputs);
+        let mut outputs = Vec::from_iter(outputs);
         inputs.sort();
         outputs.sort();
         short_digest(&(

@@ -60,7 +60,8 @@ impl Fingerprinter {
         if position.is_none() {
             // Environment variables and shell functions that the command uses are inputs too.
             for (name, value) in ensemble.exported_values() {
-                let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
+                let path = name.clone();
+                let fingerprint = short_digest(&value.as_encoded_bytes());
                 file_set
                     .inputs
                     .insert(name, InputState { path, fingerprint, ..InputState::default() });
@@ -172,7 +173,8 @@ impl Fingerprinter {
 
     /// Returns the uploaded inputs, and the files that the command uses in place.
     pub fn sources(&self, ensemble: &Ensemble, position: Option<u64>) -> Sources {
-        let (pattern, row) = (&ensemble.command_pattern, ensemble.row_at(position));
+        let pattern = &ensemble.command_pattern;
+        let row = ensemble.row_at(position);
         let declarations =
             Declarations { outputs: &|| ensemble.declared_outputs(), inputs: &SentFiles::default };
         let as_uploaded = |inputs: Vec<PlannedInput>| {

@@ -128,7 +128,8 @@ impl QueueInputs {
             let name = os_text::encode_except(&file.name, char::is_control).into_owned();
             inputs.push((name, self.add_file(&file.path)?));
         }
-        let (old_archives, mut new_archives) = (self.directories.take(path), Vec::new());
+        let old_archives = self.directories.take(path);
+        let mut new_archives = Vec::new();
         // Reuse an old archive if its stamp, a digest of its entries' metadata, is unchanged.
         let pack_result = entry_groups.iter().try_for_each(|entries| {
             let stamp = stamp_of(entries)?;
@@ -203,7 +204,8 @@ impl QueueInputs {
     fn add_temp_file(&mut self, copy: tempfile::NamedTempFile) -> io::Result<QueueInput> {
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(copy.reopen()?)?;
-        let (digest, bytes) = (Digest(*hasher.finalize().as_bytes()), hasher.count());
+        let digest = Digest(*hasher.finalize().as_bytes());
+        let bytes = hasher.count();
         let path = self.buffer_path(digest);
         if !self.buffers.contains_key(&digest) {
             copy.persist(&path)?;

@@ -83,8 +83,10 @@ impl TaskInputs {
         });
         let result = result.and_then(|()| {
             archived.iter().try_for_each(|entries| {
-                let (name, archive) = (root_path(), cache.add_archive(entries)?);
-                let (file, kind) = (archive.file, archive.kind);
+                let name = root_path();
+                let archive = cache.add_archive(entries)?;
+                let file = archive.file;
+                let kind = archive.kind;
                 files.push(InputFile { name, file, kind });
                 uploads.push(archive);
                 Ok(())
@@ -177,7 +179,8 @@ fn add_directory(
                     .map_err(|reason| InvalidTask::invalid(format!("{name:?}: {reason}")))?
             }
         };
-        let (file, kind) = (upload.file, upload.kind);
+        let file = upload.file;
+        let kind = upload.kind;
         Ok((InputFile { name, file, kind }, Some(upload)))
     });
     files.collect()
@@ -220,7 +223,8 @@ fn add_input(
     cache: &mut QueueInputs,
     spec: NewInput,
 ) -> Result<(InputFile, Option<QueueInput>), InvalidTask> {
-    let (name, NewInput { source, kind, .. }) = (name_of(&spec)?, spec);
+    let name = name_of(&spec)?;
+    let NewInput { source, kind, .. } = spec;
     let upload = match source {
         InputSource::Piece(path, (first, last)) => {
             let added = cache.add_piece(&path, first, last);
@@ -236,6 +240,7 @@ fn add_input(
             cache.add_file(&path).map_err(|error| FileError::new(&path, error))?
         }
     };
-    let (file, kind) = (upload.file, kind.unwrap_or(upload.kind));
+    let file = upload.file;
+    let kind = kind.unwrap_or(upload.kind);
     Ok((InputFile { name, file, kind }, Some(upload)))
 }

@@ -31,7 +31,8 @@ impl RelatedFiles {
         sample: &[Vec<String>],
         is_declared: &dyn Fn(&str) -> bool,
     ) -> RelatedFiles {
-        let (listings, mut related) = (Listings::below("."), RelatedFiles::default());
+        let listings = Listings::below(".");
+        let mut related = RelatedFiles::default();
         let sampled_paths = sample.iter().flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
         // Treat a path as shared if every sampled task has it, as happens with a one-element
         // argument list.
@@ -63,8 +64,8 @@ impl RelatedFiles {
                 paths.into_iter().map(move |path| (prefix, path))
             }) {
                 let suffix = path.rsplit('.').next().unwrap_or_default();
-                let (is_index, adds_extension) =
-                    (INDEX_EXTENSIONS.contains(&suffix), prefix == word);
+                let is_index = INDEX_EXTENSIONS.contains(&suffix);
+                let adds_extension = prefix == word;
                 // A file is likely to be needed if it has an index extension, or extends the name
                 // of a shared input file, as `ref.fa.x` extends `ref.fa`.
                 let is_likely = is_index || adds_extension && stat.is_some() && is_shared;

@@ -84,14 +84,16 @@ impl SandboxNotice<'_> {
             if is_tool_directory(name) || name.starts_with(".muster") || name.starts_with(".git") {
                 continue;
             }
-            let (inputs, outputs) = ((self.sent)(), (self.outputs)());
+            let inputs = (self.sent)();
+            let outputs = (self.outputs)();
             if inputs.covers(&path) || outputs.covers(&path) {
                 has_declared = true;
                 continue;
             }
             match local_path(&path).metadata() {
                 Ok(metadata) if metadata.is_dir() => {
-                    let (directory, len_before) = (format!("{path}/"), unsent.len());
+                    let directory = format!("{path}/");
+                    let len_before = unsent.len();
                     let should_descend =
                         inputs.overlaps(&path) || outputs.may_have_output_in(&path);
                     // If nothing in the directory is sent, report `dir/` instead of each entry.
@@ -117,7 +119,9 @@ impl SandboxNotice<'_> {
     /// Describes an upload of the whole directory (`--input .`). Names the entries that the user
     /// may want to exclude because they are large or private.
     fn describe_whole_directory(&self, reader: &mut DirectoryReader) -> String {
-        let (mut notable_entries, mut files, mut bytes) = (Vec::new(), 0, 0);
+        let mut notable_entries = Vec::new();
+        let mut files = 0;
+        let mut bytes = 0;
         for path in reader.list("") {
             let len_before = notable_entries.len();
             let (count, size) = reader.measure(&path, &mut notable_entries);
@@ -180,7 +184,8 @@ impl DirectoryReader {
     /// Returns the file count and total size of `path`. Adds virtual environments and entries that
     /// may hold secrets to `private`.
     fn measure(&mut self, path: &str, private: &mut Vec<(String, u64)>) -> (u64, u64) {
-        let (local, len_before) = (local_path(path), private.len());
+        let local = local_path(path);
+        let len_before = private.len();
         // A symbolic link within the directory is uploaded as a link, so it adds no size.
         let is_inner_link = path.contains('/')
             && local

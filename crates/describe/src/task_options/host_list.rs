@@ -79,7 +79,9 @@ pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option
 /// # Errors
 /// Fails if a range is malformed, or the list has too many hosts.
 pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
-    let (mut hosts, mut partial_names, mut rest) = (Vec::new(), vec![String::new()], list);
+    let mut hosts = Vec::new();
+    let mut partial_names = vec![String::new()];
+    let mut rest = list;
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
         partial_names.iter_mut().for_each(|name| name.push_str(text));

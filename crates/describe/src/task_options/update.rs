@@ -14,8 +14,9 @@ use super::{OptionValue, TaskOptions};
 /// # Errors
 /// Returns a message if an option cannot be changed, or if a value is invalid.
 pub fn parse_update(settings: &[(String, OptionValue)]) -> Result<UpdateTasks, String> {
-    let (mut options, mut changes, mut hold) =
-        (TaskOptions::default(), TaskChanges::default(), None);
+    let mut options = TaskOptions::default();
+    let mut changes = TaskChanges::default();
+    let mut hold = None;
     for (name, value) in settings {
         let name = name.replace('_', "-");
         if let ("hold" | "release", OptionValue::Flag(is_set)) = (name.as_str(), value) {

@@ -57,9 +57,11 @@ impl CompareFunction {
         block: &PairBlock,
         processes: &ChildProcesses,
     ) -> (Vec<u8>, Option<String>) {
-        let (mut output, mut failure) = (Vec::new(), None);
+        let mut output = Vec::new();
+        let mut failure = None;
         for (column, row) in cells(block) {
-            let (first, second) = (&self.files[0][column], &self.files[1][row]);
+            let first = &self.files[0][column];
+            let second = &self.files[1][row];
             let result = match &self.program {
                 None => count_different_bytes(first, second),
                 Some(program) => {
@@ -88,7 +90,8 @@ impl CompareFunction {
 
 fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String> {
     let read = |path: &Path| fs::read(path).map_err(|error| error.to_string());
-    let (first, second) = (read(first)?, read(second)?);
+    let first = read(first)?;
+    let second = read(second)?;
     let different = first.iter().zip(&second).filter(|(left, right)| left != right).count();
     Ok(format!("{different}\n").into_bytes())
 }
@@ -109,7 +112,9 @@ pub fn parse_results(mut output: &[u8]) -> impl Iterator<Item = PairResult<'_>> 
         let end = output.iter().position(|byte| *byte == b'\n')?;
         let mut fields = str::from_utf8(&output[..end]).ok()?.split(' ');
         let mut number = || fields.next()?.parse::<usize>().ok();
-        let (column, row, length) = (number()?, number()?, number()?);
+        let column = number()?;
+        let row = number()?;
+        let length = number()?;
         let text = output[end + 1..].get(..length)?;
         output = &output[end + 1 + length..];
         Some(PairResult { column, row, text })

@@ -61,7 +61,8 @@ impl Blocks {
         let clock = Clock::start();
         let threads = if master_queue.is_none() { place.max_local } else { 0 };
         for _ in 0..threads {
-            let (block_receiver, events) = (Arc::clone(&block_receiver), events.clone());
+            let block_receiver = Arc::clone(&block_receiver);
+            let events = events.clone();
             let processes = Arc::clone(&processes);
             let thread = thread::Builder::new().name("block".to_owned());
             let work = move || compute_blocks(&block_receiver, &processes, clock, &events);

@@ -54,10 +54,12 @@ impl LocalJobs {
     pub fn new(slots: usize, events: &Sender<WorkflowJobEvent>) -> Result<LocalJobs, CommandError> {
         let clock = Clock::start();
         let create_slot = |_| {
-            let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+            let stdout = tempfile::tempfile()?;
+            let stderr = tempfile::tempfile()?;
             let (sender, receiver) = mpsc::channel::<RunningJob>();
             let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
-            let (events, clock) = (events.clone(), clock);
+            let events = events.clone();
+            let clock = clock;
             let wait_for_jobs = move || {
                 for job in receiver {
                     let end = wait(job, &clock, &mut streams);

@@ -343,8 +343,8 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
         if let JobSource::OutputOf(producer) = input.source {
             // A dependency names a range of tasks, here just the producer. The queue later replaces
             // the queue number with the master's task ID.
-            let (first, last) =
-                (TaskId(to_queue_number(producer)), TaskId(to_queue_number(producer)));
+            let first = TaskId(to_queue_number(producer));
+            let last = TaskId(to_queue_number(producer));
             let kind = DependencyKind::Output(parse_sandbox_name(&input.sandbox_name)?);
             dependencies.push(Dependency { first, last, kind });
         }

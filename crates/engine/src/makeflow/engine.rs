@@ -106,7 +106,8 @@ impl Engine<'_> {
             }
             match self.events.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(WorkflowJobEvent::Ended(end)) => {
-                    let (number, task) = (u32::try_from(end.number).unwrap_or(u32::MAX), end.task);
+                    let number = u32::try_from(end.number).unwrap_or(u32::MAX);
+                    let task = end.task;
                     let is_too_deep =
                         end.failure.is_some() && Nesting::has_too_deep_error(&end.stderr);
                     if is_too_deep {

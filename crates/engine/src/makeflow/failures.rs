@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn only_the_first_rule_of_a_pattern_is_reported() {
-        let (typo, other) = (pattern("x", "", "a"), pattern("y", "", "a"));
+        let typo = pattern("x", "", "a");
+        let other = pattern("y", "", "a");
         let mut failures = Failures::default();
 
         // Rules 4 and 5 have the same typo, and rule 6 fails differently. Each call returns whether
@@ -112,7 +113,8 @@ mod tests {
 
     /// Returns the pattern for a rule whose files are `{stem}.in` and `{stem}.out`.
     fn pattern(cause: &str, stderr: &str, stem: &str) -> FailurePattern {
-        let (input, output) = (format!("{stem}.in"), format!("{stem}.out"));
+        let input = format!("{stem}.in");
+        let output = format!("{stem}.out");
         FailurePattern::new(cause, stderr.as_bytes(), &[&*input, &*output].into())
     }
 }

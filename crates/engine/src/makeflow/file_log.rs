@@ -63,7 +63,8 @@ impl FileLog {
         let to_error = |source: io::Error| FileError::new(path, source);
         let mut file =
             File::options().create(true).read(true).append(true).open(path).map_err(to_error)?;
-        let (is_file, mut bytes) = (file.metadata().map_err(to_error)?.is_file(), Vec::new());
+        let is_file = file.metadata().map_err(to_error)?.is_file();
+        let mut bytes = Vec::new();
         if is_file && !nesting.shares_log() {
             lock(&file, path)?;
         }

@@ -101,8 +101,10 @@ pub fn state_of(stat: &Metadata) -> FileState {
 /// workflow generates. Follows symbolic links, and visits each directory once.
 fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
-    let (mut visited_inodes, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
-    let (mut latest_ctime_us, mut has_generated_files) = (0, false);
+    let mut visited_inodes = BTreeSet::new();
+    let mut pending = vec![plain_name(root).to_owned()];
+    let mut latest_ctime_us = 0;
+    let mut has_generated_files = false;
     while let Some(name) = pending.pop() {
         let path = local_path(&name);
         let Ok(link_stat) = fs::symlink_metadata(&path) else {

@@ -29,7 +29,8 @@ impl Engine<'_> {
         rule: &Rule,
         placement: &RunningRule<'_>,
     ) -> Result<WorkflowJob, CommandError> {
-        let (requested, is_local) = (self.makeflow.resources(rule), self.is_local(number));
+        let requested = self.makeflow.resources(rule);
+        let is_local = self.is_local(number);
         // When invoked as `makeflow`, follow the original tool: local rules have no time limit.
         let wall_time =
             requested.wall_time.filter(|_| !(is_local && self.options.has_original_name));
@@ -206,7 +207,8 @@ impl Engine<'_> {
         command: &str,
         placement: &RunningRule<'_>,
     ) -> String {
-        let (mut setup, mut checks) = (String::new(), String::new());
+        let mut setup = String::new();
+        let mut checks = String::new();
         for output in &self.makeflow.rules[number as usize].outputs {
             let name = output.sandbox_name.as_deref().unwrap_or_else(|| self.makeflow.name(output));
             let quoted = quote(name);

@@ -192,7 +192,8 @@ impl<'a> Outputs<'a> {
         // has already started, or a file that this rule's command mentions.
         let mut is_in_use = false;
         let mut is_source_or_other_output = |path: &str| {
-            let (other, is_source) = (self.other_producer(rule, path), self.is_source(path));
+            let other = self.other_producer(rule, path);
+            let is_source = self.is_source(path);
             is_in_use |= is_source || other.is_some_and(|other| !schedule.is_waiting(other));
             is_source || other.is_some()
         };
@@ -203,7 +204,8 @@ impl<'a> Outputs<'a> {
                 make_writable(&local_path(path));
             }
         }
-        let (command, mut unrelated) = (self.makeflow.rules[rule as usize].command(), None);
+        let command = self.makeflow.rules[rule as usize].command();
+        let mut unrelated = None;
         for (path, metadata) in entries.into_iter().rev() {
             if owned.owns(&path) && metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
@@ -239,7 +241,8 @@ impl<'a> Outputs<'a> {
         is_recreating: bool,
         rule_created_parent: impl Fn(&'a str) -> Option<&'a str>,
     ) -> String {
-        let (mut lines, mut roots) = (String::new(), BTreeSet::new());
+        let mut lines = String::new();
+        let mut roots = BTreeSet::new();
         for name in self.names(rule) {
             let mut owned = Owned::default();
             match fs::symlink_metadata(local_path(name)) {

@@ -53,7 +53,8 @@ fn convert_legacy_entries(
     outputs: &mut Outputs<'_>,
     files: &mut HostFiles<'_>,
 ) -> String {
-    let (mut lines, legacy) = (String::new(), &logged.inherited);
+    let mut lines = String::new();
+    let legacy = &logged.inherited;
     let outdated_count = statuses.iter().filter(|status| **status == RuleStatus::Outdated).count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];

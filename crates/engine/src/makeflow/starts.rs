@@ -39,8 +39,8 @@ impl<'a> Engine<'a> {
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
-            let (has_local_slot, has_remote_slot) =
-                (self.local_jobs.has_room(), self.remote_job_count < remote_max);
+            let has_local_slot = self.local_jobs.has_room();
+            let has_remote_slot = self.remote_job_count < remote_max;
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
@@ -64,7 +64,8 @@ impl<'a> Engine<'a> {
     /// Starts a rule, after recording in the workflow's log that its earlier results are invalid.
     pub fn start(&mut self, number: u32) -> Result<(), CommandError> {
         self.schedule.start(number);
-        let (rule, is_local) = (&self.makeflow.rules[number as usize], self.is_local(number));
+        let rule = &self.makeflow.rules[number as usize];
+        let is_local = self.is_local(number);
         let mut running = self.observe_start(number);
         self.prepare_outputs(number, &mut running)?;
         let mut job = self.build_job(number, rule, &running)?;
@@ -108,8 +109,8 @@ impl<'a> Engine<'a> {
     /// Decides whether a rule runs in a sandbox or in the user's directory. Only `is_in_place` and
     /// `has_sandbox` are set in the result.
     pub fn place_of(&self, number: u32) -> RunningRule<'a> {
-        let (renames_files, is_local) =
-            (self.makeflow.rules[number as usize].has_renamed_files(), self.is_local(number));
+        let renames_files = self.makeflow.rules[number as usize].has_renamed_files();
+        let is_local = self.is_local(number);
         let is_in_place = !is_local
             && !renames_files
             && self.shared_directory.as_ref().is_some_and(|shared| !shared.is_missing_on_worker);
@@ -133,7 +134,8 @@ impl<'a> Engine<'a> {
                 escape_control(&unrelated)
             ));
         }
-        let (command, is_mkdir_retry) = (rule.command(), self.mkdir_retried.contains(&number));
+        let command = rule.command();
+        let is_mkdir_retry = self.mkdir_retried.contains(&number);
         let is_missing = |directory: &&str| {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()
         };

@@ -166,7 +166,9 @@ impl PairLists<'_> {
     /// The input consists of groups separated by `>>` lines. Each group has one read, followed by
     /// the reads to align with it.
     fn next_list(&mut self) -> Result<Vec<u8>, FileError> {
-        let (mut list, mut previous_name, mut line) = (Vec::new(), Vec::new(), Vec::new());
+        let mut list = Vec::new();
+        let mut previous_name = Vec::new();
+        let mut line = Vec::new();
         for _ in 0..self.options.block_size {
             if self.is_at_eof {
                 break;
@@ -195,7 +197,8 @@ impl PairLists<'_> {
                     || invalid_input(format!("there is no read {}", String::from_utf8_lossy(name)));
                 self.reads.get(name).ok_or_else(unknown)
             };
-            let (first, second) = (next_read()?, next_read()?);
+            let first = next_read()?;
+            let second = next_read()?;
             let match_info = fields.next().unwrap_or_default();
             if previous_name != first.name {
                 if !previous_name.is_empty() {

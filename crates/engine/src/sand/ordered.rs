@@ -126,7 +126,9 @@ pub fn run_blocks(
 ) -> Result<ExitCode, CommandError> {
     let mut writer = Writer::open(output)?;
     let mut blocks = Blocks::open(place, reporter)?;
-    let (mut number, skipped, mut has_more) = (0, writer.blocks_written, true);
+    let mut number = 0;
+    let skipped = writer.blocks_written;
+    let mut has_more = true;
     if skipped > 0 {
         reporter.message(&format!("resuming after block {skipped}"));
     }

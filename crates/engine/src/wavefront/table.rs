@@ -109,7 +109,8 @@ impl WavefrontTable {
 
     /// Returns the cells to the left of and below a block, as `X Y VALUE` lines.
     pub fn borders(&self, block: WavefrontBlock) -> Vec<u8> {
-        let (left, below) = (block.x - 1, block.y - 1);
+        let left = block.x - 1;
+        let below = block.y - 1;
         let row = (left..block.x + block.width).map(|x| (x, below));
         let column = (block.y..block.y + block.height).map(|y| (left, y));
         let lines = row.chain(column).map(|(x, y)| {

@@ -142,7 +142,8 @@ impl Reader<'_> {
         self.layout.entries.clear();
         self.undeclared.clear();
         self.inodes.clear();
-        let (mut pending, mut entry_count) = (vec![Vec::new()], 0);
+        let mut pending = vec![Vec::new()];
+        let mut entry_count = 0;
         while let Some(parent) = pending.pop().filter(|_| entry_count < SANDBOX_FILES_MAX) {
             // Ignore errors here, because unreadable entries are reported when outputs are
             // collected.
@@ -366,7 +367,8 @@ fn find_holes(
 ) -> io::Result<Vec<(u64, u64)>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::openat(dir, file_name, flags, Mode::empty())?;
-    let (mut holes, mut offset) = (Vec::new(), 0);
+    let mut holes = Vec::new();
+    let mut offset = 0;
     while offset < file_length && holes.len() < HOLES_MAX {
         let hole_start = rustix::fs::seek(&file, SeekFrom::Hole(offset))?;
         offset = match rustix::fs::seek(&file, SeekFrom::Data(hole_start)) {

@@ -69,7 +69,8 @@ pub(crate) fn checkpoint_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputF
 fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
     let work_dir = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     let path_of = |text: &str| work_dir.join(OsStr::from_bytes(&os_text::decode(text)));
-    let (mut pending, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
+    let mut pending = Vec::new();
+    let mut steps_left = SEARCH_STEPS_MAX;
     for name in checkpoint_outputs(run).map(|output| output.name.as_str()) {
         pending.push(path_of(name));
         if is_pattern(name) {
@@ -82,7 +83,8 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
             pattern.search_directory(&work_dir, &mut steps_left, add).ok();
         }
     }
-    let (mut files, named_path_count) = (BTreeMap::new(), pending.len());
+    let mut files = BTreeMap::new();
+    let named_path_count = pending.len();
     let mut index = 0;
     while let Some(path) = pending.get(index).filter(|_| (index as u64) < SANDBOX_FILES_MAX) {
         match fs::metadata(path) {

@@ -32,7 +32,8 @@ impl Collector<'_> {
         has_succeeded: bool,
         saved: &mut SavedFiles,
     ) -> Result<(), ExitReason> {
-        let (outputs, dropped) = (take(&mut self.outputs), take(&mut self.dropped));
+        let outputs = take(&mut self.outputs);
+        let dropped = take(&mut self.dropped);
         let result = self.collect_remaining_files(run, has_succeeded, saved);
         (self.outputs, self.dropped) = (outputs, dropped);
         result
@@ -136,7 +137,8 @@ impl Collector<'_> {
             let target = rustix::fs::readlinkat(&dir, &*file_name, Vec::new())?;
             return self.pack.add_link(&name.as_bytes(), target.as_bytes(), attributes);
         }
-        let (bytes, count) = (stat.st_size as u64, self.outputs.len());
+        let bytes = stat.st_size as u64;
+        let count = self.outputs.len();
         let stays_at_site = location == OutputLocation::Site;
         let is_separate = count < SEPARATE_FILES_MAX
             || (stays_at_site || bytes > PACKED_BYTES_MAX)

@@ -63,7 +63,8 @@ impl Collector<'_> {
             let to_exit_reason = |error: io::Error| store_failure(name.as_str(), &error);
             match self.open_following_links(&name) {
                 Some((file, stat)) if file_type(&stat) == FileType::RegularFile => {
-                    let (bytes, attributes) = (stat.st_size as u64, self.attributes_of(&stat));
+                    let bytes = stat.st_size as u64;
+                    let attributes = self.attributes_of(&stat);
                     self.bytes_left =
                         self.bytes_left.checked_sub(bytes).ok_or(ExitReason::TooMuchOutput)?;
                     self.pack

@@ -243,10 +243,8 @@ impl RunClaim {
         // An attempt number is the master's epoch, which grows with each restart, and a counter
         // `n`. It is stored as the target of a symbolic link, zero-padded so that the strings sort
         // in attempt order.
-        let (path, this_attempt) = (
-            format!("{RETRIES_DIR}/{}", self.name),
-            format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
-        );
+        let path = format!("{RETRIES_DIR}/{}", self.name);
+        let this_attempt = format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n);
         if rustix::fs::readlinkat(&self.marker, &path, Vec::new())
             .is_ok_and(|latest| latest.as_bytes() > this_attempt.as_bytes())
         {

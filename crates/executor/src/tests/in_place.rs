@@ -10,7 +10,8 @@ use super::*;
 /// Creates the user's directory and a marker directory. A worker looks for the marker to check that
 /// it shares the user's file system.
 fn create_user_directory(world: &World) -> InPlace {
-    let (directory, marker) = (world.root.join("user"), world.root.join("marker"));
+    let directory = world.root.join("user");
+    let marker = world.root.join("marker");
     fs::create_dir(&directory).expect("a directory");
     fs::DirBuilder::new().mode(0o700).create(&marker).expect("a directory");
     let text = |path: PathBuf| path.to_str().expect("text").to_owned();

@@ -31,7 +31,8 @@ fn io_is_counted_per_task_across_its_processes() {
     let finished = supervisor.sh("head -c 300000 /dev/zero > a; cat a > b");
     assert_eq!(finished.reason, ExitReason::Exited(0));
     // `head` and `cat` each read and write 300 000 bytes.
-    let (read, written) = (finished.read_bytes, finished.written_bytes);
+    let read = finished.read_bytes;
+    let written = finished.written_bytes;
     assert!((600_000..700_000).contains(&read), "{read}");
     assert!((600_000..700_000).contains(&written), "{written}");
     let next = supervisor.sh("true");
@@ -134,7 +135,8 @@ fn environment_has_only_requested_and_sandbox_variables() {
     let finished = supervisor.run(&run);
     let sandbox = world.sandbox(3);
     let temp = sandbox.with_file_name("tmp");
-    let (sandbox, temp) = (sandbox.display(), temp.display());
+    let sandbox = sandbox.display();
+    let temp = temp.display();
     let mut actual: Vec<_> = text(&finished.stdout).lines().collect();
     actual.sort_unstable();
     let expected = format!(

@@ -298,8 +298,8 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     };
     // The 8 MiB of input do not count against the quota of 1 MiB.
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
-    let (many_files_result, huge_size_result) =
-        (run_with_archive(&many.finish()), run_with_archive(huge_size_header.as_bytes()));
+    let many_files_result = run_with_archive(&many.finish());
+    let huge_size_result = run_with_archive(huge_size_header.as_bytes());
     let resource = Resource::Files;
     assert!(
         matches!(many_files_result, ExitReason::Exhausted { resource: found, .. } if found == resource)

@@ -180,7 +180,9 @@ where
     let (sender, mut errors) = mpsc::channel(1);
     let mut tasks = Tasks::new();
     for (lane, client) in (0..lanes).zip(clients.iter().cycle()) {
-        let (client, request, sender) = (client.clone(), request.clone(), sender.clone());
+        let client = client.clone();
+        let request = request.clone();
+        let sender = sender.clone();
         tasks.spawn("bench lane", async move {
             for n in (lane..count).step_by(lanes as usize) {
                 if let Err(error) = request(client.clone(), n).await {

@@ -162,7 +162,8 @@ async fn run_burst(
     tasks: u32,
 ) -> Result<(f64, u64), CommandError> {
     let earlier_tasks = client.status().await?.tasks.submitted;
-    let (first, last) = (TaskId(earlier_tasks + 1), TaskId(earlier_tasks + u64::from(tasks)));
+    let first = TaskId(earlier_tasks + 1);
+    let last = TaskId(earlier_tasks + u64::from(tasks));
     let mut watch = OutcomeWatch::new(client, MasterUse::Exclusive);
     watch.add([(first, last)]);
     watch.subscribe().await?;

@@ -110,7 +110,8 @@ fn copy_ratio(commands: &BenchCommands, count: u32, bytes: usize) -> io::Result<
         Ok(seconds)
     };
     let command_line = r#"printf '%s\n' "$@" | xargs -P2 -I{} cp {} {}.o"#;
-    let (mut xargs_times, mut muster_times) = (Vec::new(), Vec::new());
+    let mut xargs_times = Vec::new();
+    let mut muster_times = Vec::new();
     for _ in 0..RUNS {
         xargs_times.push(time(Command::new("sh").args(["-c", command_line, "sh"]))?);
         muster_times
@@ -169,7 +170,9 @@ fn write_file(path: &Path, seed: u32, bytes: usize) -> io::Result<()> {
 
 /// Returns the disk usage of a directory tree, counting hard-linked files once.
 fn disk_bytes(dir: &Path) -> io::Result<u64> {
-    let (mut pending, mut seen, mut bytes) = (vec![PathBuf::from(dir)], BTreeSet::new(), 0);
+    let mut pending = vec![PathBuf::from(dir)];
+    let mut seen = BTreeSet::new();
+    let mut bytes = 0;
     while let Some(path) = pending.pop() {
         // Skip entries that have disappeared, because a slot may still be cleaning up.
         let Ok(metadata) = path.symlink_metadata() else {

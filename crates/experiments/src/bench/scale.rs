@@ -56,7 +56,8 @@ struct ScaleResults {
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
-    let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
+    let scratch = command_scratch(Cleanup::Remove)?;
+    let runtime = runtime()?;
     for &foremen in &args.foremen {
         let results = runtime.block_on(measure(scratch.path(), args, foremen))?;
         print(&if args.json {

@@ -118,8 +118,11 @@ fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
     let bytes = args.bytes * u64::from(args.files);
     let scratch = command_scratch(Cleanup::Remove)?;
     let base = args.dir.as_deref().unwrap_or(scratch.path());
-    let (mut store_to_store, mut bare) = (Vec::new(), Vec::new());
-    let (mut without_network, mut one_host, mut tcp) = (Vec::new(), Vec::new(), Vec::new());
+    let mut store_to_store = Vec::new();
+    let mut bare = Vec::new();
+    let mut without_network = Vec::new();
+    let mut one_host = Vec::new();
+    let mut tcp = Vec::new();
     for _ in 0..args.rounds {
         let new_temp_dir =
             || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));

@@ -60,7 +60,8 @@ struct WideAreaResults {
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
-    let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
+    let scratch = command_scratch(Cleanup::Remove)?;
+    let runtime = runtime()?;
     let link = WideAreaLink {
         round_trip: Span::millis(2 * args.delay),
         // 1 Mbit/s is 125 000 bytes per second.
@@ -92,8 +93,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             let run = real_run::run_at_site(dir.path(), Some(link), shape.name(), &layers, &inputs);
             times.push(runtime.block_on(run)?.makespan_s);
         }
-        let (seconds, least_seconds) =
-            (median(times), shape.makespan_lower_bound(link).as_secs_f64());
+        let seconds = median(times);
+        let least_seconds = shape.makespan_lower_bound(link).as_secs_f64();
         let path = shape.name().to_owned();
         let simulated = predict_seconds(&work, &host, link);
         let results = WideAreaResults {

@@ -334,7 +334,8 @@ impl SiteLeases {
 
     /// Creates a lease for an attempt that `child` is already running.
     pub fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
-        let (AttemptId { key, attempt_no }, resources) = (held.attempt, held.resources);
+        let AttemptId { key, attempt_no } = held.attempt;
+        let resources = held.resources;
         // Only the attempt's resources are known, so every other requirement is left empty.
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,

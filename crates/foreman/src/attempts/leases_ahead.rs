@@ -196,7 +196,8 @@ fn apply_predecessor_result(
     let Some(lease) = leases.by_task.get_mut(&successor) else {
         return;
     };
-    let (attempt_no, forwarded_to) = (lease.attempt_no, lease.holder());
+    let attempt_no = lease.attempt_no;
+    let forwarded_to = lease.holder();
     let LeasedTask::Assigned(task) = &mut lease.task else {
         return;
     };
@@ -348,7 +349,8 @@ pub(crate) fn follow_predecessor(
     predecessor: AttemptId,
     run_result: &RunResult,
 ) -> Option<bool> {
-    let (task, mut new_inputs) = (predecessor.key.task, Vec::new());
+    let task = predecessor.key.task;
+    let mut new_inputs = Vec::new();
     for dependency in body.dependencies.iter().filter(|dependency| dependency.last == task) {
         new_inputs.extend(MadeInput::from_outputs(task, &run_result.outputs, dependency).ok()?);
     }
@@ -357,8 +359,8 @@ pub(crate) fn follow_predecessor(
         return None;
     }
     body.dependencies.retain(|dependency| dependency.last != task);
-    let (has_new_inputs, progress) =
-        (!new_inputs.is_empty(), body.progress.get_or_insert_default());
+    let has_new_inputs = !new_inputs.is_empty();
+    let progress = body.progress.get_or_insert_default();
     progress.made_inputs.extend(new_inputs);
     if let Some(lease_ahead) = &mut progress.lease_ahead {
         lease_ahead.follow(task, Some((predecessor.attempt_no, run_result)));

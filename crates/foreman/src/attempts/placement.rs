@@ -32,7 +32,8 @@ pub(crate) fn place_tasks(
     }
     let mut batches: BTreeMap<(ChildId, MasterId), Vec<TaskKey>> = BTreeMap::new();
     for placement in placements {
-        let (key, child) = (placement.key, placement.child);
+        let key = placement.key;
+        let child = placement.child;
         if let Some(lease) = leases.by_task.get_mut(&key) {
             lease.stage = LeaseStage::Leased { child };
             let saved = lease.assigned().map_or(Span::ZERO, |task| task.body.saved_time());

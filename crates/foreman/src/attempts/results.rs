@@ -115,7 +115,8 @@ impl Foreman {
     /// assignment.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
-        let (master, attempts) = (attempt.key.master, vec![(attempt.key.task, attempt.attempt_no)]);
+        let master = attempt.key.master;
+        let attempts = vec![(attempt.key.task, attempt.attempt_no)];
         out.push(muster_sched::send_after(
             self.journal.assign_after(),
             link,
@@ -164,7 +165,8 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) {
         let Self { leases, cache, links, .. } = self;
-        let (attempt, run_result) = (result.attempt, &*result.ran);
+        let attempt = result.attempt;
+        let run_result = &*result.ran;
         note_run(now, &mut leases.sched, &mut self.offers, child, attempt.key, run_result);
         free_slot(leases, cache, attempt.key, run_result);
         links.children.mark_held(child, attempt.key);

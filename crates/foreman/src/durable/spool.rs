@@ -140,7 +140,8 @@ impl RecordedState for Spool {
         let lessees: BTreeSet<&Peer> = self.lessees.iter().collect();
         let mut retained: BTreeMap<MasterId, Vec<FileRef>> = BTreeMap::new();
         for ((master, digest), bytes) in &self.retained {
-            let (digest, bytes) = (*digest, *bytes);
+            let digest = *digest;
+            let bytes = *bytes;
             let files = retained.entry(*master).or_default();
             files.push(FileRef { digest, bytes });
         }

@@ -66,7 +66,8 @@ impl SiteWrites {
         out: &mut Vec<Effect>,
     ) -> Option<u64> {
         let peer = links.parents.peer_at(parent)?;
-        let (parent_number, person) = (frame.ask, frame.person.as_deref());
+        let parent_number = frame.ask;
+        let person = frame.person.as_deref();
         // If the parent is a master, the name in its certificate is the project. The spool (the
         // foreman's durable state) may not know a master that has not sent a task yet.
         let project = match project_of(spool, frame.master) {

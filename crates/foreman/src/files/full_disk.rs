@@ -163,7 +163,8 @@ pub(crate) fn try_larger_disk(
     let needed = leases.min_disk_bytes.entry(key).or_default();
     *needed = bytes.max(*needed);
     // A paced task (`--delay`) is not requeued, because only the master may schedule its starts.
-    let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
+    let needed = *needed;
+    let is_paced = leases.by_task[&key].is_paced();
     if leases.sched.may_fit_another_disk(key) && leases.may_place_again(policy, key) && !is_paced {
         leases.sched.remove(key);
         leases.enqueue(cache, key, None);

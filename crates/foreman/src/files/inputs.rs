@@ -115,7 +115,8 @@ pub(crate) fn fail_input(
     let Some(task) = lease.assigned().filter(|_| is_unplaced) else {
         return;
     };
-    let (attempt_no, name) = (lease.attempt_no, task.input_name(digest));
+    let attempt_no = lease.attempt_no;
+    let name = task.input_name(digest);
     // A missing file fails the task, unless the task was leased *ahead*, before the tasks that it
     // depends on had finished. The master may simply not have received their outputs yet.
     let is_permanent = result == FetchResult::Absent && !lease.is_ahead();

@@ -35,7 +35,8 @@ pub(crate) fn set_retention(
     }
     // If the frame names a file twice, the last entry wins.
     let retention_by_file: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
-    let (mut kept, mut freed) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut freed = Vec::new();
     for (digest, retention) in retention_by_file {
         let is_retained = journal.spool().retained.contains_key(&(master, digest));
         match (retention, cache.bytes_of(digest)) {

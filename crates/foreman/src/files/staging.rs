@@ -71,7 +71,8 @@ pub(crate) fn stage(
         return;
     };
     let Some(task) = lease.assigned() else { return };
-    let (template, body) = (&task.template, &task.body);
+    let template = &task.template;
+    let body = &task.body;
     let missing = cache.request_inputs(key, template, body, link, out);
     lease.stage = LeaseStage::Staging { missing };
     lease.pins_inputs = true;

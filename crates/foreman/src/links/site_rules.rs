@@ -164,8 +164,8 @@ impl SitePolicy {
     /// Returns the people for whom [`SitePolicy::may_start`] holds in a project, or in an unknown one.
     pub fn people_who_may_start(&self, project: Option<&str>) -> ServedPeople {
         let rule = self.rules.projects.as_ref().zip(project);
-        let (mut people, mut is_served) =
-            (self.rules.people.clone(), rule.is_none_or(|(rule, name)| (rule.allows)(name)));
+        let mut people = self.rules.people.clone();
+        let mut is_served = rule.is_none_or(|(rule, name)| (rule.allows)(name));
         for budget in &self.spent_budgets {
             if budget.project.as_deref().is_none_or(|name| Some(name) == project) {
                 people.banned.extend(budget.person.clone());

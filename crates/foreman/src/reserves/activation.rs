@@ -42,7 +42,8 @@ impl Foreman {
         let live = self.reserves.by_master.entry(master).or_default();
         let has_just_disconnected =
             std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
-        let (spool, wall) = (self.journal.spool(), self.config.wall);
+        let spool = self.journal.spool();
+        let wall = self.config.wall;
         let Some(stored) = spool.reserves.by_master.get(&master) else {
             return true;
         };
@@ -135,7 +136,8 @@ impl Foreman {
 
     /// Turns an entry into a lease, if the site may start the task and has all its inputs.
     fn lease_entry(&mut self, master: MasterId, task: TaskId, out: &mut Vec<Effect>) {
-        let (key, spool) = (TaskKey { master, task }, self.journal.spool());
+        let key = TaskKey { master, task };
+        let spool = self.journal.spool();
         let Some(entry) = entries_with_inputs(&self.cache, spool.reserves.entry(key)).next() else {
             return;
         };
@@ -186,8 +188,8 @@ impl Foreman {
         };
         (reserve.is_active, reserve.pending) = (false, Vec::new());
         let Self { leases, cache, links, .. } = self;
-        let (stored, is_connected) =
-            (&self.journal.spool().reserves, links.parents.link_to(master).is_some());
+        let stored = &self.journal.spool().reserves;
+        let is_connected = links.parents.link_to(master).is_some();
         for (attempt, _) in stored.entries(master) {
             let is_waiting = leases.by_task.get(&attempt.key).is_some_and(|lease| {
                 lease.attempt_no == attempt.attempt_no

@@ -63,7 +63,8 @@ impl Foreman {
             std::mem::replace(&mut reserves.lacks_space, lacks_space) != lacks_space;
         let mut check_times = Vec::new();
         for (master, reserve) in &mut reserves.by_master {
-            let (inputs, link) = (&mut reserve.inputs, self.links.parents.link_to(*master));
+            let inputs = &mut reserve.inputs;
+            let link = self.links.parents.link_to(*master);
             inputs.note_finished_fetches(now, cache);
             // While the master is disconnected, an evicted file could not be fetched again. In that
             // case, ignore the cache limit, and unpin files only if the disk is short of space and

@@ -182,7 +182,9 @@ impl Foreman {
         mut entry: ReserveEntry,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (attempt, key, run_result) = (result.attempt, result.attempt.key, &result.ran);
+        let attempt = result.attempt;
+        let key = result.attempt.key;
+        let run_result = &result.ran;
         if !run_result.is_interrupted()
             || run_result.interruption.is_none()
             || !entry.template.checkpoint
@@ -190,10 +192,8 @@ impl Foreman {
             return false;
         }
         let entry_checkpoint = entry.assigned.body.checkpoint().cloned().unwrap_or_default();
-        let (gained_time, interval) = (
-            saved_time(run_result) - entry_checkpoint.run_time,
-            entry.template.checkpoint_interval,
-        );
+        let gained_time = saved_time(run_result) - entry_checkpoint.run_time;
+        let interval = entry.template.checkpoint_interval;
         // A stop is no loss if the task has saved progress, or was due for a periodic checkpoint.
         let is_planned =
             gained_time > Span::ZERO || entry_checkpoint.is_periodic_stop(interval, run_result);
@@ -247,7 +247,8 @@ impl Foreman {
     /// Returns a reserve entry for the attempt, or `None` if the site may not restart it on its
     /// own.
     fn entry_to_restart(&self, attempt: AttemptId, lease: Option<&Lease>) -> Option<ReserveEntry> {
-        let (AttemptId { key, attempt_no }, parents) = (attempt, &self.links.parents);
+        let AttemptId { key, attempt_no } = attempt;
+        let parents = &self.links.parents;
         let may_restart = parents.link_to(key.master).is_none()
             && lease.is_none_or(|lease| {
                 lease.attempt_no == attempt_no

@@ -52,7 +52,8 @@ impl Foreman {
     /// Returns a task's entry with the spooled results applied, or `None` if there are none.
     fn advanced_entry(&self, key: TaskKey) -> Option<ReserveEntry> {
         let spool = self.journal.spool();
-        let (entry, mut advanced) = (spool.reserves.entry(key)?, None);
+        let entry = spool.reserves.entry(key)?;
+        let mut advanced = None;
         let predecessors =
             entry.assigned.body.dependencies.iter().map(|dependency| dependency.last);
         for task in std::collections::BTreeSet::from_iter(predecessors) {

@@ -63,7 +63,8 @@ impl ActivityReporter {
         let sites = self.site_activities(leases, links);
         self.last_sent.retain(|link, _| links.parents.contains(*link));
         for link in links.parents.links() {
-            let (mut sites, mut loads_left) = (sites.clone(), LOADS_MAX);
+            let mut sites = sites.clone();
+            let mut loads_left = LOADS_MAX;
             for site in &mut sites {
                 site.loads.retain(|(master, _)| links.parents.is_route_to(link, *master));
                 site.loads.truncate(loads_left);

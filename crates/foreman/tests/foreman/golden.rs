@@ -55,7 +55,8 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
 
 /// Returns samples of kind 10, which records the tasks that a site may start without its master.
 fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
-    let (task, number) = (TaskId(300), attempt_no(1, 2));
+    let task = TaskId(300);
+    let number = attempt_no(1, 2);
     let added = crate::reserves::batch(&crate::harness::Harness::new(), &[300], &[7]);
     let saved = SavedRun {
         ran: ran(Err(Failure::Cancelled), &[]),

@@ -18,10 +18,12 @@ use crate::harness::Harness;
 #[test]
 fn template_is_resent_to_workers_when_its_id_is_reused() {
     let mut harness = Harness::new();
-    let (parent, worker) = (harness.connect_parent("m"), harness.add_worker("w1", 1));
+    let parent = harness.connect_parent("m");
+    let worker = harness.add_worker("w1", 1);
     // Both epochs use the same template id. The category tells the two templates apart.
     for (epoch, category, tasks) in [(1, "first", 1..=2), (2, "second", 3..=3)] {
-        let (template_id, category) = (TemplateId(u32::MAX), category.to_owned());
+        let template_id = TemplateId(u32::MAX);
+        let category = category.to_owned();
         let tasks = tasks.map(|task| Assigned {
             task: TaskId(task),
             attempt_no: attempt_no(epoch, 1),
@@ -44,7 +46,8 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
     }
     harness.finish(worker, first(1), &[]);
     // Pair each task that the worker received with the template that was last sent to the worker.
-    let (mut current_category, mut runs) = (String::new(), Vec::new());
+    let mut current_category = String::new();
+    let mut runs = Vec::new();
     for frame in harness.take_frames(worker) {
         if let Frame::Assign(assign) = frame {
             if let Some((_, template)) = assign.templates.last() {

@@ -77,7 +77,8 @@ fn new_attempt_replaces_a_short_run_but_not_a_long_run() {
 fn site_with_running_task() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.checkpoint = true;
-    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 1);
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
     harness.take_frames(master);

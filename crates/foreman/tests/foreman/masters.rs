@@ -18,7 +18,8 @@ use crate::harness::{Harness, MASTER, OTHER, attempt_no, digest, first, peer, re
 #[test]
 fn each_master_learns_of_its_own_tasks_only() {
     let mut harness = Harness::new();
-    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let master_a = harness.connect_parent("m1");
+    let master_b = harness.connect_parent("m2");
     let worker = harness.add_worker("w1", 2);
     harness.assign(master_a, MASTER, 1, &[first(1)], &[]);
     harness.assign(master_b, OTHER, 1, &[first(1)], &[]);
@@ -40,7 +41,8 @@ fn each_master_learns_of_its_own_tasks_only() {
 #[test]
 fn shared_input_is_fetched_from_the_remaining_master() {
     let mut harness = Harness::new();
-    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let master_a = harness.connect_parent("m1");
+    let master_b = harness.connect_parent("m2");
     let worker = harness.add_worker("w1", 2);
     harness.assign(master_a, MASTER, 1, &[first(1)], &[9]);
     harness.assign(master_b, OTHER, 1, &[first(1)], &[9]);
@@ -58,7 +60,8 @@ fn shared_input_is_fetched_from_the_remaining_master() {
 #[test]
 fn a_master_cannot_change_the_tasks_of_another() {
     let mut harness = Harness::new();
-    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let master_a = harness.connect_parent("m1");
+    let master_b = harness.connect_parent("m2");
     let worker = harness.add_worker("w1", 2);
     harness.assign(master_a, MASTER, 1, &[first(1), first(2)], &[]);
     harness.finish(worker, first(1), &[]);
@@ -79,7 +82,8 @@ fn a_master_cannot_change_the_tasks_of_another() {
 #[test]
 fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     let mut harness = Harness::new();
-    let (master_a, master_b) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
+    let master_a = harness.connect_parent("m1");
+    let master_b = harness.connect_parent("m2");
     let worker = harness.add_worker("w1", 2);
     harness.assign(master_a, MASTER, 1, &[first(1)], &[]);
     for link in [master_a, master_b, worker] {

@@ -60,7 +60,8 @@ fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
 fn site_with_started_task() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     (harness.template.start_interval, harness.template.speculation) = (Some(Span::secs(2)), true);
-    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 1);
     harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.receive(worker, started_frame());
     assert!(was_start_reported(&mut harness, master));

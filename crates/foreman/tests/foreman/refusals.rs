@@ -81,7 +81,8 @@ fn closed_site_ignores_straggler_deadlines() {
     let mut harness = Harness::new();
     // Tasks 1 to 10 set the typical run time. An open site would abort task 11 for being slow.
     harness.template.policy.fast_abort_percent = Some(200);
-    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 11);
     harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
     (1..=10).for_each(|task| harness.finish(worker, first(task), &[]));
     harness
@@ -120,7 +121,8 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
 /// Returns a foreman with `count` tasks, and the links to its master and its one-core worker.
 fn site_with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
-    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 1);
     harness.assign(master, MASTER, 1, &Vec::from_iter((1..=count).map(first)), &[]);
     harness.take_frames(master);
     (harness, master, worker)

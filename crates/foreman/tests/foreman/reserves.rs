@@ -240,7 +240,8 @@ fn a_closed_site_keeps_its_reserve_for_later_and_a_stopped_site_drops_it() {
 fn site() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     set_rules(&mut harness, SiteState::Open);
-    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 1);
     harness.receive(master, empty_reserve_frame());
     harness.advance(SETTLE);
     (harness, master, worker)

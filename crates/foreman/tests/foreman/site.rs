@@ -42,7 +42,8 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
         });
         shapes.reduce(|_, last| last).expect("an offer")
     };
-    let (small, large) = (Resources::cores(4), Resources::cores(16));
+    let small = Resources::cores(4);
+    let large = Resources::cores(16);
     assert_eq!(last_offer(harness.take_frames(master)), [(small, 2), (large, 1)]);
     harness.disconnect(worker);
     assert_eq!(last_offer(harness.take_frames(master)), [(small, 1), (large, 1)]);
@@ -120,7 +121,9 @@ fn file_has_the_urgency_of_its_most_urgent_task() {
         assign(&mut harness, task);
     }
     let urgencies = |harness: &Harness| [7, 8, 9].map(|n| harness.urgencies[&digest(n)]);
-    let (low, normal, high) = (Urgency::Background, Urgency::Staging, Urgency::Interactive);
+    let low = Urgency::Background;
+    let normal = Urgency::Staging;
+    let high = Urgency::Interactive;
     assert_eq!(urgencies(&harness), [low, normal, high]);
     assign(&mut harness, (4, 1, 7));
     assert_eq!(

@@ -88,7 +88,8 @@ fn a_task_that_is_being_returned_gets_no_speculative_run() {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     (harness.template.speculation, harness.template.checkpoint) = (true, true);
-    let (master, slow) = (harness.connect_parent("m1"), harness.add_worker("slow", 11));
+    let master = harness.connect_parent("m1");
+    let slow = harness.add_worker("slow", 11);
     harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
     (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
     let quick = harness.add_worker("quick", 1);

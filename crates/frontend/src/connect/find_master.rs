@@ -365,7 +365,8 @@ fn resolve_registration(
             Ok(by_name.or_else(|error| external_address.ok_or(error))?)
         }
         Some(host) if host != this_host && address.ip().is_loopback() => {
-            let (name, host) = (project.to_owned(), host.to_owned());
+            let name = project.to_owned();
+            let host = host.to_owned();
             Err(NoMaster::OnOtherHost { name, host }.into())
         }
         _ => Ok(addresses::same_host_address(address)),

@@ -125,7 +125,8 @@ pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
     let sites = all();
     let project_site =
         sites.iter().find(|site| project.is_some_and(|project| site.has_project(project)));
-    let (site, account_dir) = (project_site.or(sites.first())?, dirs::keys().ok()?);
+    let site = project_site.or(sites.first())?;
+    let account_dir = dirs::keys().ok()?;
     if !account_has_keys() {
         return Some(site.clone());
     }

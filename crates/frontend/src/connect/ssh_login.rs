@@ -60,8 +60,8 @@ pub(super) async fn keep_open(route: SshRoute) {
     while route.settings.login.is_some() {
         sleep(CHECK_INTERVAL).await;
         if route.query_tunnel(&RouteRequest::Ping).await.is_err() {
-            let (keys, (sender, finished)) =
-                (route.keys().to_owned(), tokio::sync::oneshot::channel::<()>());
+            let keys = route.keys().to_owned();
+            let (sender, finished) = tokio::sync::oneshot::channel::<()>();
             // Use a plain thread. At exit the runtime waits for its blocking tasks, so an
             // unanswered ssh prompt would hang the process.
             spawn_thread(move || {

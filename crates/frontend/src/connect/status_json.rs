@@ -230,7 +230,8 @@ mod tests {
             Sentence::Text("of another release".to_owned()),
         ];
 
-        let (texts, typed) = (note_texts(&notes), typed_notes(&notes));
+        let texts = note_texts(&notes);
+        let typed = typed_notes(&notes);
 
         assert_eq!(texts[0], "node7 is drained: no task starts there");
         assert_eq!(typed[0]["kind"], "drained");

@@ -124,7 +124,9 @@ mod tests {
             tasks.register(number, TaskId(id));
         }
         let resolve = |first, last| {
-            let (first, last, kind) = (TaskId(first), TaskId(last), DependencyKind::Ended);
+            let first = TaskId(first);
+            let last = TaskId(last);
+            let kind = DependencyKind::Ended;
             let mut body = TaskBody::default();
             body.dependencies.push(Dependency { first, last, kind });
             tasks.resolve(&mut body)?;

@@ -26,11 +26,13 @@ pub(super) fn into_batches(
     tasks: Vec<PendingTask>,
     templates: TemplatesPerRequest,
 ) -> Vec<Vec<PendingTask>> {
-    let (mut batches, mut bytes): (Vec<Vec<PendingTask>>, _) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<PendingTask>> = Vec::new();
+    let mut bytes = 0;
     for task in group_by_template(tasks).into_iter().flatten() {
         let batch = batches.last().map_or(&[][..], Vec::as_slice);
         let shares_template = batch.last().is_some_and(|last| has_same_template(last, &task));
-        let (task_bytes, template_bytes) = (task.body.weight() + KEY_BYTES, task.template.weight());
+        let task_bytes = task.body.weight() + KEY_BYTES;
+        let template_bytes = task.template.weight();
         // The size of the last batch if this task joins it.
         bytes += task_bytes + if shares_template { 0 } else { template_bytes };
         let fits = batch.last().is_some_and(|last| last.key.is_some() == task.key.is_some())

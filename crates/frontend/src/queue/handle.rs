@@ -76,12 +76,14 @@ impl QueueHandle {
             parts.scratch.create_dir("buffers")?,
             parts.scratch.create_dir("web")?,
         ));
-        let (state, address, is_private) =
-            (Arc::new(QueueState::default()), parts.address, parts.is_private);
+        let state = Arc::new(QueueState::default());
+        let address = parts.address;
+        let is_private = parts.is_private;
         state.notes.set_program(program);
         let connection =
             QueueConnection::start(parts, credentials, Arc::clone(&inputs), Arc::clone(&state))?;
-        let (open, pid) = (Mutex::new(Some(connection)), std::process::id());
+        let open = Mutex::new(Some(connection));
+        let pid = std::process::id();
         Ok(QueueHandle {
             state,
             inputs,

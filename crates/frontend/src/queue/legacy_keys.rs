@@ -148,7 +148,8 @@ fn submit_key(template: &Template) -> SubmitKey {
 /// Inputs are left out, because the digest must stay the same when the application runs again. An
 /// input that first came from a predecessor may be a local file by then.
 fn digest_of(task: &PendingTask) -> Option<u64> {
-    let (key, body) = (task.key.as_ref()?, &task.body);
+    let key = task.key.as_ref()?;
+    let body = &task.body;
     let options = Template {
         inputs: Vec::new(),
         body_needs: Capabilities::default(),

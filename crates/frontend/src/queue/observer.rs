@@ -62,7 +62,8 @@ impl<'a> QueueObserver<'a> {
     }
 
     fn add(&mut self, delivered: &DeliveredTask<'_>, streams: TaskStreams) {
-        let (outcome, id) = (delivered.outcome, delivered.outcome.task);
+        let outcome = delivered.outcome;
+        let id = delivered.outcome.task;
         let Some((record, declared_outputs)) = self.expected.remove(&id) else {
             return;
         };

@@ -82,7 +82,8 @@ impl RunRequest {
         master: String,
         policy: &RunPolicy,
     ) -> Result<BegunRun, CommandError> {
-        let (resumed, finder) = (self.resumed, client.data_finder());
+        let resumed = self.resumed;
+        let finder = client.data_finder();
         let prepare = move || {
             if self.ensemble.has_site_inputs(0) {
                 // Ignore errors, because the queue reports a missing input when it submits the task.

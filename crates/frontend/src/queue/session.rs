@@ -109,7 +109,8 @@ impl QueueSession<'_> {
         let client =
             Client::connect_within(options, parts.reconnect_timeout.unwrap_or(CONNECT_TIMEOUT))
                 .await?;
-        let (numbering, mut progress) = (client.numbering().await?, SubmitProgress::default());
+        let numbering = client.numbering().await?;
+        let mut progress = SubmitProgress::default();
         // If the master serves only this application, its existing tasks were submitted before the
         // application restarted. Resume the tasks whose outcomes are undelivered.
         if !is_shared {
@@ -168,7 +169,8 @@ impl QueueSession<'_> {
 
     /// Handles the application's requests until it closes the queue.
     async fn handle_requests(&self, progress: &mut SubmitProgress) -> Result<(), CallError> {
-        let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
+        let mut cancelled = BTreeSet::new();
+        let mut next_group = interval(GROUP_POLL_INTERVAL);
         next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let requests = self.state.take_requests();
@@ -184,8 +186,8 @@ impl QueueSession<'_> {
                 match request {
                     QueueRequest::Submit(task) => progress.unsent.unchecked.push_back(*task),
                     QueueRequest::BeginRun(run, reply) => {
-                        let (name, policy) =
-                            (self.master_name.clone(), RunPolicy::of_queue(self.master_use));
+                        let name = self.master_name.clone();
+                        let policy = RunPolicy::of_queue(self.master_use);
                         let result = run.begin(&self.client, name, &policy).await;
                         reply.send(result).ok();
                     }
@@ -331,8 +333,9 @@ impl QueueSession<'_> {
         &self,
         progress: &mut SubmitProgress,
     ) -> Result<Vec<PendingTask>, CallError> {
-        let (mut ready_tasks, mut ready_numbers, mut replaced) =
-            (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut ready_tasks = Vec::new();
+        let mut ready_numbers = BTreeSet::new();
+        let mut replaced = Vec::new();
         while let Some(mut task) = progress.unsent.unchecked.pop_front() {
             let is_unsent = |number| {
                 ready_numbers.contains(&number) || progress.unsent.waiting.contains_key(&number)
@@ -628,8 +631,8 @@ impl QueueSession<'_> {
             dirs::state().unwrap_or_default(),
             self.client.master_id(),
         );
-        let (policy, streams_dir) =
-            (RunPolicy::of_queue(self.master_use), self.streams_dir.clone());
+        let policy = RunPolicy::of_queue(self.master_use);
+        let streams_dir = self.streams_dir.clone();
         let mut delivery =
             Delivery::new(&self.client, policy, ResultPlaces::default(), records, streams_dir);
         loop {
@@ -661,7 +664,8 @@ impl QueueSession<'_> {
         mut outcomes: Vec<Outcome>,
     ) -> Result<bool, CommandError> {
         let mut observer = QueueObserver::new(&self.client, self.state);
-        let (mut routes, mut run_tasks) = (BTreeMap::new(), Vec::new());
+        let mut routes = BTreeMap::new();
+        let mut run_tasks = Vec::new();
         outcomes.retain(|outcome| {
             let Some((record, destinations)) = self.state.end_task(outcome.task) else {
                 return false;
@@ -670,8 +674,8 @@ impl QueueSession<'_> {
             let is_known = !record.was_watched && record.submitted_ms > 0;
             let submitted = is_known.then(|| end_of_ms(record.submitted_ms));
             let origin = TaskOrigin { submitted, label: record.number, ..TaskOrigin::default() };
-            let (run_task, declared) =
-                (self.state.take_run_task(record.number), Arc::from(destinations));
+            let run_task = self.state.take_run_task(record.number);
+            let declared = Arc::from(destinations);
             let submitter = run_task.as_ref().map(|task| task.run.submitter());
             let destinations = Destinations::Declared(Arc::clone(&declared));
             routes.insert(

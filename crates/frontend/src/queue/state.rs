@@ -702,8 +702,8 @@ impl StateFields {
         task: OpenQueueTask,
     ) -> (QueueTaskRecord, Vec<OutputDestination>) {
         let OpenQueueTask { submitted_ms, note, producers, destinations, .. } = task;
-        let (finished_ms, was_watched) =
-            (wall_ms(), self.watched_outputs.remove(&number).is_some());
+        let finished_ms = wall_ms();
+        let was_watched = self.watched_outputs.remove(&number).is_some();
         (
             QueueTaskRecord { number, submitted_ms, finished_ms, note, producers, was_watched },
             destinations,

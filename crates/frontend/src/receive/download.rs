@@ -148,7 +148,9 @@ async fn unpack(
     destinations: Destinations,
     durability: Durability,
 ) -> TaskStreams {
-    let (archive, shared_places, task) = (path.clone(), Arc::clone(places), archive_file.task);
+    let archive = path.clone();
+    let shared_places = Arc::clone(places);
+    let task = archive_file.task;
     let unpacked =
         blocking(move || unpack_results(&archive, task, &shared_places, &destinations, durability))
             .await;

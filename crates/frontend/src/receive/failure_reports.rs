@@ -145,13 +145,15 @@ impl FailureReports {
         } else {
             String::new()
         };
-        let (task, status) = (outcome.task, describe_outcome(outcome));
+        let task = outcome.task;
+        let status = describe_outcome(outcome);
         let mut text = format!(" {task}{site} {status}{}\n", describe_command(arguments));
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind
             && let Err(Failure::NotStored(..)) = ran.result
             && let Some(output) = ran.outputs.iter().find(|output| output.location.is_at_site())
         {
-            let (name, file) = (&output.name, output.file.reference());
+            let name = &output.name;
+            let file = output.file.reference();
             let _ = writeln!(
                 text,
                 "   its outputs are kept for a day; a task gets {name} with --input {file}=NAME"

@@ -151,7 +151,8 @@ impl RunNotes {
                     self.syntax.catch_all_options()
                 );
             }
-            let (name, tasks) = (printable(name), workers.tasks());
+            let name = printable(name);
+            let tasks = workers.tasks();
             let numbers = match &Vec::from_iter(workers.numbers.ranges())[..] {
                 [] => String::new(),
                 ranges => format!("{}: ", describe_tasks(ranges)),

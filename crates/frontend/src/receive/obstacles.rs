@@ -82,7 +82,8 @@ pub async fn watch_problems(
     is_waiting: &(dyn Fn() -> bool + Sync),
     print: fn(&str),
 ) -> Infallible {
-    let (mut problems, mut interval) = (ProblemWatch::default(), STATUS_INTERVAL);
+    let mut problems = ProblemWatch::default();
+    let mut interval = STATUS_INTERVAL;
     loop {
         sleep(interval).await;
         if !is_waiting() {

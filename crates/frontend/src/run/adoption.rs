@@ -189,7 +189,8 @@ async fn update_options(
                 .insert(adopted_task.task);
         }
     }
-    let (mut changed, mut unreached_sites) = (0, BTreeSet::new());
+    let mut changed = 0;
+    let mut unreached_sites = BTreeSet::new();
     for (position, tasks) in groups.into_values() {
         let request = UpdateTasks {
             ranges: tasks.ranges().collect(),
@@ -231,10 +232,8 @@ async fn apply_jobs_limit(
     let states = client.task_states(&adoption.with_other_jobs_limit).await?;
     let in_state =
         |state| states.iter().filter(move |entry| entry.state == state).map(|entry| entry.range);
-    let (cancelled, still_open) = (
-        TaskSet::from_iter(in_state(KnownState::Cancelled)),
-        Vec::from_iter(in_state(KnownState::Open)),
-    );
+    let cancelled = TaskSet::from_iter(in_state(KnownState::Cancelled));
+    let still_open = Vec::from_iter(in_state(KnownState::Open));
     client.discard(&cancelled).await?;
     for task in adoption.to_adopt.extract_if(.., |task| cancelled.contains(task.task)) {
         adoption.reused.remove(&task.number);
@@ -251,7 +250,8 @@ async fn apply_jobs_limit(
 /// Recovers results that earlier runs left on this host, and uploads their files to this run's
 /// embedded master.
 async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, CommandError> {
-    let (adoption, mut adopted) = (&plan.adoption, Adopted::default());
+    let adoption = &plan.adoption;
+    let mut adopted = Adopted::default();
     let killed_run_tasks = BTreeSet::from_iter(
         adoption
             .recoverable

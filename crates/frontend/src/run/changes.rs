@@ -93,8 +93,9 @@ impl<'a> Comparison<'a> {
         earlier: &'a EarlierRuns,
         identities: HashSet<u64>,
     ) -> Comparison<'a> {
-        let (ensemble, start, mut fingerprinter) =
-            (&*plan.ensemble, &plan.start, Fingerprinter::new(&plan.start));
+        let ensemble = &*plan.ensemble;
+        let start = &plan.start;
+        let mut fingerprinter = Fingerprinter::new(&plan.start);
         let mut shared = if identities.is_empty() {
             FileSet::default()
         } else {
@@ -155,7 +156,8 @@ impl<'a> Comparison<'a> {
             submitted,
             outcome: Some(outcome),
         };
-        let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
+        let mut state = EarlierTask::Succeeded;
+        let mut edited = Vec::new();
         // Logs are not checked. In a run with only one task, the target of `>>` counts as a log
         // unless it is a declared output.
         let is_log = |path: &str| {
@@ -271,7 +273,8 @@ impl<'a> Comparison<'a> {
         outcome: &TaskEntry,
         file: &TouchedFile,
     ) -> Option<EarlierTask> {
-        let (path, writes) = (self.start.locate(&file.path), self.earlier.writes_to(&file.path));
+        let path = self.start.locate(&file.path);
+        let writes = self.earlier.writes_to(&file.path);
         let rerun =
             self.earlier.tasks[&task.identity].open.as_ref().filter(|_| self.start.is_in_place);
         let modified = path
@@ -350,7 +353,8 @@ impl<'a> Comparison<'a> {
     /// Returns whether a changed file makes a task outdated.
     fn invalidates_task(&mut self, task: ComparedTask<'_>, change: &Change) -> bool {
         let Change { input, may_be_new_result } = change;
-        let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
+        let path = &input.path;
+        let writes = self.earlier.writes_to(&input.path);
         if self.is_edited_result_used_as_input(change) {
             // The edited result counts as an input only if it was produced before this task's run.
             // An example is a generated configuration file.
@@ -404,7 +408,8 @@ impl<'a> Comparison<'a> {
     /// Returns whether `task` waited for an in-place task that writes `path`, and whose result has
     /// not been downloaded.
     fn is_from_unrecorded_predecessor(&self, task: ComparedTask<'_>, path: &str) -> bool {
-        let (earlier, start) = (self.earlier, &self.earlier.runs[task.submitted.run].start);
+        let earlier = self.earlier;
+        let start = &self.earlier.runs[task.submitted.run].start;
         self.unrecorded_outputs.get(path).is_some_and(|writer| {
             start.depends_on(&earlier.runs[writer.run].start)
                 && writer.run < task.submitted.run
@@ -503,7 +508,8 @@ impl<'a> Comparison<'a> {
     /// `has_legacy_digest` is set for a record of release 0.4, which has one digest for all inputs.
     /// The caller checks that digest, so only the files that it omits need to be found here.
     fn changes(&mut self, task: ComparedTask<'_>, has_legacy_digest: bool) -> [Rc<[Change]>; 2] {
-        let (run, planned) = (&self.earlier.runs[task.submitted.run], &task.submitted.planned);
+        let run = &self.earlier.runs[task.submitted.run];
+        let planned = &task.submitted.planned;
         let mut task_files = self.fingerprinter.read(self.ensemble, Some(task.position));
         self.ensemble.add_site_digests(&mut task_files);
         // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
@@ -591,7 +597,8 @@ impl<'a> Comparison<'a> {
     }
 
     fn compare_directory(&mut self, directory: &InputState, old_fingerprint: u64) -> Rc<[Change]> {
-        let (key, empty) = ((directory.path.clone(), old_fingerprint), Listing::new());
+        let key = (directory.path.clone(), old_fingerprint);
+        let empty = Listing::new();
         if let Some(cached) = self.directory_changes.get(&key) {
             return Rc::clone(cached);
         }
@@ -650,8 +657,8 @@ fn is_damaged(start: &RunStart, outcome: &TaskEntry, path: &str) -> bool {
                         && metadata.len() < bytes,
             );
         }
-        let (file, mut tail) =
-            (File::open(start.locate(path)).ok()?, vec![0; bytes.min(ZERO_TAIL_BYTES) as usize]);
+        let file = File::open(start.locate(path)).ok()?;
+        let mut tail = vec![0; bytes.min(ZERO_TAIL_BYTES) as usize];
         file.read_exact_at(&mut tail, bytes.saturating_sub(ZERO_TAIL_BYTES)).ok()?;
         tail.iter().all(|byte| *byte == 0).then_some(())?;
         let hash = blake3::Hasher::new().update_reader(file).ok()?.finalize();

@@ -93,7 +93,8 @@ impl<'a> Delivery<'a> {
         routes: &Routes,
         observer: &mut dyn RunObserver,
     ) -> Result<usize, CommandError> {
-        let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
+        let client = self.client;
+        let mut recorder = Arc::clone(&self.recorder).lock_owned().await;
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
@@ -108,10 +109,12 @@ impl<'a> Delivery<'a> {
             observer.observe(RunEvent::Diverged(warning))?;
         }
         // `unwritten` has the tasks with unplaced or unstored outputs.
-        let (mut acknowledged, mut unwritten) = (Vec::new(), Vec::new());
+        let mut acknowledged = Vec::new();
+        let mut unwritten = Vec::new();
         let numbering = client.known_numbering();
         for (outcome, streams) in outcomes.iter().zip(streams) {
-            let (id, route) = (outcome.task, &routes[&outcome.task]);
+            let id = outcome.task;
+            let route = &routes[&outcome.task];
             let submit =
                 recorder.records.description(&numbering, id).filter(|_| route.row.is_none());
             let files = self.take_files(id, route, submit.map(|(_, submit)| submit))?;
@@ -167,7 +170,9 @@ impl<'a> Delivery<'a> {
         routes: &Routes,
     ) -> Result<(Vec<TaskStreams>, Vec<UnplacedResult>), CommandError> {
         let destinations = |task| routes[&task].destinations.clone();
-        let (client, dir, places) = (self.client, &self.streams_dir, &self.places);
+        let client = self.client;
+        let dir = &self.streams_dir;
+        let places = &self.places;
         let mut streams = download(client, dir, places, outcomes, destinations).await?;
         let mut failures = places.take_unplaced();
         for _ in 0..self.policy.unreadable_tries {
@@ -264,7 +269,8 @@ impl<'a> Delivery<'a> {
         submitter: Option<&Submitter>,
     ) -> Result<Routes, CommandError> {
         let records = &mut self.recorder.lock().await.records;
-        let (mut routes, mut tasks_to_list) = (Routes::new(), TaskSet::default());
+        let mut routes = Routes::new();
+        let mut tasks_to_list = TaskSet::default();
         if submitter.is_none() {
             let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
             await_records(&mut records.submitted, self.client, &tasks).await?;

@@ -111,7 +111,8 @@ impl UndeliveredResults {
                 }
             }
         }
-        let (mut results, mut files) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut files = Vec::new();
         for (argv, run_result) in &self.results {
             let candidates =
                 positions_by_command.get_mut(argv.as_str()).filter(|_| run_result.result.is_ok());

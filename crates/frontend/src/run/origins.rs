@@ -135,7 +135,8 @@ impl Origins {
         submitter: Option<&Submitter>,
         records: &mut RecordedTasks,
     ) -> Result<Route, FileError> {
-        let (task, has_succeeded) = (outcome.task, outcome.is_done());
+        let task = outcome.task;
+        let has_succeeded = outcome.is_done();
         let place = submitter.map_or_else(
             || records.submitted.place_in_run(&client.known_numbering(), task),
             |submitter| submitter.place_of(task),

@@ -181,7 +181,8 @@ impl RunPlan {
 
     /// Returns the result files of recent runs that had the same command or depended on it.
     fn earlier_results(&self) -> Result<Vec<String>, CommandError> {
-        let (index, mut paths) = (RunIndex::open(&dirs::state()?), Vec::new());
+        let index = RunIndex::open(&dirs::state()?);
+        let mut paths = Vec::new();
         for record in index.records_in(&self.start.directory).rev().take(RECENT_RUNS_MAX) {
             let mut record = record?;
             let is_related =
@@ -207,7 +208,8 @@ impl RunPlan {
 
 /// Returns a digest of the argument table, which has one row of values per task.
 pub fn table_digest(ensemble: &Ensemble) -> u64 {
-    let (values, mut hasher) = (ensemble.parse_placeholders("{}"), blake3::Hasher::new());
+    let values = ensemble.parse_placeholders("{}");
+    let mut hasher = blake3::Hasher::new();
     for row in 0..ensemble.task_count() {
         hasher.update(ensemble.fill(&values, row).as_bytes()).update(&[0]);
     }

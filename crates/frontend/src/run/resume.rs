@@ -168,14 +168,16 @@ impl Resume {
         )
         .await?;
         if !self.planned_identities.is_empty() && plan.ensemble.has_site_inputs(0) {
-            let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
+            let ensemble = Arc::clone(&plan.ensemble);
+            let finder = client.data_finder();
             let lookup_error =
                 join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
             // With `--resume-changed`, fail now if a site input cannot be checked. Otherwise its
             // tasks would run again only to fail.
             lookup_error.filter(|_| self.mode == Resumed::Unchanged).map_or(Ok(()), Err)?;
         }
-        let (mut reader, mut outcomes) = (EntryReader::default(), Vec::new());
+        let mut reader = EntryReader::default();
+        let mut outcomes = Vec::new();
         for one in self.planned_rows().filter_map(Row::outcome) {
             if let Some(offset) = one.end.filter(|_| plan.ensemble.has_destinations()) {
                 outcomes.push(reader.end(self.study.run_of(one), offset)?);

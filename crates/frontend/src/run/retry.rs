@@ -217,7 +217,8 @@ impl Retry<'_> {
         &self,
         tasks: &'t Records,
     ) -> Result<(BTreeMap<TaskId, OnDoneTask>, Vec<&'t EndedTask>), CommandError> {
-        let (mut on_done, mut others) = (BTreeMap::new(), Vec::new());
+        let mut on_done = BTreeMap::new();
+        let mut others = Vec::new();
         let mut records = self.records.borrow_mut();
         for record in tasks.values() {
             let found = record
@@ -393,10 +394,12 @@ impl Retry<'_> {
         original_by_new: &BTreeMap<TaskId, TaskId>,
         amended: &NewNumbers,
     ) -> Result<(), CommandError> {
-        let (client, index) = (self.client, &mut self.records.borrow_mut().submitted);
+        let client = self.client;
+        let index = &mut self.records.borrow_mut().submitted;
         // The master may have retried a task that this command had only just submitted.
         index.read_new_lines()?;
-        let (mut entries, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
+        let mut entries = Vec::new();
+        let mut runs = BTreeMap::<RunPart, Vec<_>>::new();
         for (new, task) in original_by_new {
             let submit =
                 index.description(&client.known_numbering(), *task).map(|(first, _)| first);

@@ -35,7 +35,9 @@ pub(super) async fn check_outputs(
         (identity, site_path, answer)
     });
     let mut answers = stream::iter(checks).buffered(CONCURRENT_CHECKS_MAX);
-    let (mut lost, mut changed, mut unchecked) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let mut lost = BTreeSet::new();
+    let mut changed = Vec::new();
+    let mut unchecked = Vec::new();
     while let Some((identity, site_path, answer)) = answers.next().await {
         match answer? {
             Ok(()) => {}

@@ -87,7 +87,8 @@ impl Submitter {
         let recorder =
             run.map(|run| PlanRecorder::new(run, &start, identities, output_dir.clone()));
         options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
-        let (mut index, mut last) = (None, None);
+        let mut index = None;
+        let mut last = None;
         let indexes_dirs =
             plan.has_output_dir && !client.stores_submits() && !policy.has_own_sender;
         if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
@@ -162,7 +163,8 @@ impl Submitter {
     /// Returns a future that fingerprints the shared inputs. If `with_tasks`, it also records all
     /// tasks, which otherwise happens just before they are sent.
     fn record_plan(&self, with_tasks: bool) -> impl Future<Output = Result<(), FileError>> + use<> {
-        let (ensemble, recorder) = (Arc::clone(&self.ensemble), self.options.recorder.clone());
+        let ensemble = Arc::clone(&self.ensemble);
+        let recorder = self.options.recorder.clone();
         let read = move || {
             let Some(mut recorder) = recorder.as_ref().map(|recorder| recorder.blocking_lock())
             else {
@@ -215,7 +217,8 @@ impl Submitter {
         batches: mpsc::Sender<SubmittedPart>,
         window_end: watch::Receiver<u64>,
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
-        let (ensemble, options) = (Arc::clone(&self.ensemble), self.options.clone());
+        let ensemble = Arc::clone(&self.ensemble);
+        let options = self.options.clone();
         // An amendment of in-place tasks has nothing to upload, because those tasks use the user's
         // files directly.
         let sends_nothing = ensemble.unsubmitted_count() == 0
@@ -237,7 +240,8 @@ impl Submitter {
             self.rows.add(batch);
             return Ok(());
         };
-        let (ranges, numbered) = (batch.ranges.clone(), batch.numbered(&self.ensemble));
+        let ranges = batch.ranges.clone();
+        let numbered = batch.numbered(&self.ensemble);
         self.rows.add(batch);
         self.task_ranges.extend(merge_consecutive(&numbered));
         add_to_run(&client.known_numbering(), run, numbered)?;
@@ -335,14 +339,16 @@ impl Submitter {
 /// If the tasks have no key yet, starts a new submit and returns the signed command-line arguments,
 /// which the master stores for retries.
 fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
-    let (signer, base) = (Signer::open()?, local_path(&plan.start.directory));
+    let signer = Signer::open()?;
+    let base = local_path(&plan.start.directory);
     let output_dir = if plan.has_output_dir {
         plan.output_dir.clone()
     } else {
         plan.ensemble.parse_placeholders("")
     };
     plan.ensemble_mut().store_output_dir(&output_dir, base, signer.clone());
-    let (start, mut signed_arguments) = (&mut plan.start, None);
+    let start = &mut plan.start;
+    let mut signed_arguments = None;
     start.key = plan.ensemble.submit_key();
     if start.key.is_none() {
         let key =

@@ -66,8 +66,8 @@ impl TouchFinder {
         downloaded: &[PlacedFile],
         entry: &mut TaskEntry,
     ) {
-        let (start, own_files) =
-            (&task.run.start, task.planned.and_then(|planned| planned.files.as_ref()));
+        let start = &task.run.start;
+        let own_files = task.planned.and_then(|planned| planned.files.as_ref());
         let mut search = Search::new(task, own_files, entry.ended_ms);
         // If the run has only one task, the shared files count as that task's own.
         let shared = task.run.files.shared.get(&task.read_at).filter(|_| start.is_single);
@@ -124,7 +124,8 @@ impl TouchFinder {
     /// Adds the written files among `files` to `search`. `is_task_specific` is true for one task's
     /// own files, and false for the files that all tasks share.
     fn search_set(&mut self, search: &mut Search<'_>, files: &FileSet, is_task_specific: bool) {
-        let (run, start) = (search.task.run, &search.task.run.start);
+        let run = search.task.run;
+        let start = &search.task.run.start;
         let inputs = files
             .inputs
             .values()
@@ -180,10 +181,8 @@ impl TouchFinder {
 
     /// Adds a file that several tasks may see, unless it is unchanged since it was last recorded.
     fn add_once(&mut self, search: &mut Search<'_>, path: String, metadata: &Metadata) {
-        let (key, changed_at) = (
-            short_digest(&(search.task.run.number, search.task.read_at, &path)),
-            (metadata.ctime(), metadata.ctime_nsec()),
-        );
+        let key = short_digest(&(search.task.run.number, search.task.read_at, &path));
+        let changed_at = (metadata.ctime(), metadata.ctime_nsec());
         if self.recorded_ctimes.get(&key) != Some(&changed_at) && search.add(path, metadata, false)
         {
             self.recorded_ctimes.insert(key, changed_at);
@@ -221,8 +220,8 @@ impl<'a> Search<'a> {
     /// `is_named` means that the command names the file as one of this task's own files. Unless it
     /// is an input, a named file is added whatever its timestamps.
     fn add(&mut self, path: String, metadata: &Metadata, is_named: bool) -> bool {
-        let (original, modified) =
-            (self.original_fingerprint(&path), (metadata.mtime(), metadata.mtime_nsec()));
+        let original = self.original_fingerprint(&path);
+        let modified = (metadata.mtime(), metadata.mtime_nsec());
         // Use the change time for new files, because `cp -p` and `tar` give them old modification
         // times.
         let is_new = original.is_none()

@@ -117,7 +117,8 @@ impl UnfinishedRun {
         // Only their number shows whether the unlisted tasks are still the same.
         let unlisted = (self.unlisted.as_ref())
             .filter(|tasks| tasks.listed.len() as u64 + tasks.count == task_count);
-        let (mut rows, mut found) = (BTreeSet::new(), 0);
+        let mut rows = BTreeSet::new();
+        let mut found = 0;
         for row in 0..task_count {
             let identity = plan.identities.of(&plan.ensemble, plan.ensemble.number_of(row));
             if self.wanted.contains(&identity) {

@@ -52,7 +52,8 @@ impl UnnamedChanges {
     ) -> Result<UnnamedChanges, CommandError> {
         let mut changes = UnnamedChanges::default();
         if plan.start.is_in_place && !kept.is_empty() {
-            let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, command_runs));
+            let state = dirs::state()?;
+            let mut search = Search::new(plan, earlier, command_runs);
             for (&(run, read_at), kept_count) in kept {
                 let part = RunPart { run: earlier.runs[run].number, read_at };
                 let [changed_after, changed_during] =
@@ -226,7 +227,8 @@ impl<'a> Search<'a> {
     /// Applies only to single-task commands, because they are often merge scripts that find their
     /// inputs themselves.
     fn find_rewritten_merge_inputs(&self, merge: &RecordedRun) -> Vec<String> {
-        let (runs, start) = (&self.earlier.runs, &self.plan.start);
+        let runs = &self.earlier.runs;
+        let start = &self.plan.start;
         if !start.is_single {
             return Vec::new();
         }

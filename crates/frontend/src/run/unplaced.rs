@@ -91,8 +91,8 @@ impl UnplacedResults {
     ) -> Result<PathBuf, CommandError> {
         let dir = self.dir.clone().map_or_else(|| fallback_dir(wall_ms()), Ok)?;
         self.dir = Some(dir.clone());
-        let (task_dir, places) =
-            (dir.join(result.task.to_string()), Arc::new(ResultPlaces::default()));
+        let task_dir = dir.join(result.task.to_string());
+        let places = Arc::new(ResultPlaces::default());
         client
             .get_results(
                 &task_dir,

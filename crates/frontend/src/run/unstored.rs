@@ -48,11 +48,13 @@ pub async fn store_again(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
-    let (mut records, mut retries) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
+    let mut records = RecordedTasks::open(client.master_id())?;
+    let mut retries = BTreeMap::new();
     // `unplaced` lists the tasks with outputs that could not be written, locally or at a site.
     let unplaced = records.submitted.unplaced(&client.known_numbering(), tasks);
     let unstored = TaskSet::from_iter(unplaced.iter().flat_map(|(tasks, _)| tasks.ranges()));
-    let (mut standings, mut failed_by_latest) = (Standings::default(), BTreeMap::new());
+    let mut standings = Standings::default();
+    let mut failed_by_latest = BTreeMap::new();
     load_standings(&mut standings, client, &unstored, History::Recent).await?;
     for task in unstored.difference(&standings.dismissed).tasks() {
         let latest = standings
@@ -98,13 +100,15 @@ pub fn describe_stored_again(retries: &BTreeMap<TaskId, TaskId>) -> Option<Strin
 /// Builds the task that repeats the write: its settings (`Template`) and its files (`TaskBody`).
 fn build_store_task(recorded: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
     let run_result: RunResult = tagged::read(&recorded.end?.kept.as_ref()?.result).ok()?;
-    let (destinations, start) = (&recorded.planned?.destinations, &recorded.run.start);
+    let destinations = &recorded.planned?.destinations;
+    let start = &recorded.run.start;
     let input = |output: &ReturnedFile| InputFile {
         name: output.name.clone(),
         file: output.file,
         kind: if output.executable { InputKind::Program } else { InputKind::Data },
     };
-    let (mut files, mut file_destinations) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut file_destinations = Vec::new();
     for (file, place) in
         destinations.iter().flat_map(|destination| destination.files_of(&run_result))
     {

@@ -19,7 +19,8 @@ use crate::Client;
 /// index.
 pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandError> {
     let mut index = SubmittedTasks::read(client.numbering().await?.master)?;
-    let (state, mut seen_keys) = (dirs::state()?, BTreeSet::new());
+    let state = dirs::state()?;
+    let mut seen_keys = BTreeSet::new();
     // The master identifies a submit by a *key*, and a resumed command may reuse an earlier
     // command's key. Unrecorded tasks belong to the newest command with their key, so go from
     // newest to oldest and handle each key once.

@@ -83,7 +83,9 @@ impl InputGroups {
         tasks: &impl GroupedTasks,
         count_max: usize,
     ) -> (usize, BTreeMap<Digest, u64>) {
-        let (mut files, mut count, mut bytes) = (BTreeMap::new(), 0, 0);
+        let mut files = BTreeMap::new();
+        let mut count = 0;
+        let mut bytes = 0;
         for inputs in tasks.inputs().take(count_max) {
             let new_files = Vec::from_iter(inputs.filter(|file| !files.contains_key(&file.digest)));
             bytes += new_files.iter().map(|file| file.bytes).sum::<u64>();

@@ -115,7 +115,8 @@ impl PlanRecorder {
         let mut entries = Vec::from_iter(
             new_directories.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
         );
-        let (read_at, options) = (self.part.read_at, ensemble.options_digest());
+        let read_at = self.part.read_at;
+        let options = ensemble.options_digest();
         if let Some(mut shared) = self.shared.take() {
             ensemble.add_site_digests(&mut shared);
             entries.push(RunEntry::Shared(read_at, shared));

@@ -108,7 +108,8 @@ impl<'a> RowSubmitter<'a> {
             return 0;
         }
         let template_bytes = self.template.weight();
-        let (mut bytes, mut previous_request) = (0, None);
+        let mut bytes = 0;
+        let mut previous_request = None;
         let fitting = tasks.iter().zip(0..).take_while(|((position, body), offset)| {
             let request = self.request_of(*position);
             bytes += body.weight();
@@ -129,8 +130,9 @@ impl<'a> RowSubmitter<'a> {
         &self,
         tasks: Vec<(u64, TaskBody)>,
     ) -> Result<(Vec<u64>, Vec<TaskRange>), ClientError> {
-        let (mut positions, mut groups, mut previous_request) =
-            (Vec::new(), Vec::<TaskGroup>::new(), None);
+        let mut positions = Vec::new();
+        let mut groups = Vec::<TaskGroup>::new();
+        let mut previous_request = None;
         for (position, body) in tasks {
             let request = self.request_of(position);
             positions.push(position);
@@ -154,7 +156,8 @@ impl<'a> RowSubmitter<'a> {
         positions: &[u64],
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
-        let (template, options) = (self.template_with(request), &mut self.options);
+        let template = self.template_with(request);
+        let options = &mut self.options;
         let row_numbers = positions.iter().filter(|_| template.submit.is_some());
         // Each pair is a row, counted from 0, and a task digest. A digest of 0 means none.
         let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));

@@ -17,7 +17,8 @@ pub(crate) async fn send_inputs(
     files: &[(Digest, PathBuf)],
     source_urls: &[(FileRef, SourceUrl)],
 ) -> Result<BTreeMap<Digest, ClientError>, ClientError> {
-    let (mut batches, mut failures) = (vec![files], BTreeMap::new());
+    let mut batches = vec![files];
+    let mut failures = BTreeMap::new();
     while let Some(batch) = batches.pop() {
         let Err(error) = client.put_files(batch).await else {
             continue;

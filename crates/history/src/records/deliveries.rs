@@ -117,7 +117,8 @@ impl Deliveries {
     }
 
     fn add_record(&mut self, mut record: RunRecord) -> Result<(), FileError> {
-        let (run, start) = (record.number, record.start.clone());
+        let run = record.number;
+        let start = record.start.clone();
         record.read_entries(&mut |_, entry| {
             if let RunEntry::Task(task) = entry {
                 self.add(run, &start, &task);

@@ -33,8 +33,8 @@ use crate::{dirs, lines};
 /// Reads the old list of the tasks that were submitted to `master`, and converts it to entries of
 /// the current index.
 pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
-    let (master_dir, mut entries) =
-        (path_of("submitted", &format!("{:016x}", master.0))?, Vec::new());
+    let master_dir = path_of("submitted", &format!("{:016x}", master.0))?;
+    let mut entries = Vec::new();
     lines::read(&master_dir.join("tasks.jsonl"), 0, &mut |_, line: Value| {
         // A *part* is a range of submitted tasks. Its `output_dirs` are either `listed` in another
         // file, one per task, or `common` to all its tasks.
@@ -115,7 +115,9 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
         /// The tasks that the submit on the previous line retries.
         Retried(Vec<TaskId>),
     }
-    let (mut submits, mut retried, mut is_at_master) = (Vec::new(), BTreeSet::new(), true);
+    let mut submits = Vec::new();
+    let mut retried = BTreeSet::new();
+    let mut is_at_master = true;
     let (text, _) = read("submitted", &format!("{name}.submits")).unwrap_or_default();
     for line in text.lines().flat_map(serde_json::from_str) {
         match line {

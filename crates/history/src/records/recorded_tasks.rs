@@ -118,8 +118,10 @@ impl RecordedTasks {
         numbering: &Numbering,
         tasks: &TaskSet,
     ) -> Result<Vec<TaskId>, FileError> {
-        let (mut to_visit, mut ancestors) = (Vec::from_iter(tasks.ranges()), BTreeMap::new());
-        let (mut runs, mut seen) = (BTreeSet::new(), TaskSet::default());
+        let mut to_visit = Vec::from_iter(tasks.ranges());
+        let mut ancestors = BTreeMap::new();
+        let mut runs = BTreeSet::new();
+        let mut seen = TaskSet::default();
         while let Some(range) = to_visit.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
                 let Some(recorded) = self.find(numbering, task)? else {
@@ -177,7 +179,8 @@ impl RecordedTasks {
             // record was loaded.
             run.read_new_entries()?;
         }
-        let (run, reader) = (&*run, &mut self.reader);
+        let run = &*run;
+        let reader = &mut self.reader;
         let planned = run.planned_in(number, read_at).or_else(|| run.planned_lines(number).next());
         let end = run.end_lines(number).rfind(|line| line.task == task).map(|line| line.offset);
         let last_end = run.last_end(number).map(|line| line.offset).filter(|at| Some(*at) != end);

@@ -326,7 +326,8 @@ impl KeptOutputs {
         files: Vec<(Digest, String)>,
         is_kept: impl Fn(&ReturnedFile) -> bool,
     ) -> KeptOutputs {
-        let (mut stripped, mut result) = (run_result.clone(), Vec::new());
+        let mut stripped = run_result.clone();
+        let mut result = Vec::new();
         (stripped.stdout, stripped.stderr) = Default::default();
         stripped.outputs.retain(is_kept);
         muster_proto::tagged::append(&stripped, &mut result);
@@ -503,7 +504,8 @@ impl RunRecord {
             opened => opened.map_err(to_error)?,
         };
         let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        let (mut reader, mut line) = (BufReader::new(file), Vec::new());
+        let mut reader = BufReader::new(file);
+        let mut line = Vec::new();
         reader.read_until(b'\n', &mut line).map_err(to_error)?;
         Ok(serde_json::from_slice(&line).ok().map(|start| RunRecord {
             number,

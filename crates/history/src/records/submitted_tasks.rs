@@ -150,7 +150,8 @@ impl SubmitRecorder {
         address: SocketAddr,
     ) -> Result<SubmitRecorder, CommandError> {
         let path = path_of(master)?;
-        let (file, began) = (lines::open_for_append(&path)?, file_system_time(&path));
+        let file = lines::open_for_append(&path)?;
+        let began = file_system_time(&path);
         lines::append(
             &file,
             &path,
@@ -262,7 +263,8 @@ impl SubmittedTasks {
 
     /// Reads the indexes of all masters that have been called `name`, most recent first.
     pub(super) fn of_name(name: &str) -> Result<Vec<SubmittedTasks>, CommandError> {
-        let (legacy_masters, mut indexes) = (legacy::masters_of(name), Vec::new());
+        let legacy_masters = legacy::masters_of(name);
+        let mut indexes = Vec::new();
         let files = fs::read_dir(index_dir()?).into_iter().flatten().flatten();
         let ids = files.filter_map(|file| u64::from_str_radix(file.file_name().to_str()?, 16).ok());
         for master in BTreeSet::from_iter(ids.map(MasterId).chain(legacy_masters.iter().copied())) {

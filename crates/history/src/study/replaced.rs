@@ -142,7 +142,8 @@ impl<'a> Search<'a> {
             directories: study.runs.iter().take(1).map(|run| run.start.locate("")).collect(),
             written_elsewhere: HashMap::new(),
         };
-        let (mut reader, rows) = (EntryReader::default(), study.rows.iter().enumerate());
+        let mut reader = EntryReader::default();
+        let rows = study.rows.iter().enumerate();
         for (index, _) in rows.clone().filter(|(_, row)| !has_succeeded(row)) {
             search.add_row(index, &mut reader, true)?;
         }
@@ -165,13 +166,14 @@ impl<'a> Search<'a> {
         reader: &mut EntryReader,
         needs_written: bool,
     ) -> Result<(), FileError> {
-        let (study, row) = (self.study, &self.study.rows[index]);
+        let study = self.study;
+        let row = &self.study.rows[index];
         let last_planned = row.tries.iter().rev().find_map(|one| Some((one, one.planned?)));
         let Some((one, offset)) = last_planned.filter(|(one, _)| !one.is_on_done) else {
             return Ok(());
         };
-        let (start, planned) =
-            (&study.run_of(one).start, reader.planned(study.run_of(one), offset)?);
+        let start = &study.run_of(one).start;
+        let planned = reader.planned(study.run_of(one), offset)?;
         let declaration = (&planned.place, &planned.outputs);
         self.signatures[index] = Signature {
             arguments: planned.arguments,
@@ -280,10 +282,14 @@ impl<'a> Search<'a> {
     }
 
     fn replacement(&self, index: usize) -> Replacement {
-        let (rows, row) = (&self.study.rows, &self.study.rows[index]);
-        let (files, order) = (self.files_of(index), row.last().order);
+        let rows = &self.study.rows;
+        let row = &self.study.rows[index];
+        let files = self.files_of(index);
+        let order = row.last().order;
         let is_in_place = self.start_of(row).is_in_place;
-        let (mut last_writer, mut covered, mut has_overlap) = (None::<usize>, 0, false);
+        let mut last_writer = None::<usize>;
+        let mut covered = 0;
+        let mut has_overlap = false;
         for output in &files {
             let writer = self.later_rows(&self.writers, output.file, index).next();
             let (elsewhere, succeeded_elsewhere) =
@@ -330,7 +336,8 @@ impl<'a> Search<'a> {
 
     /// Returns the output files of a row, all from the same source.
     fn files_of(&self, index: usize) -> Vec<Output> {
-        let (rows, first) = (&self.study.rows, self.outputs.partition_point(|one| one.row < index));
+        let rows = &self.study.rows;
+        let first = self.outputs.partition_point(|one| one.row < index);
         let start = self.start_of(&rows[index]);
         let is_from_predecessor = |output: &&Output| {
             let mut writers = with_key(&self.writers, output.file).iter();
@@ -347,11 +354,13 @@ impl<'a> Search<'a> {
 
     /// Returns whether a later row may be the correction of a row that declares no output files.
     fn may_be_corrected(&self, index: usize) -> bool {
-        let (study, row) = (self.study, &self.study.rows[index]);
-        let (signature, start) = (self.signatures[index], self.start_of(row));
+        let study = self.study;
+        let row = &self.study.rows[index];
+        let signature = self.signatures[index];
+        let start = self.start_of(row);
         let source_of = |row: usize| self.files_of(row).first().map(|output| output.source);
-        let (source, is_undeclared) =
-            (source_of(index), start.is_in_place && signature.declaration.is_none());
+        let source = source_of(index);
+        let is_undeclared = start.is_in_place && signature.declaration.is_none();
         if source == Some(Source::Declared) || row.last().is_on_done {
             return false;
         }
@@ -380,7 +389,8 @@ impl<'a> Search<'a> {
         key: u64,
         index: usize,
     ) -> impl Iterator<Item = usize> + 'b {
-        let (rows, row) = (&self.study.rows, &self.study.rows[index]);
+        let rows = &self.study.rows;
+        let row = &self.study.rows[index];
         let candidates = with_key(sorted, key).iter().rev().map(|(_, later)| *later);
         candidates
             .take_while(move |later| rows[*later].last().order > row.last().order)
@@ -439,7 +449,8 @@ fn redirect_targets(command: &str) -> impl Iterator<Item = (String, bool)> {
     let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
     let has_cd = line.split(is_separator).any(|word| word == "cd");
     let targets = line.match_indices('>').filter_map(|(offset, _)| {
-        let (before, after) = (&line[..offset], &line[offset + 1..]);
+        let before = &line[..offset];
+        let after = &line[offset + 1..];
         let target = after.trim_start().split(is_separator).next()?;
         let is_log = before.ends_with('>') || before.ends_with(" 2");
         let is_file = !target.is_empty() && !target.starts_with("/dev/");

@@ -24,9 +24,11 @@ impl Study {
         let retried_runs = BTreeSet::from_iter(retried.iter().map(|row| row.last().run));
         let pending = self.wanted_rows().filter(|row| row.current().is_pending);
         let runs_with_new_rows = BTreeSet::from_iter(pending.map(|row| row.tries[0].run));
-        let (mut follows_retried, mut misses_new_rows) = (BTreeSet::new(), BTreeSet::new());
+        let mut follows_retried = BTreeSet::new();
+        let mut misses_new_rows = BTreeSet::new();
         for (index, run) in self.runs.iter().enumerate() {
-            let (start, ended) = (&run.start, || Some(DependencyKind::Ended));
+            let start = &run.start;
+            let ended = || Some(DependencyKind::Ended);
             if !start.dependencies.iter().any(|one| matches!(one, TaskDependency::Common(_))) {
                 continue;
             }
@@ -62,7 +64,8 @@ impl Study {
             let earlier = earlier.filter(|_| current.state == KnownState::Done);
             repeated.extend(earlier.filter_map(|one| Some((one.task?, (one.run, current)))));
         }
-        let (mut reader, mut outdated) = (EntryReader::default(), TaskSet::default());
+        let mut reader = EntryReader::default();
+        let mut outdated = TaskSet::default();
         let steps = self.wanted_rows().map(Row::current);
         // Most steps of a run share their predecessors, so search each range only once.
         let mut newest_by_range = HashMap::new();
@@ -91,9 +94,11 @@ impl Study {
 
     /// Returns the successful tasks that started while a task that they replace still ran in place.
     pub fn find_overlapped_corrections(&self) -> Result<TaskSet, FileError> {
-        let (mut reader, mut overlapped) = (EntryReader::default(), TaskSet::default());
+        let mut reader = EntryReader::default();
+        let mut overlapped = TaskSet::default();
         for row in self.rows.iter().filter(|row| matches!(row.replacement, Replacement::By(_))) {
-            let (old, new) = (row.current(), self.latest_of(row).current());
+            let old = row.current();
+            let new = self.latest_of(row).current();
             if self.run_of(old).start.is_in_place
                 && new.state == KnownState::Done
                 && self.started_before_end(new, old, &mut reader)?

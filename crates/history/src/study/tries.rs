@@ -129,7 +129,8 @@ impl<'a> TryFinder<'a> {
     pub fn new(runs: &'a [RecordedRun], master: &'a MasterTasks) -> TryFinder<'a> {
         let first_tasks =
             master.by_run.iter().filter_map(|(run, rows)| Some((rows.first()?.1.first, *run)));
-        let (mut newest_run_by_task, mut newest) = (Vec::from_iter(first_tasks), 0);
+        let mut newest_run_by_task = Vec::from_iter(first_tasks);
+        let mut newest = 0;
         newest_run_by_task.sort_unstable();
         for (_, run) in &mut newest_run_by_task {
             newest = newest.max(*run);
@@ -141,7 +142,8 @@ impl<'a> TryFinder<'a> {
     /// Visits the tries of a run with their identities. The tasks that the run only listed come
     /// last, and may repeat earlier identities.
     pub fn visit_tries(&self, index: usize, visit: &mut dyn FnMut(u64, Try)) {
-        let (run, mut tasks) = (&self.runs[index], Vec::new());
+        let run = &self.runs[index];
+        let mut tasks = Vec::new();
         let sources = self.master.by_run.get(&run.number).into_iter().flatten().enumerate();
         for (source, (_, rows, _)) in sources {
             let numbered = tasks_of(rows.range()).zip(rows.row + 1..);
@@ -152,7 +154,8 @@ impl<'a> TryFinder<'a> {
         numbers.extend(tasks.iter().map(|task| task.number));
         numbers.sort_unstable();
         numbers.dedup();
-        let (mut rest, last_started) = (&tasks[..], last_started_line(run));
+        let mut rest = &tasks[..];
+        let last_started = last_started_line(run);
         for number in numbers {
             let own;
             (own, rest) =
@@ -182,7 +185,8 @@ impl<'a> TryFinder<'a> {
 
     /// Returns the tries of the task `number`. `tasks` are its ids at the master, in order.
     fn tries_of(&self, index: usize, number: u64, tasks: &[MasterTask]) -> Vec<Try> {
-        let (run, mut tries) = (&self.runs[index], Vec::<Try>::new());
+        let run = &self.runs[index];
+        let mut tries = Vec::<Try>::new();
         for &MasterTask { task, source, .. } in tasks {
             let (part, _, submitted_at) = self.master.by_run[&run.number][source];
             let mut one = self.new_try(index, Some(number), part.read_at);

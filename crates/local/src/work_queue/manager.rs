@@ -149,7 +149,8 @@ impl SharedManager {
             if manager.first_task(tag).is_none() {
                 return Ok(Waited::Empty);
             }
-            let (queue, count) = (Arc::clone(&manager.listener.queue), manager.received_count);
+            let queue = Arc::clone(&manager.listener.queue);
+            let count = manager.received_count;
             drop(manager);
             let remaining =
                 timeout.saturating_sub(Duration::from_micros(clock.now().since(started_at).0));
@@ -165,7 +166,8 @@ impl Manager {
     /// Submits a task, and returns its id and allocated resources. A missing input is reported in
     /// the task's result instead of as an error.
     pub fn submit(&mut self, spec: TaskSpec) -> Result<(u64, Amounts), CallError> {
-        let (id, mut entry) = (self.next_id, self.entry_of(&spec));
+        let id = self.next_id;
+        let mut entry = self.entry_of(&spec);
         let template = self.settings.template(wall_ms(), id, &spec, &entry.allocated)?;
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);

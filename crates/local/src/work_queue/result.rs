@@ -79,8 +79,10 @@ impl TaskReport {
         let Some(EndedTask { usage, record, .. }) = &self.ended else {
             return Amounts::new();
         };
-        let (wall, cpu) = (usage.wall.as_secs_f64(), usage.cpu.as_secs_f64());
-        let (cores, end) = (cpu / wall.max(1e-6), record.finished_ms as f64 / 1e3);
+        let wall = usage.wall.as_secs_f64();
+        let cpu = usage.cpu.as_secs_f64();
+        let cores = cpu / wall.max(1e-6);
+        let end = record.finished_ms as f64 / 1e3;
         let megabytes = |bytes: u64| (bytes as f64 / MIB).ceil();
         let measured = [
             ("cores", cores.ceil()),

@@ -86,7 +86,9 @@ impl TaskSpec {
     pub(super) fn translate(self) -> Result<(NewTask, Vec<(String, PathBuf)>), CallError> {
         let is_call = self.call.is_some();
         let mut task = self.call.map(|call| call.task).unwrap_or_default();
-        let (mut inputs, mut watched, mut setup_steps) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut inputs = BTreeMap::new();
+        let mut watched = Vec::new();
+        let mut setup_steps = Vec::new();
         for TaskFile { remote, spec } in self.files {
             let mut add_input = |source, kind| {
                 let name = remote.clone();

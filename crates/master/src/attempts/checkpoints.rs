@@ -72,7 +72,9 @@ pub(crate) fn continue_task(
     run: &ReportedRun,
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
-    let (attempt, task, run_result) = (run.attempt, run.task(), &*run.ran);
+    let attempt = run.attempt;
+    let task = run.task();
+    let run_result = &*run.ran;
     if leases.sched.is_aborted(attempt.key) {
         leases.counts.add_loss(Loss::FastAbort);
     }

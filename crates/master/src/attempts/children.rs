@@ -30,8 +30,10 @@ impl Attempts {
         reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let (state, leases) = (journal.state(), &mut self.leases);
-        let (attempt, task) = (reported.attempt, reported.attempt.key.task);
+        let state = journal.state();
+        let leases = &mut self.leases;
+        let attempt = reported.attempt;
+        let task = reported.attempt.key.task;
         let is_leased = leases.tasks.is_leased(attempt, child);
         let is_leased_or_ahead = is_leased || leases.tasks.is_leased_ahead(attempt, child);
         if !is_leased_or_ahead && leases.refused.contains(link, attempt) {
@@ -150,7 +152,8 @@ impl Attempts {
         reported: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let (key, leases) = (reported.attempt.key, &mut self.leases);
+        let key = reported.attempt.key;
+        let leases = &mut self.leases;
         leases.end_speculative_run(key);
         if let Some(holder) = leases.sched.forget(key)
             && let Some(link) = leases.children.link_of(holder)

@@ -164,7 +164,8 @@ impl Leases {
         journal: &MasterJournal,
         out: &mut Vec<Effect>,
     ) -> Vec<TaskId> {
-        let (state, mut ended) = (journal.state(), Vec::new());
+        let state = journal.state();
+        let mut ended = Vec::new();
         let DataWrites { sites, pending_requests, last_sequence, next_request_at: due } =
             &mut self.writes;
         *due = None;

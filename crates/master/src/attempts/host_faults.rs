@@ -24,8 +24,11 @@ impl Attempts {
         run: &ReportedRun,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (state, leases) = (journal.state(), &mut self.leases);
-        let (key, task, attempt_no) = (run.attempt.key, run.task(), run.attempt.attempt_no);
+        let state = journal.state();
+        let leases = &mut self.leases;
+        let key = run.attempt.key;
+        let task = run.task();
+        let attempt_no = run.attempt.attempt_no;
         let Some((template, open_task)) = state.task_with_template(task) else {
             return false;
         };

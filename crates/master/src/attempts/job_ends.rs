@@ -119,7 +119,8 @@ impl JobEndTracker {
                 run_time: leases.tasks.get(task)?.clock.read(now) - saved,
             })
         };
-        let (children, sched) = (&leases.children, &leases.sched);
+        let children = &leases.children;
+        let sched = &leases.sched;
         (self.workers).note_departure(now, link, departure, children, sched, describe);
     }
 
@@ -218,7 +219,9 @@ impl Attempts {
         interruption: &PendingInterruption,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, task, end) = (journal.state(), interruption.attempt.task, interruption.end);
+        let state = journal.state();
+        let task = interruption.attempt.task;
+        let end = interruption.end;
         let event = TaskEvent::JobEnded(interruption.attempt.attempt_no, Box::new(end));
         self.leases.history.add(now, task, event);
         if state.saved_time(task) > interruption.attempt.saved {
@@ -283,7 +286,8 @@ impl Attempts {
         job_ends.next_check = now + CHECK_INTERVAL;
         let mut outcomes = Vec::new();
         for (task, used_up) in job_ends.used_up_jobs.clone() {
-            let (key, sched) = (state.key(task), &mut self.leases.sched);
+            let key = state.key(task);
+            let sched = &mut self.leases.sched;
             let Some(task_kind) =
                 sched.kind_of_waiting(key).filter(|_| used_up.next != NextJob::Same)
             else {

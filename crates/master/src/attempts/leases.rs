@@ -129,7 +129,8 @@ impl Leases {
         let progress = self.sched.place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
         let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
         for placement in placements {
-            let (task, child) = (placement.key.task, placement.child);
+            let task = placement.key.task;
+            let child = placement.child;
             // If a lost input has been recomputed, switch the task to the new file. A task with a
             // checkpoint is the exception: it tries its original inputs first, because a cache may
             // still have them.
@@ -345,7 +346,9 @@ impl Leases {
 
     /// Checks that the stages agree with the scheduler and the counters.
     pub fn check(&self, state: &DurableState) {
-        let (mut arriving, mut leased, mut ahead) = (0, 0, 0);
+        let mut arriving = 0;
+        let mut leased = 0;
+        let mut ahead = 0;
         for (task, live) in self.tasks.iter() {
             assert!(state.open.contains_key(&task), "{task} is live and has its outcome");
             let holder = self.sched.child_of(state.key(task));

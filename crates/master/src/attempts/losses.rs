@@ -62,7 +62,8 @@ impl Attempts {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, task) = (journal.state(), attempt.key.task);
+        let state = journal.state();
+        let task = attempt.key.task;
         if self.leases.tasks.is_leased_ahead(attempt, child) {
             // The task was still waiting at the child for its predecessors.
             self.take_back_successor(now, state, task);
@@ -88,7 +89,8 @@ impl Attempts {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, leases) = (journal.state(), &mut self.leases);
+        let state = journal.state();
+        let leases = &mut self.leases;
         let key = state.key(task);
         if leases.continue_with_speculative_run(now, key, loss) {
             return None;
@@ -145,7 +147,8 @@ impl Attempts {
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, leases) = (journal.state(), &mut self.leases);
+        let state = journal.state();
+        let leases = &mut self.leases;
         let (attempt_no, child) = leases.tasks.lease_of(task)?;
         let link = leases.children.link_of(child)?;
         let attempt = state.attempt(task, attempt_no);
@@ -174,7 +177,8 @@ impl Attempts {
         task: TaskId,
         loss: Loss,
     ) -> bool {
-        let (key, leases) = (state.key(task), &mut self.leases);
+        let key = state.key(task);
+        let leases = &mut self.leases;
         let timer = &mut leases.recall_timer;
         if !timer.is_returned(child, key, loss, &leases.sched) {
             // The task was not recalled, or the child is shutting down. If the task has not

@@ -192,7 +192,8 @@ impl Queues {
         task: TaskId,
     ) -> Option<TemplateId> {
         let workers = self.workers(&leases.sched, &leases.children);
-        let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
+        let variants = &mut self.variants;
+        let tasks = &mut leases.tasks;
         self.second_tries.cap_request(state, workers, variants, tasks, task);
         variants.for_task(state, tasks, task)
     }
@@ -206,7 +207,8 @@ impl Queues {
         run: &ReportedRun,
     ) -> Option<TaskEvent> {
         let workers = self.workers(&leases.sched, &leases.children);
-        let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
+        let variants = &mut self.variants;
+        let tasks = &mut leases.tasks;
         self.second_tries.plan(state, workers, variants, tasks, run)
     }
 

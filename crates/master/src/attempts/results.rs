@@ -73,7 +73,8 @@ impl Leases {
 
     /// Decides whether to accept a run.
     pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
-        let (attempt, task) = (run.attempt, run.task());
+        let attempt = run.attempt;
+        let task = run.task();
         // A slow task may be running twice: under its lease, and as a speculative copy. End
         // whichever has not reported this run. Do that first, so that a winning copy takes over the
         // lease and is not judged as late.
@@ -104,7 +105,8 @@ impl Leases {
         verdict: Verdict,
         out: &mut Vec<Effect>,
     ) -> Option<ReportedRun> {
-        let (key, run_result) = (run.attempt.key, &*run.ran);
+        let key = run.attempt.key;
+        let run_result = &*run.ran;
         let is_current = verdict == Verdict::Accept;
         let is_interrupted = is_interruption(state, key.task, run_result);
         let files = files_to_fetch(&self.children, run.child, run_result);
@@ -169,7 +171,8 @@ impl Leases {
         let urgency =
             Urgency::of(with_template.map_or(0, |(template, _)| template.policy.priority));
         for (digest, bytes) in files {
-            let (file, fetches) = (FileRef { digest, bytes }, &mut self.arrivals.fetches);
+            let file = FileRef { digest, bytes };
+            let fetches = &mut self.arrivals.fetches;
             fetches.start(link, file, urgency, Some(key.task), out);
         }
     }
@@ -249,7 +252,8 @@ impl Leases {
 
     /// Builds a task's outcome from its final run, and cancels any other attempt at the task.
     pub fn conclude(&mut self, state: &DurableState, run: ReportedRun, attempts: u32) -> Outcome {
-        let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
+        let task = run.task();
+        let attempt_no = run.attempt.attempt_no;
         let ReportedRun { child, ran: run_result, .. } = run;
         if !self.tasks.is_leased(run.attempt, child) {
             self.cancel_attempt(state, task);
@@ -280,7 +284,8 @@ impl Attempts {
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<ReportedRun> {
-        let (state, leases) = (journal.state(), &mut self.leases);
+        let state = journal.state();
+        let leases = &mut self.leases;
         let TaskStage::Arriving { attempt_no, result } = leases.tasks.stage_of(task)? else {
             return None;
         };
@@ -319,13 +324,15 @@ impl Attempts {
         run: &mut ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<u32> {
-        let (attempt, task) = (run.attempt, run.task());
+        let attempt = run.attempt;
+        let task = run.task();
         // The acknowledgement is held until the records below are durable, because it lets the
         // child drop its copy.
         self.leases.outbox.acknowledge(run.link, attempt);
         // Read the saved time now, because the code below replaces the checkpoint.
         let open_task = journal.state().open.get(&task)?;
-        let (template, saved_time) = (open_task.template, open_task.body.saved_time());
+        let template = open_task.template;
+        let saved_time = open_task.body.saved_time();
         let failures = open_task.body.progress.as_ref().map_or(0, |progress| progress.failures);
         if is_interruption(journal.state(), task, &run.ran) {
             let Attempts { leases, queues } = self;
@@ -365,7 +372,8 @@ impl Attempts {
         run: &ReportedRun,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
+        let task = run.task();
+        let attempt_no = run.attempt.attempt_no;
         let leases = &mut self.leases;
         let Some((template, open_task)) = journal.state().task_with_template(task) else {
             return false;
@@ -461,7 +469,9 @@ fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult
 
 /// Collects the facts needed to judge a late run, including the work that competes with it.
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
-    let (attempt, child, run_result) = (run.attempt, run.child, &*run.ran);
+    let attempt = run.attempt;
+    let child = run.child;
+    let run_result = &*run.ran;
     let task = run.task();
     let saved_time =
         |run_result: &RunResult| run_result.checkpoint().map(|checkpoint| checkpoint.run_time);

@@ -65,7 +65,8 @@ impl SecondTries {
         tasks: &mut LiveTasks,
         run: &ReportedRun,
     ) -> Option<TaskEvent> {
-        let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
+        let task = run.task();
+        let attempt_no = run.attempt.attempt_no;
         let failure = run.ran.result.as_ref().err()?;
         if let Failure::Exhausted { resource, limit, .. } = *failure {
             let granted = granted_amount(state, variants, tasks, run.attempt, resource);

@@ -103,8 +103,9 @@ impl Start {
         role: Role,
         out: &mut Vec<Effect>,
     ) {
-        let (master, epoch, process) =
-            (journal.state().master, journal.state().epoch, self.process);
+        let master = journal.state().master;
+        let epoch = journal.state().epoch;
+        let process = self.process;
         // Task numbers are skipped only when the master starts from a copied state.
         if self.incarnation.skipped_tasks > 0 {
             let take_over_age = self.took_over_at.map(|at| now.since(at));

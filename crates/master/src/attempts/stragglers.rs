@@ -44,7 +44,9 @@ impl Leases {
         placement: Placement,
         out: &mut Vec<Effect>,
     ) {
-        let (state, task, child) = (journal.state(), placement.key.task, placement.child);
+        let state = journal.state();
+        let task = placement.key.task;
+        let child = placement.child;
         let open_task = state.open.get(&task);
         let was_leased_ahead =
             open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
@@ -84,7 +86,8 @@ impl Leases {
     /// Ends the losing run when either the original or the speculative run reports a result. The
     /// reporting child normally holds the lease afterwards.
     pub(super) fn end_other_run(&mut self, state: &DurableState, run: &ReportedRun) {
-        let (attempt, key) = (run.attempt, run.attempt.key);
+        let attempt = run.attempt;
+        let key = run.attempt.key;
         let Some(speculative_child) = self.sched.speculative_child_of(key) else {
             return;
         };

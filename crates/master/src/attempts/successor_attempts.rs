@@ -133,11 +133,13 @@ impl Attempts {
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<ChildId> {
-        let (state, leases) = (journal.state(), &mut self.leases);
+        let state = journal.state();
+        let leases = &mut self.leases;
         let TaskStage::Ahead { attempt_no, child } = *leases.tasks.stage_of(task)? else {
             return None;
         };
-        let (class, key) = (self.queues.class_for(state, leases, task)?, state.key(task));
+        let class = self.queues.class_for(state, leases, task)?;
+        let key = state.key(task);
         let task_state = leases.tasks.or_default(task);
         task_state.stage = TaskStage::Leased { attempt_no, child };
         task_state.clock = RunClock::start(now, Span::ZERO);
@@ -163,7 +165,8 @@ impl Attempts {
         attempt: AttemptId,
         out: &mut Vec<Effect>,
     ) {
-        let (state, leases) = (journal.state(), &mut self.leases);
+        let state = journal.state();
+        let leases = &mut self.leases;
         let task = attempt.key.task;
         leases.withdraw(state, task);
         leases.tasks.or_default(task).closed_attempt = Some(attempt.attempt_no);

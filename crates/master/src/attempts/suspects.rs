@@ -81,7 +81,8 @@ impl Suspects {
         live_tasks: &mut LiveTasks,
         tasks: impl IntoIterator<Item = TaskId>,
     ) {
-        let (current, deaths_before) = (self.current, self.total_deaths);
+        let current = self.current;
+        let deaths_before = self.total_deaths;
         for task in tasks {
             // Count the death once, and only if the worker held a task.
             self.total_deaths = deaths_before + 1;

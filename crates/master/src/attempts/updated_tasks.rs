@@ -40,7 +40,8 @@ impl Attempts {
     /// Applies a recorded change to a task's queue or lease. If a disconnected site has the task,
     /// returns that site's name.
     pub fn apply_task_update(&mut self, state: &DurableState, task: TaskId) -> Option<String> {
-        let (Attempts { leases, queues }, key) = (self, state.key(task));
+        let Attempts { leases, queues } = self;
+        let key = state.key(task);
         if let Some((attempt_no, child)) = leases.tasks.stage_of(task).and_then(TaskStage::attempt)
         {
             if let Some(class) = queues.class_for(state, leases, task) {

@@ -122,7 +122,8 @@ impl Variants {
         task: TaskId,
     ) -> Option<TemplateId> {
         let open_task = state.open.get(&task)?;
-        let (origin, task_variant) = (open_task.template, tasks.variant_of(task));
+        let origin = open_task.template;
+        let task_variant = tasks.variant_of(task);
         let has_archive = open_task.body.made_inputs().iter().any(|input| input.pack.is_some());
         // Without `progress`, the task has received no inputs since it was submitted.
         if open_task.body.progress.is_none() {
@@ -286,7 +287,8 @@ impl<'a> KnownWorkers<'a> {
         // licences), unless they are counted for the whole project.
         let mut request = template.request();
         (_, request.counted) = request.counted.split_by(self.sched.project_resources());
-        let (needed, resources) = (request.clone(), request.resources);
+        let needed = request.clone();
+        let resources = request.resources;
         let workers_with_features =
             self.children.featured_workers().filter(move |(child, worker)| {
                 !template.features.is_empty()

@@ -137,7 +137,8 @@ impl Dependents {
         if *self.unmet_counts.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
         }
-        let (mut split, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let mut split = BTreeSet::new();
+        let mut names = BTreeSet::new();
         for dependency in BTreeSet::from_iter(state.dependencies(task)) {
             // A dependency leaves `waiting` when it is met.
             let is_met = !self.waiting.contains_key(dependency);
@@ -353,7 +354,8 @@ pub(crate) fn give_outputs(
         Some(cached) => cached,
         None => new_summary.insert(FanIn::of(&open.body)),
     };
-    let (mut new_inputs, mut met_weight) = (Vec::new(), 0);
+    let mut new_inputs = Vec::new();
+    let mut met_weight = 0;
     for dependency in BTreeSet::from_iter(met) {
         let Some(name) = dependency.input_name() else {
             continue;

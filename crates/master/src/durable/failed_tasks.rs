@@ -167,18 +167,21 @@ mod tests {
     #[test]
     fn retried_ranges_match_a_per_task_map() {
         for seed in 0..200 {
-            let (mut rng, mut failed) = (Rng::new(seed), FailedTasks::default());
+            let mut rng = Rng::new(seed);
+            let mut failed = FailedTasks::default();
             let mut model = BTreeMap::new();
             for _ in 0..60 {
                 let task = 1 + rng.below(30);
                 // The retry's number is 100 or 101 higher, so only some neighbouring tasks share a
                 // range.
-                let (task, new) = (TaskId(task), TaskId(task + 100 + rng.below(2)));
+                let new = TaskId(task + 100 + rng.below(2));
+                let task = TaskId(task);
                 failed.take(task, Some(new));
                 model.insert(task, new);
             }
             assert_eq!(BTreeMap::from_iter(failed.retried()), model);
-            let (first, last) = (TaskId(rng.below(15)), TaskId(15 + rng.below(20)));
+            let first = TaskId(rng.below(15));
+            let last = TaskId(15 + rng.below(20));
             assert!(
                 failed.retried_in(first, last).eq(model.range(first..=last).map(|entry| *entry.0))
             );

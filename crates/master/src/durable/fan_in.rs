@@ -144,7 +144,8 @@ mod tests {
             });
             let mut body = TaskBody { dependencies: dependencies.collect(), ..TaskBody::default() };
             let mut expected = body.dependencies.to_vec();
-            let (mut index, mut received) = (FanIn::of(&body), BTreeSet::new());
+            let mut index = FanIn::of(&body);
+            let mut received = BTreeSet::new();
             for _ in 0..80 {
                 let number = rng.below(50);
                 let input = MadeInput {

@@ -214,7 +214,8 @@ impl DurableState {
     /// Returns a digest of the names and contents of a task's inputs. Another task's output is
     /// identified by its contents if they are known, and otherwise by its producer.
     fn inputs_digest(&self, template: &Template, body: &TaskBody) -> u64 {
-        let (mut received, mut unknown_outputs) = (body.made_inputs().to_vec(), BTreeSet::new());
+        let mut received = body.made_inputs().to_vec();
+        let mut unknown_outputs = BTreeSet::new();
         for dependency in &body.dependencies {
             let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
                 continue;
@@ -234,7 +235,8 @@ impl DurableState {
         let files = files.filter(|input| !(is_call && input.name.as_str().starts_with(".muster-")));
         let files =
             BTreeSet::from_iter(files.map(|input: &InputFile| (&input.name, input.file.digest)));
-        let (mut bytes, mut digest) = (Vec::new(), [0; 8]);
+        let mut bytes = Vec::new();
+        let mut digest = [0; 8];
         tagged::append(&(files, unknown_outputs), &mut bytes);
         digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
         u64::from_le_bytes(digest)

@@ -51,7 +51,8 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
                 _,
                 Vec<TaskBody>,
             ) = read(payload)?;
-            let (contents, tasks) = (contents.map(Into::into), convert(tasks));
+            let contents = contents.map(Into::into);
+            let tasks = convert(tasks);
             MasterEvent::Submitted(Submitted {
                 session,
                 sequence,

@@ -64,7 +64,8 @@ impl DurableState {
         let Some(open_task) = self.open.get_mut(&leased.task) else {
             return;
         };
-        let (old_weight, basis) = (open_task.body.weight(), open_task.body.basis());
+        let old_weight = open_task.body.weight();
+        let basis = open_task.body.basis();
         let lease =
             LeaseAhead { attempt_no: leased.attempt_no, awaited: leased.awaited.clone(), basis };
         let progress = open_task.body.progress.get_or_insert_default();

@@ -136,8 +136,8 @@ impl DurableState {
             return;
         };
         self.fan_ins.forget(task);
-        let (old_weight, old_files): (usize, Vec<InputFile>) =
-            (body.weight(), body.files().cloned().collect());
+        let old_weight: usize = body.weight();
+        let old_files: Vec<InputFile> = body.files().cloned().collect();
         change(body);
         self.open_weight = self.open_weight + body.weight() - old_weight;
         let new_files: Vec<InputFile> = body.files().cloned().collect();

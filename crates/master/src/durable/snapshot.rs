@@ -205,7 +205,8 @@ impl DurableState {
 
     /// Returns the records of the files that sites have read from their data directories.
     fn data_records(&self) -> impl Iterator<Item = MasterEvent> {
-        let (paths, sites) = (self.data_paths.iter(), self.data_sites.iter());
+        let paths = self.data_paths.iter();
+        let sites = self.data_sites.iter();
         let paths = paths.map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
         paths.chain(sites.map(|(digest, site)| MasterEvent::DataSite(*digest, site.clone())))
     }

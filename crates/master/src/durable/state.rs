@@ -358,7 +358,8 @@ impl DurableState {
             self.add_template(*template, contents);
         }
         for (task, body) in (first.0..).map(TaskId).zip(tasks) {
-            let (template, body) = (*template, body.clone());
+            let template = *template;
+            let body = body.clone();
             self.add_task(task, OpenTask { template, body });
         }
         self.count_new_tasks(tasks.len() as u64);
@@ -419,8 +420,8 @@ impl DurableState {
             let failed = self.failed.iter().next().map(|(task, _)| task);
             // Later tasks may read cached outputs and site outputs, so their submitters are kept
             // too.
-            let (cached, first_producer) =
-                (self.output_cache.first_task(), self.lineage.first_maker());
+            let cached = self.output_cache.first_task();
+            let first_producer = self.lineage.first_maker();
             let oldest =
                 [open, self.undelivered.by_task().keys().next(), failed, cached, first_producer];
             let oldest = oldest.into_iter().flatten().min();

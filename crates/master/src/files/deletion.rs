@@ -80,7 +80,8 @@ impl Files {
             // Outputs that tasks have read are kept for later readers, up to a total size. The
             // outputs that no longer fit are due at once.
             if !state.is_referenced(digest) {
-                let (file, bytes_max) = (FileRef { digest, bytes }, self.eviction.bytes_max);
+                let file = FileRef { digest, bytes };
+                let bytes_max = self.eviction.bytes_max;
                 for evicted in self.intermediate_outputs.release(file, bytes_max) {
                     collector.schedule_at_site(now, evicted);
                 }

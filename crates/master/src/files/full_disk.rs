@@ -56,7 +56,8 @@ impl OwnDisk {
 
     /// Shortens the grace period of unneeded files while the disk is low on space.
     pub fn adjust_grace(&self, now: Time, arrivals: &Arrivals, collector: &mut FileCollector) {
-        let (space, is_full) = (self.space, self.is_full(now, arrivals));
+        let space = self.space;
+        let is_full = self.is_full(now, arrivals);
         if is_full {
             collector.release_orphaned();
         }

@@ -67,7 +67,8 @@ impl FullSites {
         );
         let has_freed = !to_free.is_empty();
         sites.end_retention(state, link, to_free);
-        let (mut bytes, move_count_max) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));
+        let mut bytes = 0;
+        let move_count_max = outputs.len().div_ceil(4).min(MOVING_MAX);
         let fitting = outputs.into_iter().filter(|file| {
             let fits = space.has_room_for_input(file.bytes.saturating_add(bytes));
             bytes += if fits { file.bytes } else { 0 };

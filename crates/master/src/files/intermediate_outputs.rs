@@ -112,7 +112,8 @@ mod tests {
         // Simulates a task that reads file `n` and finishes, and returns the evicted files. The
         // cache holds two blocks.
         let mut read = |n: u8, blocks: u64| {
-            let (digest, bytes) = (Digest([n; 32]), blocks * DISK_BLOCK_BYTES);
+            let digest = Digest([n; 32]);
+            let bytes = blocks * DISK_BLOCK_BYTES;
             outputs.add_reader(digest);
             outputs.release(FileRef { digest, bytes }, 2 * DISK_BLOCK_BYTES)
         };

@@ -133,7 +133,8 @@ impl CacheEviction {
         let cache = &state.output_cache;
         let mut files = cache.file_count.saturating_sub(self.pinned_files);
         let mut bytes = cache.bytes.saturating_sub(self.pinned_bytes);
-        let (mut evicted, mut needed_by_retries) = (Vec::new(), None);
+        let mut evicted = Vec::new();
+        let mut needed_by_retries = None;
         while let Some(&(at, task)) = self.due.front() {
             let is_over_limit = files > OUTPUT_CACHE_FILES_MAX
                 || bytes > self.bytes_max.min(disk.cache_bytes_max());

@@ -116,7 +116,8 @@ impl DataRequests {
         self.request_count += 1;
         let forwarded_id = FIRST_DATA_REQUEST + self.request_count;
         self.write_checks.insert(forwarded_id, WriteCheck { user, ask: request_id, foreman });
-        let (master, person) = (state.master, person.map(str::to_owned));
+        let master = state.master;
+        let person = person.map(str::to_owned);
         out.push(send_now(
             foreman,
             WriteData { ask: forwarded_id, master, person, place, write: None, check },
@@ -195,7 +196,8 @@ impl DataRequests {
                 out,
             );
         }
-        let (pending, mut unanswered) = (&mut self.lookups, Vec::new());
+        let pending = &mut self.lookups;
+        let mut unanswered = Vec::new();
         pending.retain(
             |_, request| !matches!(request.requester, Requester::User(user, _) if user == link),
         );

@@ -115,8 +115,10 @@ impl Master {
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         let Master { journal, users, views, .. } = self;
-        let (state, leases) = (journal.state(), &mut self.attempts.leases);
-        let (person, name) = (users.watchers.person(link), users.watchers.name(link));
+        let state = journal.state();
+        let leases = &mut self.attempts.leases;
+        let person = users.watchers.person(link);
+        let name = users.watchers.name(link);
         // A user with limited rights may act only on their own tasks, so filter the frame first.
         match limit_to_own(now, state, &mut leases.history, person, frame) {
             Frame::Offer(offer) => self.accept_offer(now, link, &offer),
@@ -217,7 +219,8 @@ impl Master {
                 out.push(send_after(self.journal.last(), link, KeysReleased {}));
             }
             Frame::Drains(drains) => {
-                let (sched, children) = (&mut leases.sched, &leases.children);
+                let sched = &mut leases.sched;
+                let children = &leases.children;
                 let wall = self.config.wall;
                 change_drains(journal, sched, children, wall, link, &drains, out);
             }

@@ -41,7 +41,8 @@ impl Master {
     pub(super) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.meter_disconnect(now, link);
         let Master { files, views, .. } = self;
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         let awaited_outputs = &mut self.chains.awaited_outputs;
         // Ask again later for the lost files that this site was rereading from its storage.
         for digest in files.data_requests.disconnect(link, out) {
@@ -77,7 +78,8 @@ impl Master {
     /// Handles a child's new offer.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
         self.attempts.leases.reserves.set_offer(now, link, offer);
-        let (leases, job_ends) = (&self.attempts.leases, &mut self.attempts.queues.job_ends);
+        let leases = &self.attempts.leases;
+        let job_ends = &mut self.attempts.queues.job_ends;
         (job_ends.workers).note_offer(now, link, offer, &leases.children);
         // An offer without resources announces that the child is leaving.
         if offer.shapes.is_empty() {

@@ -46,7 +46,8 @@ impl Master {
             // Mark an outcome as delivered at once if no user will collect it. That is the case if
             // the task came from the `sbatch` emulation, or was replaced by a new task with the
             // same idempotency key.
-            let (state, keys) = (self.journal.state(), &mut self.users.keys);
+            let state = self.journal.state();
+            let keys = &mut self.users.keys;
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
             let unwanted =
@@ -127,7 +128,8 @@ impl Master {
 
     /// Processes the next batch of tasks from the oldest cancellation request.
     pub(super) fn cancel_next_batch(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         self.users.failure_limits.enforce(state, &mut self.users.cancellations);
         if let Some(tasks) = self.users.cancellations.take_next(now, state, leases) {
             self.cancel_tasks(now, &tasks, out);
@@ -141,7 +143,8 @@ impl Master {
     pub(super) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
         let stopped = self.attempts.leases.take_stopped(now, self.journal.state());
         self.cancel_tasks(now, &stopped, out);
-        let (stopping, lsn) = (self.attempts.leases.stopping(), self.journal.last());
+        let stopping = self.attempts.leases.stopping();
+        let lsn = self.journal.last();
         self.users.cancellations.answer_finished(stopping, lsn, out);
     }
 

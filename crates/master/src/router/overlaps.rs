@@ -14,8 +14,9 @@ impl Master {
     /// Fails the task if it is unfinished, or records that its accepted result may be corrupt.
     /// Repeated reports are harmless.
     pub(super) fn note_overlap(&mut self, now: Time, attempt: AttemptId, out: &mut Vec<Effect>) {
-        let (state, leases, task) =
-            (self.journal.state(), &mut self.attempts.leases, attempt.key.task);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
+        let task = attempt.key.task;
         if let Some((template, _)) = state.task_with_template(task) {
             // The task is unfinished. Fail it, unless it is not an in-place task or still waits for
             // its predecessors.

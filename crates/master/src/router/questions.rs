@@ -57,7 +57,8 @@ impl Master {
             }
             ExplainSubject::File(digest) => {
                 let local_explanation = self.explainer().explain_file(digest);
-                let (queries, children) = (&mut self.views.queries, &self.attempts.leases.children);
+                let queries = &mut self.views.queries;
+                let children = &self.attempts.leases.children;
                 queries.ask_about_file(now, link, digest, local_explanation, children, out);
             }
         }
@@ -83,7 +84,8 @@ impl Master {
                 let Some(table) = self.views.activity_table() else {
                     return answer(Answer::Unavailable);
                 };
-                let (master, leases) = (Some(self.state().master), &self.attempts.leases);
+                let master = Some(self.state().master);
+                let leases = &self.attempts.leases;
                 let local_workers = table.workers(now, master, after.as_ref(), &leases.sched);
                 let question = Question::Workers { master, after };
                 let inspect = Inspect { ask: request_id, question };
@@ -141,8 +143,10 @@ impl Master {
     }
 
     pub(super) fn sample_load(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let (state, leases) = (self.journal.state(), &self.attempts.leases);
-        let (wall, dependents) = (self.config.wall, &self.chains.dependents);
+        let state = self.journal.state();
+        let leases = &self.attempts.leases;
+        let wall = self.config.wall;
+        let dependents = &self.chains.dependents;
         if let Some(activity) = &mut self.views.activity
             && let Some(sample) = activity.sample_load(now, wall, state, leases, dependents)
         {

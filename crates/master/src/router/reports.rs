@@ -36,7 +36,9 @@ impl Master {
         // Collect the outcomes, so that the whole frame needs only one journal record.
         let mut outcomes = Vec::new();
         for report in frame.reports {
-            let (state, task, end) = (self.state(), report.task, report.end);
+            let state = self.state();
+            let task = report.task;
+            let end = report.end;
             let attempt = state.attempt(task, report.attempt_no);
             if !state.successors.is_empty() && !state.open_predecessors_of(task).is_empty() {
                 // This task still waits for predecessors, whose results may have come earlier in
@@ -92,8 +94,10 @@ impl Master {
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
         self.attempts.adopt_reserved_run(now, &mut self.journal, &run, out);
-        let (state, attempts) = (self.journal.state(), &mut self.attempts);
-        let (attempt, task) = (run.attempt, run.task());
+        let state = self.journal.state();
+        let attempts = &mut self.attempts;
+        let attempt = run.attempt;
+        let task = run.task();
         let verdict = attempts.leases.judge_run(now, state, &run);
         let is_requeued_for_host_fault = verdict == Verdict::Accept
             && attempts.move_if_host_fails(now, &self.journal, &run, out);
@@ -154,7 +158,8 @@ impl Master {
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
         let attempt_count = self.attempts.settle_run(now, &mut self.journal, &mut run, out)?;
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         self.files.unrecorded.add_run(state, &mut leases.sites(), &run);
         Some(leases.conclude(state, run, attempt_count))
     }
@@ -193,7 +198,8 @@ impl Master {
                     self.requeue_waiting(digest);
                 }
                 for task in waiting_tasks {
-                    let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+                    let state = self.journal.state();
+                    let leases = &mut self.attempts.leases;
                     if leases.give_up_result(state, link, digest, task) {
                         self.lose_attempt(now, task, Loss::NotStaged, out);
                     }

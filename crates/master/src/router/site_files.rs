@@ -17,7 +17,8 @@ impl Master {
     /// Journals the pending site outputs, and requeues the tasks that were waiting for them.
     pub(super) fn record_site_outputs(&mut self, out: &mut Vec<Effect>) {
         for (peer, outputs) in self.files.unrecorded.take() {
-            let (journal, sites) = (&mut self.journal, &mut self.attempts.leases.sites());
+            let journal = &mut self.journal;
+            let sites = &mut self.attempts.leases.sites();
             for digest in self.files.record_site_outputs(journal, sites, peer, outputs, out) {
                 self.requeue_waiting(digest);
             }
@@ -35,7 +36,8 @@ impl Master {
     /// The foreman may also be asked to read data files in place of a disconnected foreman of the
     /// same site.
     pub(super) fn restore_site_outputs(&mut self, child: ChildId, out: &mut Vec<Effect>) {
-        let (state, attempts) = (self.journal.state(), &mut self.attempts);
+        let state = self.journal.state();
+        let attempts = &mut self.attempts;
         let awaited_outputs = &mut self.chains.awaited_outputs;
         if let Some(peer) = &foreman_peer(&attempts.leases.children, child).cloned() {
             awaited_outputs.note_reconnect(peer);
@@ -63,7 +65,8 @@ impl Master {
         // If the site is connected, the fetch shows whether it still has the file.
         self.handle_missed(digest, out);
         let Master { chains, files, .. } = self;
-        let (state, children) = (self.journal.state(), &self.attempts.leases.children);
+        let state = self.journal.state();
+        let children = &self.attempts.leases.children;
         chains.awaited_outputs.await_site(now, state, children, digest);
         files.data_requests.read_elsewhere(state, children, digest, out);
         if !state.site_outputs.contains_key(&digest) {
@@ -79,7 +82,8 @@ impl Master {
         digest: Digest,
         out: &mut Vec<Effect>,
     ) {
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         let requests = &mut self.files.data_requests;
         if link_to_holder(state, &leases.children, digest) == Some(link)
             && !requests.read_again(state, &leases.children, digest, out)
@@ -93,7 +97,8 @@ impl Master {
     /// them. A data file is requested again instead.
     pub(super) fn recompute_absent(&mut self, now: Time, out: &mut Vec<Effect>) {
         while let Some(digest) = self.chains.awaited_outputs.pop_timed_out(now) {
-            let (state, children) = (self.journal.state(), &self.attempts.leases.children);
+            let state = self.journal.state();
+            let children = &self.attempts.leases.children;
             let requests = &mut self.files.data_requests;
             if requests.read_again(state, children, digest, out)
                 || !is_site_disconnected(state, children, digest)
@@ -127,7 +132,8 @@ impl Master {
     /// Reruns the task that produced an output, unless it is already being rerun. Returns whether
     /// the output may be recovered.
     fn recompute(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) -> bool {
-        let (state, variants) = (self.journal.state(), &mut self.attempts.queues.variants);
+        let state = self.journal.state();
+        let variants = &mut self.attempts.queues.variants;
         if state.lineage.is_being_recomputed(digest) {
             return true;
         }
@@ -152,12 +158,14 @@ impl Master {
         let Some(request) = self.files.data_requests.take_answered(link, reply.ask) else {
             return;
         };
-        let (found, sites) = (reply.found, &mut self.attempts.leases.sites());
+        let found = reply.found;
+        let sites = &mut self.attempts.leases.sites();
         if let Ok(file) = found
             && self.files.unrecorded.add_data(sites, link, file)
         {
             self.record_site_outputs(out);
-            let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
+            let journal = &mut self.journal;
+            let children = &self.attempts.leases.children;
             record_data_path(journal, children, link, file.digest, request.place, out);
         }
         // Either a user asked for the file, or the master did because its copy was lost.
@@ -202,7 +210,8 @@ impl Master {
         // The foreman is too old to know the data request, which was either a lookup or a write.
         // Pass a failure to both handlers. The handler that did not send this request id ignores
         // it.
-        let (request_id, found) = (reply.ask, Err(DataUnavailable::NotOffered));
+        let request_id = reply.ask;
+        let found = Err(DataUnavailable::NotOffered);
         self.answer_data(now, link, FoundData { ask: request_id, found }, out);
         let result = Err(WriteFailure::NotWritable);
         self.accept_written(now, link, DataWritten { ask: request_id, result }, out);
@@ -234,7 +243,8 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         self.files.data_requests.answer_check(link, answer, out);
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         let Some((file, place)) = leases.writes.accept_answer(now, link, answer) else {
             return;
         };
@@ -243,7 +253,8 @@ impl Master {
             && !state.data_paths.contains_key(&file.digest);
         if !is_site_output && self.files.unrecorded.add_data(&mut leases.sites(), link, file) {
             self.record_site_outputs(out);
-            let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
+            let journal = &mut self.journal;
+            let children = &self.attempts.leases.children;
             record_data_path(journal, children, link, file.digest, place, out);
         }
     }

@@ -31,7 +31,9 @@ impl Master {
         submit: Submit,
         out: &mut Vec<Effect>,
     ) {
-        let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
+        let session = submit.session;
+        let sequence = submit.sequence;
+        let has_keys = submit.has_keys();
         self.users.watchers.set_session(link, session);
         // Detect a resent submit before validating it. A submit that was already accepted must not
         // be refused the second time.
@@ -66,16 +68,21 @@ impl Master {
                 rows: submit.rows,
             },
         };
-        let (template, tasks, mut groups) = (submit.template, submit.tasks, submit.groups);
+        let template = submit.template;
+        let tasks = submit.tasks;
+        let mut groups = submit.groups;
         // An amendment adds no tasks. It replaces the files of failed tasks before their retry.
         if !submit.amends.is_empty() {
-            let (journal, variants) = (&mut self.journal, &mut self.attempts.queues.variants);
-            let (person, tasks) = (sender.person.as_deref(), submit.amends.into_iter().zip(tasks));
+            let journal = &mut self.journal;
+            let variants = &mut self.attempts.queues.variants;
+            let person = sender.person.as_deref();
+            let tasks = submit.amends.into_iter().zip(tasks);
             amend_tasks(journal, variants, person, &template, tasks, out);
         } else if groups.is_empty() {
             groups.push(TaskGroup { template, tasks, keys: Vec::new() });
         }
-        let (mut count, mut keyed_tasks) = (0, Vec::new());
+        let mut count = 0;
+        let mut keyed_tasks = Vec::new();
         for group in groups {
             count += u32::try_from(group.tasks.len()).unwrap_or(u32::MAX);
             if has_keys {
@@ -103,7 +110,8 @@ impl Master {
 
     /// Records tasks and puts them into their queue.
     pub(super) fn accept_tasks(&mut self, now: Time, submitted: Submitted, out: &mut Vec<Effect>) {
-        let (journal, attempts) = (&mut self.journal, &mut self.attempts);
+        let journal = &mut self.journal;
+        let attempts = &mut self.attempts;
         let dependents = &mut self.chains.dependents;
         accept_tasks(now, journal, attempts, dependents, submitted, out);
         attempts.leases.reserves.request_plan();
@@ -120,9 +128,11 @@ impl Master {
         out: &mut Vec<Effect>,
     ) -> Vec<TaskId> {
         let mut new_group = TaskGroup { template: group.template, ..TaskGroup::default() };
-        let (mut task_of_each_key, mut reused) = (Vec::new(), Vec::new());
+        let mut task_of_each_key = Vec::new();
+        let mut reused = Vec::new();
         for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
-            let (state, stopping) = (self.state(), self.attempts.leases.stopping());
+            let state = self.state();
+            let stopping = self.attempts.leases.stopping();
             let person = sender.person.as_deref();
             let is_reusable = |earlier: &&TaskId| {
                 !stopping.contains(**earlier)
@@ -172,7 +182,8 @@ impl Master {
         let description = self.state().task_with_template(earlier);
         let is_in_place = description.is_some_and(|(template, _)| template.in_place.is_some());
         self.journal.record(MasterEvent::KeysReleased(vec![earlier]), out);
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &mut self.attempts.leases;
         // An in-place task writes to the user's directory, so the replacement must not start until
         // the earlier task has exited.
         if is_in_place
@@ -206,8 +217,10 @@ impl Master {
             let code = CloseCode::Leaving;
             return out.push(Output::Close { link, code });
         }
-        let (journal, attempts) = (&mut self.journal, &mut self.attempts);
-        let (variants, dependents) = (&mut attempts.queues.variants, &mut self.chains.dependents);
+        let journal = &mut self.journal;
+        let attempts = &mut self.attempts;
+        let variants = &mut attempts.queues.variants;
+        let dependents = &mut self.chains.dependents;
         change_options(journal, variants, &frame.changed, &frame.changes, out);
         let changed = frame.changed.into_iter();
         // The tasks whose retry continues from their last checkpoint.

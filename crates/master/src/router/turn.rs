@@ -110,7 +110,8 @@ impl Master {
 
     fn release_delayed_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
-        let (journal, awaited_outputs) = (&mut self.journal, &self.chains.awaited_outputs);
+        let journal = &mut self.journal;
+        let awaited_outputs = &self.chains.awaited_outputs;
         leases.sched.end_quarantines(now);
         self.needs_tick |= queues.release_recovered(now, journal, leases, awaited_outputs, out);
         queues.release_suspect(journal.state(), leases);
@@ -135,10 +136,12 @@ impl Master {
     /// be.
     fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
-        let (journal, dependents) = (&mut self.journal, &mut self.chains.dependents);
+        let journal = &mut self.journal;
+        let dependents = &mut self.chains.dependents;
         let Released { mut ready, mut failed, met_outputs } =
             dependents.take_released(journal.state(), leases);
-        let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
+        let classes = &mut queues.classes;
+        let intermediate = &mut self.files.intermediate_outputs;
         // Pass the outputs of finished predecessors to the tasks that take them as inputs.
         for (task, met_dependencies) in met_outputs {
             if !failed.contains_key(&task)
@@ -189,14 +192,16 @@ impl Master {
 
     fn place_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
-        let (journal, dependents) = (&mut self.journal, &self.chains.dependents);
+        let journal = &mut self.journal;
+        let dependents = &self.chains.dependents;
         let progress = leases.place_tasks(now, journal, &queues.variants, dependents, out);
         self.needs_tick |= progress == PlacementProgress::BudgetSpent;
     }
 
     fn lease_ahead(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
-        let (journal, dependents) = (&mut self.journal, &self.chains.dependents);
+        let journal = &mut self.journal;
+        let dependents = &self.chains.dependents;
         lease_ahead(now, journal, leases, queues, dependents, out);
         self.needs_tick |= leases.ahead.has_work();
     }

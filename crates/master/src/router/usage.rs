@@ -19,7 +19,8 @@ impl Master {
         let Some(ledger) = &mut self.ledger else {
             return;
         };
-        let (state, leases) = (self.journal.state(), &self.attempts.leases);
+        let state = self.journal.state();
+        let leases = &self.attempts.leases;
         if let Frame::Pools(frame) = frame
             && self.views.pools.is_operator(link)
             && let Some(first_pool) = frame.pools.first()

@@ -140,7 +140,9 @@ pub(crate) fn accept_tasks(
     submitted: Submitted,
     out: &mut Vec<Effect>,
 ) {
-    let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
+    let template = submitted.template;
+    let first = submitted.first;
+    let count = submitted.tasks.len();
     let task_inputs = submitted.tasks.iter().flat_map(TaskBody::files);
     let shared_inputs = submitted.contents.iter().flat_map(|template| template.files());
     let site_outputs = &journal.state().site_outputs;
@@ -152,7 +154,8 @@ pub(crate) fn accept_tasks(
     let can_enqueue_directly =
         submitted.tasks.iter().all(|body| body.dependencies.is_empty() && body.progress.is_none());
     journal.record_before_assignments(MasterEvent::Submitted(submitted), out);
-    let (state, sched) = (journal.state(), &mut attempts.leases.sched);
+    let state = journal.state();
+    let sched = &mut attempts.leases.sched;
     // The scheduler has one queue for each class of similar tasks.
     let Some(class) = attempts.queues.class_of(state, sched, template) else {
         return;

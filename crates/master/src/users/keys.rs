@@ -75,7 +75,8 @@ impl LiveKeys {
     ) {
         let is_disk_full = arrivals.fetches.out_of_space_count() > 0;
         let count = self.expiry_queue.partition_point(|(at, _)| is_disk_full || *at <= now);
-        let (state, mut released) = (journal.state(), Vec::new());
+        let state = journal.state();
+        let mut released = Vec::new();
         for (_, task) in Vec::from_iter(self.expiry_queue.drain(..count)) {
             let Some(entry) = state.keys.get(task) else {
                 continue;
@@ -124,7 +125,8 @@ pub(crate) fn release_keys(
     frame: ReleaseKeys,
     out: &mut Vec<Effect>,
 ) -> Vec<TaskId> {
-    let (state, mut tasks) = (journal.state(), BTreeSet::from_iter(frame.tasks));
+    let state = journal.state();
+    let mut tasks = BTreeSet::from_iter(frame.tasks);
     if frame.includes_delivered {
         let keyed_tasks = state.keys.iter().map(|(task, _)| task);
         tasks.extend(keyed_tasks.filter(|task| state.is_delivered(*task)));

@@ -89,7 +89,8 @@ impl UnsentStreams {
         if self.bytes <= self.bytes_max || !self.saving.is_empty() || now < self.paused_until {
             return;
         }
-        let (mut pack, mut packed_bytes) = (Pack::new(), 0);
+        let mut pack = Pack::new();
+        let mut packed_bytes = 0;
         while packed_bytes < PACK_BYTES_MAX
             && pack.len() < BATCH_MAX
             && let Some((task, bytes)) = self.bytes_by_task.pop_first()

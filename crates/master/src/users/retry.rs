@@ -68,7 +68,8 @@ impl FailedTaskTimers {
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (failed, mut tasks) = (&journal.state().failed, self.take_due(now));
+        let failed = &journal.state().failed;
+        let mut tasks = self.take_due(now);
         if arrivals.fetches.out_of_space_count() > 0 {
             tasks = failed.iter().map(|(task, _)| task).collect();
         }
@@ -104,7 +105,8 @@ pub(crate) fn number_retries(
     state: &DurableState,
     tasks: Vec<(TaskId, Option<TaskId>)>,
 ) -> Retries {
-    let (mut retries, mut seen) = (Retries::default(), BTreeSet::new());
+    let mut retries = Retries::default();
+    let mut seen = BTreeSet::new();
     let mut last_number = state.numbering.last_used.0;
     let dependents = state.failed_dependents(tasks.iter().map(|(task, _)| *task));
     let dependents = dependents.into_iter().map(|task| (task, None));

@@ -103,8 +103,8 @@ pub(crate) fn update_resubmitted(
 ///
 /// `selected` and the result are lists of inclusive `(first, last)` ranges.
 fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
-    let (mut affected, mut followers) =
-        (TaskSet::from_iter(selected.iter().copied()), TaskSet::default());
+    let mut affected = TaskSet::from_iter(selected.iter().copied());
+    let mut followers = TaskSet::default();
     for (task, open_task) in state.open.range(TaskId(1)..) {
         for dependency in &open_task.body.dependencies {
             let range = (dependency.first, dependency.last);
@@ -152,7 +152,8 @@ impl Update {
 
     /// Records the update for the sessions that may submit more tasks of a selected series.
     fn record_for_later_tasks(&self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
-        let (state, request) = (journal.state(), &self.request);
+        let state = journal.state();
+        let request = &self.request;
         let updates = state.sessions.iter().filter_map(|(id, session)| {
             let previous = state.later_tasks.get(id);
             let template = state.templates.get(&session.template);
@@ -237,7 +238,8 @@ impl Update {
         tasks: &[TaskId],
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (state, changes) = (journal.state(), &self.request.changes);
+        let state = journal.state();
+        let changes = &self.request.changes;
         let old_template = &*state.templates[&old_id].template;
         let mut changed = if self.request.is_resubmit {
             changes.resubmit(old_template)

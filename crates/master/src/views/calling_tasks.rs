@@ -29,7 +29,8 @@ impl CallingTasks {
             watchers.is_waiting(**link) && view.leases.tasks().lease_of(**task).is_some()
         });
         let waiting = BTreeSet::from_iter(waiting.map(|(_, task)| *task));
-        let (first, tasks) = (*waiting.first()?, waiting.len() as u64);
+        let first = *waiting.first()?;
+        let tasks = waiting.len() as u64;
         let phases = view.activity_summary()?.phases;
         // Tasks are queued, but every task that occupies a slot is waiting for its subtasks.
         let is_stuck = now.since(self.last_progress) >= DEADLOCK_TIMEOUT

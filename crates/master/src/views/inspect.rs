@@ -77,7 +77,8 @@ pub(crate) fn records_queued_with(
     range: TaskRange,
     other: TaskId,
 ) -> Vec<TaskRecord> {
-    let (state, sched) = (view.state, &view.leases.sched);
+    let state = view.state;
+    let sched = &view.leases.sched;
     let (first, last) = range;
     let open = state.open.range(first..=last).map(|(task, _)| task);
     let is_in_same_queue = |task: &TaskId| {

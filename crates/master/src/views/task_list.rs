@@ -308,7 +308,8 @@ impl DurableState {
 
     /// Returns a task's command line as shown in lists.
     fn argv(&self, task: &OpenTask) -> Argv {
-        let (task_argv, shared) = (&task.body.argv, self.templates.get(&task.template));
+        let task_argv = &task.body.argv;
+        let shared = self.templates.get(&task.template);
         shared.map_or_else(
             || task_argv.shortened(),
             |shared| shared.template.command.listed(task_argv),

@@ -110,7 +110,8 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
     // Task 3 reads from task 2, which reads from task 1. Without an output cache, the output of
     // task 1 is freed once task 2 has finished.
     harness.master = harness.master.with_output_cache(0);
-    let (user, task_2_output) = (harness.add_user(), SITE_OUTPUT + 2);
+    let user = harness.add_user();
+    let task_2_output = SITE_OUTPUT + 2;
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
     let task_2 = harness.take_assigned(site)[0];
     harness.deliver(user, &[1]);

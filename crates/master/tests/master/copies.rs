@@ -30,7 +30,8 @@ fn copies_issue_distinct_task_and_template_numbers() {
     for (index, current) in masters.iter().enumerate() {
         assert!(last_task(current).0 <= TASK_NUMBER_MAX);
         for other in &masters[..index] {
-            let (ours, theirs) = (current.master.state(), other.master.state());
+            let ours = current.master.state();
+            let theirs = other.master.state();
             assert!(!theirs.numbering.is_issued(last_task(current)));
             assert_ne!(ours.template_count, theirs.template_count);
             assert_eq!(ours.numbering.identify(TaskId(2)), theirs.numbering.identify(TaskId(2)));
@@ -74,7 +75,9 @@ fn attempts_from_another_copys_take_over_are_rejected() {
 #[test]
 fn copy_rejects_the_originals_result_of_a_dependent_task() {
     let mut original = Harness::with(&copy_with_tasks(1), |_| {});
-    let (first, last, kind) = (TaskId(1), TaskId(1), DependencyKind::Succeeded);
+    let first = TaskId(1);
+    let last = TaskId(1);
+    let kind = DependencyKind::Succeeded;
     let tasks = vec![TaskBody {
         dependencies: [Dependency { first, last, kind }].into(),
         ..TaskBody::default()

@@ -25,7 +25,8 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
         for connects_before_submit in [true, false] {
             let mut harness = Harness::new();
             let mut worker = connects_before_submit.then(|| add_worker(&mut harness, "old", 1));
-            let (user, task_template) = (harness.add_user(), Arc::new(demanding_template.clone()));
+            let user = harness.add_user();
+            let task_template = Arc::new(demanding_template.clone());
             let tasks = vec![body.clone()];
             harness.receive(
                 user,

@@ -456,7 +456,8 @@ impl Harness {
 
     /// Reports that attempts have started.
     pub fn start(&mut self, link: LinkId, attempts: &[TaskAttempt]) {
-        let (master, attempts) = (MASTER, attempts.to_vec());
+        let master = MASTER;
+        let attempts = attempts.to_vec();
         self.receive(link, Started { master, attempts });
     }
 

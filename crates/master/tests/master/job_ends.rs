@@ -58,10 +58,8 @@ fn task_that_outlasts_jobs_moves_to_a_longer_job() {
     let second_job = add_job(&mut harness, "job2", JOB_TIME_LIMIT);
     let attempt = harness.take_assigned(second_job)[0];
     harness.advance(JOB_TIME_LIMIT);
-    let (equal, longer) = (
-        add_job(&mut harness, "equal", JOB_TIME_LIMIT),
-        add_job(&mut harness, "longer", JOB_TIME_LIMIT + JOB_TIME_LIMIT),
-    );
+    let equal = add_job(&mut harness, "equal", JOB_TIME_LIMIT);
+    let longer = add_job(&mut harness, "longer", JOB_TIME_LIMIT + JOB_TIME_LIMIT);
 
     end_job(&mut harness, second_job, attempt);
     harness.advance(PAST_NEXT_CHECK);

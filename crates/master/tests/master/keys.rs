@@ -99,7 +99,8 @@ fn u3_changed_identity_replaces_a_task_but_changed_options_do_not() {
 #[test]
 fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
     let mut harness = Harness::new();
-    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
+    let user = harness.add_user();
+    let worker = harness.add_worker("w1", 1);
     for expected in [1, 2] {
         assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), expected);
         let attempt = harness.take_assigned(worker)[0];
@@ -165,7 +166,8 @@ fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> 
 /// delivered.
 fn master_with_delivered_task() -> (Harness, LinkId) {
     let mut harness = Harness::new();
-    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
+    let user = harness.add_user();
+    let worker = harness.add_worker("w1", 1);
     submit(&mut harness, user, key(1), TaskBody::default());
     let attempt = harness.take_assigned(worker)[0];
     harness.finish(worker, attempt, &[7]);

@@ -12,7 +12,8 @@ use crate::harness::{Harness, cancelled, peer, template};
 
 #[test]
 fn f5_the_grace_time_of_a_site_grows_with_the_run_time_at_stake() {
-    let (ten_minutes, day) = (Span::secs(600), Span::secs(86_400));
+    let ten_minutes = Span::secs(600);
+    let day = Span::secs(86_400);
     for (run_time, grace) in
         [(Span::secs(1), FOREMAN_GRACE), (ten_minutes, ten_minutes), (day, FOREMAN_GRACE_MAX)]
     {

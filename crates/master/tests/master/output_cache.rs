@@ -51,7 +51,8 @@ fn an_output_that_the_store_lacks_after_a_restart_is_gone() {
 fn master_with_delivered_tasks(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.master = harness.master.with_output_cache(cache_bytes);
-    let (worker, user) = (harness.add_worker("w1", 1), harness.add_user());
+    let worker = harness.add_worker("w1", 1);
+    let user = harness.add_user();
     for task in 1..=tasks {
         harness.submit_tasks(template(0), 1);
         let attempt = harness.take_assigned(worker)[0];

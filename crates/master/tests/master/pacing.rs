@@ -77,7 +77,8 @@ fn cancel_waiting_spares_running_tasks() {
 fn interval_begins_at_a_result_or_disconnect_if_no_start_was_reported() {
     for is_disconnected in [false, true] {
         let mut harness = Harness::new();
-        let (slow, other) = (harness.add_worker("w1", 1), harness.add_worker("w2", 1));
+        let slow = harness.add_worker("w1", 1);
+        let other = harness.add_worker("w2", 1);
         harness.submit_tasks(paced_template(), 2);
         harness.now = harness.now + Span::secs(60);
         if is_disconnected {

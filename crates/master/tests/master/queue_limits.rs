@@ -35,7 +35,8 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
 #[test]
 fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     let mut harness = Harness::new();
-    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 2));
+    let user = harness.add_user();
+    let worker = harness.add_worker("w1", 2);
     harness.input(Input::Announced { sender: 1, digest: digest(2) });
     harness.submit(user, 1, template_with_input(1), 1);
     harness.submit(user, 2, template_with_input(2), 1);

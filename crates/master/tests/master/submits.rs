@@ -57,7 +57,8 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
 #[test]
 fn submit_keys_are_per_user_and_can_be_restarted() {
     let mut harness = Harness::new();
-    let (owner, carol) = (harness.add_user(), harness.connect(&peer(Role::Submitter, "carol")));
+    let owner = harness.add_user();
+    let carol = harness.connect(&peer(Role::Submitter, "carol"));
     send(&mut harness, owner, submit_frame(1, 2));
     assert_eq!(query(&mut harness, carol, Some(1), 1), None);
     assert_eq!(query(&mut harness, carol, None, 1), None);
@@ -112,7 +113,9 @@ fn an_outcome_has_the_output_directory_of_its_task() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     let dir = |path: &str| {
-        let (base, path, signature) = ("/data".to_owned(), path.to_owned(), Signature([0; 16]));
+        let base = "/data".to_owned();
+        let path = path.to_owned();
+        let signature = Signature([0; 16]);
         Some(Arc::new(OutputDir { base, path, signature }))
     };
     let mut submit = submit_frame(1, 2);

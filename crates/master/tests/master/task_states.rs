@@ -17,7 +17,8 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let carol = harness.connect(&peer(Role::Submitter, "carol"));
     // Carol submits two more tasks, which get the numbers 7 and 8.
     harness.submit_as(carol, 8, 1, template(0), 2);
-    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 8));
+    let user = harness.add_user();
+    let worker = harness.add_worker("w1", 8);
     let mut attempts = harness.take_assigned(worker);
     attempts.sort_unstable();
     // Tasks 1, 2 and 5 succeed, task 3 fails, and task 4 is cancelled.
@@ -58,7 +59,8 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
 #[test]
 fn open_ended_watch_covers_the_users_current_and_future_tasks() {
     let mut harness = Harness::new();
-    let (owner, carol) = (harness.add_user(), harness.connect(&peer(Role::Submitter, "carol")));
+    let owner = harness.add_user();
+    let carol = harness.connect(&peer(Role::Submitter, "carol"));
     // The owner (session 7) submits tasks 1 and 3. Carol (session 8) submits tasks 2 and 4.
     for sequence in 1..=2 {
         harness.submit_as(owner, 7, sequence, template(0), 1);

@@ -57,7 +57,8 @@ fn held_tasks_survive_a_restart_and_create_no_demand() {
 fn failure_limit_cancels_only_its_own_tasks_and_a_retry_resets_it() {
     let mut harness = Harness::new();
     let failure_limit = Some(FailureLimit { command: 1, tolerated: 0, keeps_running: false });
-    let (user, worker) = (harness.add_user(), harness.add_worker("first", 1));
+    let user = harness.add_user();
+    let worker = harness.add_worker("first", 1);
     // Submit 1 has five tasks and tolerates no failure. Submit 2 has two tasks and no limit.
     harness.submit(user, 1, Template { failure_limit, ..template(0) }, 5);
     harness.submit(user, 2, template(0), 2);

@@ -373,7 +373,8 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
     let Frame::ReadOutput(read) = legacy_frame else {
         panic!("wire version 1 does not have {legacy_frame:?}")
     };
-    let (ask, seen) = (read.ask, Err(OutputUnavailable::Waiting));
+    let ask = read.ask;
+    let seen = Err(OutputUnavailable::Waiting);
     harness.receive(foreman, ReadOutputReply { ask, seen });
     let found = Err(DataUnavailable::NotOffered);
     assert_eq!(harness.take_frames(user), [Frame::from(FoundData { ask: 7, found })]);

@@ -23,7 +23,8 @@ const MIB: u64 = 1 << 20;
 
 fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_level: u8) {
     let features = (2..=processor_level).map(|level| format!("{PROCESSOR}{level}")).collect();
-    let (host, shapes) = (String::new(), vec![(shape, 1)]);
+    let host = String::new();
+    let shapes = vec![(shape, 1)];
     harness.receive(
         worker,
         Offer {
@@ -131,7 +132,8 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         offer(&mut harness, new, Resources::cores(1), new_worker_level);
         harness.end(old, first, illegal(2));
         if attempts == 2 {
-            let (old_frames, new_frames) = (harness.take_frames(old), harness.take_frames(new));
+            let old_frames = harness.take_frames(old);
+            let new_frames = harness.take_frames(new);
             let sent = templates(&[old_frames, new_frames].concat());
             assert_eq!(sent.last().expect("a template was sent").features, ["x86-64-v3"]);
         }
@@ -142,7 +144,8 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
 
 #[test]
 fn no_template_number_is_used_again_after_a_restart() {
-    let (mut harness, mut numbers) = (Harness::new(), Vec::new());
+    let mut harness = Harness::new();
+    let mut numbers = Vec::new();
     for _ in 0..3 {
         let worker = harness.add_worker("w1", 1);
         offer(&mut harness, worker, with_memory(1, 1_000), 0);
@@ -201,7 +204,8 @@ fn allocation_does_not_affect_another_submit_with_the_same_request() {
 #[test]
 fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
     let mut harness = Harness::new();
-    let (old, new) = (harness.add_worker("old", 0), harness.add_worker("new", 0));
+    let old = harness.add_worker("old", 0);
+    let new = harness.add_worker("new", 0);
     offer(&mut harness, old, with_memory(1, 8_000), 2);
     offer(&mut harness, new, with_memory(1, 1_500), 3);
     harness.submit_tasks(Template { resources: with_memory(1, 1_000), ..template(0) }, 1);

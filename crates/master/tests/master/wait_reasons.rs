@@ -36,7 +36,8 @@ fn blocked_queue_is_listed_even_behind_many_other_queues() {
 }
 
 fn queues(harness: &mut Harness) -> Vec<WaitingQueue> {
-    let (user, question) = (harness.add_user(), Question::Overview);
+    let user = harness.add_user();
+    let question = Question::Overview;
     harness.receive(user, Inspect { ask: 1, question });
     let Some(Frame::InspectReply(reply)) = harness.take_frames(user).pop() else {
         panic!("no reply");

@@ -45,10 +45,13 @@ impl Player {
     ) -> io::Result<()> {
         let mut keys = read_keys();
         let mut events = read_events(&self.path)?.peekable();
-        let (mut replay, mut view) = (Replay::default(), View::new(LiveProject::default()));
+        let mut replay = Replay::default();
+        let mut view = View::new(LiveProject::default());
         view.key_hints = "q quit  Space pause  + - speed  w workers  f failed tasks  ? keys";
         let mut speed = self.length_ms.div_ceil(PLAYBACK_MS_MAX).max(1);
-        let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
+        let mut at_ms = 0;
+        let mut shown_ms = None;
+        let mut is_paused = false;
         loop {
             // If the playback time has advanced, apply all events up to the new time.
             if shown_ms.replace(at_ms) != Some(at_ms) {

@@ -105,7 +105,8 @@ impl View {
 
     fn draw_workers(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let rows = self.workers().into_iter().map(|worker| {
-            let (used, shape) = (worker.used, worker.shape);
+            let used = worker.used;
+            let shape = worker.shape;
             [
                 format!("{}/{}", worker.key.site, worker.key.name),
                 pool_of_worker(&worker.key.name).unwrap_or_default().to_owned(),
@@ -205,9 +206,11 @@ impl View {
 
     /// Returns the selected task's location, and the tails of its history and output.
     fn task_lines(&self, height: usize) -> Vec<String> {
-        let (task, mut lines) = (&self.task, Vec::new());
+        let task = &self.task;
+        let mut lines = Vec::new();
         if let Some(record) = &task.record {
-            let (phase, time) = (record.shown_phase(Phase::label), tables::run_time_of(record));
+            let phase = record.shown_phase(Phase::label);
+            let time = tables::run_time_of(record);
             lines.push(format!(
                 "{} {phase} {} {time}: {}",
                 record.task,
@@ -282,8 +285,8 @@ fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
     let ended = total.saturating_sub(submit.open);
     let bar = "#".repeat((share(ended as f64, total as f64) * BAR_WIDTH as f64) as usize);
     let command = submit.ranges.first().and_then(|(first, _)| project.commands.get(first));
-    let (end, command) =
-        (tables::describe_end(project, submit), command.map_or("", String::as_str));
+    let end = tables::describe_end(project, submit);
+    let command = command.map_or("", String::as_str);
     format!("[{bar:BAR_WIDTH$}] {ended}/{total}, {end}; {}: {command}", submit.person)
 }
 

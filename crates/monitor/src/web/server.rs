@@ -77,7 +77,8 @@ impl Server {
             .header("content-security-policy", CONTENT_SECURITY_POLICY)
             .header("referrer-policy", "no-referrer")
             .header("x-content-type-options", "nosniff");
-        let (path, query) = (request.uri().path(), request.uri().query());
+        let path = request.uri().path();
+        let query = request.uri().query();
         let refusal = self.access.check(request.headers()).err();
         // The link that `muster web` prints contains an access token, which is exchanged for a
         // cookie here. An `Alien` request (wrong `Host` header, or cross-origin) gets no cookie.

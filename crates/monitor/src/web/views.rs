@@ -75,10 +75,8 @@ impl ServedProjects {
         if let Some(follower) = &follower {
             follower.refresh_status().await;
         }
-        let (project, catalog) = (
-            follower.as_ref().map(|follower| follower.project()),
-            catalog.map(|(catalog, _)| catalog.view()),
-        );
+        let project = follower.as_ref().map(|follower| follower.project());
+        let catalog = catalog.map(|(catalog, _)| catalog.view());
         Some(metrics_with_catalog(project.as_deref(), catalog.as_deref(), format))
     }
 

@@ -221,7 +221,8 @@ impl PlanningArgs {
         if let Some(tasks) = plan.leave_out_adopted() {
             eprintln!(" {tasks} of an earlier command would be adopted");
         }
-        let (ensemble, spec) = (Arc::clone(&plan.ensemble), self.files.then(|| spec.clone()));
+        let ensemble = Arc::clone(&plan.ensemble);
+        let spec = self.files.then(|| spec.clone());
         let print =
             move |files| dry_run(&ensemble, files, spec.as_ref().zip(Some(&plan.output_dir)));
         if plan.start.master.is_empty() || !plan.ensemble.has_site_inputs(0) {

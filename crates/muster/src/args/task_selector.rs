@@ -61,10 +61,8 @@ impl TaskSelector {
         for part in text.split(',') {
             let (range, step) = part.split_once(':').unwrap_or((part, "1"));
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let (first, last) = (
-                parse_task(first).ok_or_else(syntax_error)?,
-                parse_task(last).ok_or_else(syntax_error)?,
-            );
+            let first = parse_task(first).ok_or_else(syntax_error)?;
+            let last = parse_task(last).ok_or_else(syntax_error)?;
             let step: u64 = step.parse().ok().filter(|step| *step > 0).ok_or_else(syntax_error)?;
             if first > last {
                 return Err(syntax_error());

@@ -26,7 +26,8 @@ pub struct CancelArgs {
 /// Cancels the selected tasks and prints how many were cancelled.
 pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
-    let (name, text) = (master.name()?, args.selector.join(","));
+    let name = master.name()?;
+    let text = args.selector.join(",");
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_submitter) = master.with_client(async |client| {
         // A master that has lost a task may have reissued its number to a different task.

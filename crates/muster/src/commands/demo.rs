@@ -130,7 +130,9 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
 
 fn print_introduction(args: &DemoArgs, exchange: &Exchange) {
     let temperatures = exchange.plan().ladder.temperatures().len();
-    let (sites, workers, rounds) = (args.sites, args.workers, args.rounds);
+    let sites = args.sites;
+    let workers = args.workers;
+    let rounds = args.rounds;
     println!(
         "Replica exchange of ubiquitin (76 residues, Go model): {rounds} rounds at {temperatures} temperatures, each task runs an external program;"
     );

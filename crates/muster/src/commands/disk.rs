@@ -36,7 +36,8 @@ pub struct DiskArgs {
 pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     let places = places::find()?;
     let mut sizes = measure(&places);
-    let (total_before, mut exit) = (sizes.iter().sum::<u64>(), ExitCode::Success);
+    let total_before = sizes.iter().sum::<u64>();
+    let mut exit = ExitCode::Success;
     if args.clean {
         for error in clean::clean(&places) {
             eprintln!("muster: {}", escape_control(&error.to_string()));

@@ -49,7 +49,8 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     services::find_here(&services::foreman_name(&name))?;
     services::find_here(&services::master_name(&name))?;
     let site = Site::named(&name)?;
-    let (foreman, master) = (Daemon::foreman(&site)?, Daemon::master(&name)?);
+    let foreman = Daemon::foreman(&site)?;
+    let master = Daemon::master(&name)?;
     // `name` is either a site that joined another host's federation, or a project on this host.
     let kind =
         if account::is_joined_site_only(&name)? { SiteKind::Joined } else { SiteKind::OfProject };
@@ -160,7 +161,8 @@ fn build_restart_command(
 ) -> Result<String, CommandError> {
     let install =
         |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.arguments()));
-    let (mut commands, mut up_args) = (Vec::new(), vec![site.name.clone()]);
+    let mut commands = Vec::new();
+    let mut up_args = vec![site.name.clone()];
     if master.installed.is_some()
         && master.arguments() != with_listen_option(&["master", "--project", &site.name])
     {

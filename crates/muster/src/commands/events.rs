@@ -82,7 +82,8 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
     let file = File::open(path).map_err(|source| FileError::new(path, source))?;
     let mut reader = BufReader::new(file);
     let mut out = BufWriter::new(io::stdout().lock());
-    let (mut line, mut last_line) = (Vec::new(), Vec::new());
+    let mut line = Vec::new();
+    let mut last_line = Vec::new();
     let runtime = runtime()?;
     let mut is_rotated = false;
     loop {

@@ -220,7 +220,8 @@ async fn run_task(
     printer.notes = RunNotes::new(Syntax::CommandLine, plan.ensemble.related_files());
     run.submit(plan, &mut printer).await?;
     run.complete_submit(&mut printer).await?;
-    let (mut is_interrupted, mut final_outcome) = (false, None);
+    let mut is_interrupted = false;
+    let mut final_outcome = None;
     while !run.is_complete() {
         tokio::select! {
             arrival = run.next() => {

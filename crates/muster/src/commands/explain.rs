@@ -140,7 +140,8 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
         Ok(())
     };
     TaskFilter::of(ranges.to_vec()).for_each(client, add).await?;
-    let (mut text, mut histories_fetched) = (String::new(), 0);
+    let mut text = String::new();
+    let mut histories_fetched = 0;
     for record in &records {
         let task = record.task;
         let state = match record.state {

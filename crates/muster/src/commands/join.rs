@@ -80,8 +80,9 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     if args.visible_token.is_some() {
         return Err(CannotJoin::Visible.into());
     }
-    let (text, dir, ssh) =
-        (read_token(args.token_file.as_deref())?, args.keys.dir()?, args.ssh.as_deref());
+    let text = read_token(args.token_file.as_deref())?;
+    let dir = args.keys.dir()?;
+    let ssh = args.ssh.as_deref();
     // With `--ssh` and an empty token, a host that has already joined only sets up the tunnel.
     if let (Some(login), Some(host), "") = (ssh, joined::host(Some(&dir)), text.trim()) {
         join_through(&dir, ssh, &[], || Ok(host))?;

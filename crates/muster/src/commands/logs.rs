@@ -154,7 +154,8 @@ fn print_recorded(
     };
     // `saved` holds the last bytes of standard output and standard error, in that order.
     let failure_stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
-    let (saved, total_bytes) = (&saved[stream_index], location.written[stream_index]);
+    let saved = &saved[stream_index];
+    let total_bytes = location.written[stream_index];
     let first_saved_offset = total_bytes - saved.len() as u64;
     if first_saved_offset > from {
         eprintln!(

@@ -75,10 +75,8 @@ impl Steps {
     /// of the problem's kind, for example `standby` for `standby_silent`.
     fn add_problems(&mut self, project: &str, status: &muster_proto::wire::StatusReply) {
         for problem in status.problems() {
-            let (subject, text) = (
-                problem.kind.name.split('_').next().unwrap_or_default(),
-                format!("{project}: {problem}"),
-            );
+            let subject = problem.kind.name.split('_').next().unwrap_or_default();
+            let text = format!("{project}: {problem}");
             if problem.kind.is_fault {
                 self.add(subject, false, text);
             } else {
@@ -88,7 +86,8 @@ impl Steps {
     }
 
     fn warn(&mut self, name: &'static str, text: impl Into<String>) {
-        let (verdict, text) = (Verdict::Warning, text.into());
+        let verdict = Verdict::Warning;
+        let text = text.into();
         self.0.push(Step { name, verdict, text });
     }
 
@@ -290,7 +289,8 @@ async fn is_port_closed(remote: SocketAddr) -> bool {
 }
 
 fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps) {
-    let (ip, port) = (address.ip(), address.port());
+    let ip = address.ip();
+    let port = address.port();
     match error {
         DialError::NoAnswer { .. } => {
             let text = format!(
@@ -317,7 +317,8 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
 
 /// Returns a request that the user can send to the network administrators.
 fn firewall_request(address: SocketAddr) -> String {
-    let (ip, port) = (address.ip(), address.port());
+    let ip = address.ip();
+    let port = address.port();
     format!(
         "Text for your network administrators: \"Please let UDP packets pass to {ip}, port {port}, and the answers back. They carry QUIC \
          (RFC 9000), encrypted by TLS 1.3, for computations of our group.\""
@@ -353,7 +354,8 @@ async fn measure(link: &Link, steps: &mut Steps) {
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
     let statistics = link.statistics();
-    let (sent, lost) = (statistics.sent_packets, statistics.lost_packets);
+    let sent = statistics.sent_packets;
+    let lost = statistics.lost_packets;
     let millis = statistics.rtt.as_secs_f64() * 1e3;
     steps.add("round trip", true, format!("{millis:.1} ms"));
     // QUIC retransmits lost packets, so a link with up to 10% loss is still usable.

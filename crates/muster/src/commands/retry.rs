@@ -139,7 +139,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     tasks: Option<TaskSet>,
 ) -> Result<Retried, CommandError> {
     discard_stdin()?;
-    let (master_name, text) = (master.name()?, args.tasks.join(","));
+    let master_name = master.name()?;
+    let text = args.tasks.join(",");
     let filter = match &tasks {
         Some(tasks) => TaskFilter::of(tasks.ranges().collect()),
         None => TaskFilter::parse(&text, master)?,
@@ -152,8 +153,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     }
     let numbering = runtime.block_on(client.numbering())?;
     let mut selection = RetrySelection::new(Chosen::State);
-    let (mut scope, mut unsubmitted) =
-        (TaskSet::from_iter([(TaskId(1), numbering.last_used)]), Vec::new());
+    let mut scope = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
+    let mut unsubmitted = Vec::new();
     let mut download_scope = None;
     match (tasks, TaskSelector::parse(&text)) {
         (Some(tasks), _) => (scope, selection.chosen) = (tasks, Chosen::Numbers),
@@ -346,7 +347,8 @@ fn report_retries(
     mut tasks: Records,
     retried: &NewNumbers,
 ) -> Result<bool, CommandError> {
-    let (mut old_ids, mut new_ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut old_ids = BTreeSet::new();
+    let mut new_ids = BTreeSet::new();
     let mut already_retried = Vec::new();
     for (task, retry_id) in retried {
         let record = tasks.remove(task);
@@ -388,7 +390,8 @@ fn report_retries(
         eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
     }
     if !new_ids.is_empty() {
-        let (old_ids, new_ids) = (to_ranges(old_ids), to_ranges(new_ids));
+        let old_ids = to_ranges(old_ids);
+        let new_ids = to_ranges(new_ids);
         LastSubmit { ranges: new_ids.clone(), ..LastSubmit::of(&retry.start, retry.master_name) }
             .write(&retry.client.known_numbering())?;
         eprintln!(" retrying {} as {}", describe_tasks(&old_ids), describe_tasks(&new_ids));

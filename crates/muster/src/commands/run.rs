@@ -141,7 +141,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // Unless the master is embedded, tasks can run after this command exits, so the marker stays.
     let lifetime = if args.is_embedded() { MarkerLifetime::Command } else { MarkerLifetime::Queue };
     let (_marker, in_place) = args.tasks.mark_directory(lifetime)?.unzip();
-    let (spec, planning, master) = (args.spec(in_place)?, &args.planning, args.running_master());
+    let spec = args.spec(in_place)?;
+    let planning = &args.planning;
+    let master = args.running_master();
     args.check_nodes(&spec.command)?;
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
     let mut plan = args.plan(&spec, &job_log)?;
@@ -191,7 +193,8 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     if args.shuf {
         plan.ensemble_mut().shuffle();
     }
-    let (runtime, hint) = (runtime()?, hint_at_expanded_input(&spec, &plan.ensemble));
+    let runtime = runtime()?;
+    let hint = hint_at_expanded_input(&spec, &plan.ensemble);
     let exit = runtime.block_on(execute(args, plan, &job_log, &kept_tasks));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
     pipe.check();
@@ -213,7 +216,8 @@ async fn execute(
     job_log: &JobLogPath,
     kept_tasks: &ResumeNotes,
 ) -> Result<ExitCode, CommandError> {
-    let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
+    let clock = Clock::start();
+    let mut interrupt = Interrupt::listen()?;
     let log = job_log.open(args.planning.tasks_to_skip())?;
     plan.find_undelivered_results(muster_node::task_runner::read_left_results);
     if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {

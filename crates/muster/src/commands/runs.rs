@@ -109,7 +109,9 @@ impl StudyReader {
 }
 
 fn list(reader: &mut StudyReader, args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let (state, mut places, mut lines) = (dirs::state()?, Vec::new(), BTreeMap::new());
+    let state = dirs::state()?;
+    let mut places = Vec::new();
+    let mut lines = BTreeMap::new();
     for number in run_numbers(&state) {
         let start = RunRecord::open(&state, number)?.map(|record| record.start);
         places.extend(start.map(|start| (start.directory, start.master)));
@@ -137,9 +139,12 @@ fn list(reader: &mut StudyReader, args: &RunsArgs) -> Result<ExitCode, CommandEr
 }
 
 fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let (run, start, mut reader) = (summary.run, &summary.run.start, EntryReader::default());
+    let run = summary.run;
+    let start = &summary.run.start;
+    let mut reader = EntryReader::default();
     let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
-    let (mut table, mut ended) = (TextTable::new([Right, Left, Right, Right, Left]), Vec::new());
+    let mut table = TextTable::new([Right, Left, Right, Right, Left]);
+    let mut ended = Vec::new();
     table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
     for (number, one) in &summary.tasks {
         match (one.end, one.planned) {
@@ -172,7 +177,8 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
         (shown["schema"], shown["ended"]) = (json!("muster.runs/1"), ended.into());
         return print(&format!("{shown}\n"));
     }
-    let (own, rows) = (summary.own, summary.rows);
+    let own = summary.own;
+    let rows = summary.rows;
     let now = (rows != own).then(|| {
         format!(
             "\nwith kept tasks and later runs: {} ok and {} failed of {}",
@@ -249,7 +255,8 @@ impl RunSummary<'_> {
     }
 
     fn to_cells(&self) -> [String; 8] {
-        let (start, mut command) = (&self.run.start, printable(&self.command_line()));
+        let start = &self.run.start;
+        let mut command = printable(&self.command_line());
         if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
             command.replace_range(end.., " ...");
         }

@@ -209,7 +209,8 @@ fn service_name_for(parsed: &ArgMatches) -> Option<String> {
     };
     match role {
         "master" if args.subcommand_name().is_none() => {
-            let (project, is_standby) = (value_of("project")?, args.get_flag("standby"));
+            let project = value_of("project")?;
+            let is_standby = args.get_flag("standby");
             let name = services::master_name(&project);
             Some(if is_standby {
                 choose_name(name, format!("muster-standby-{project}"))

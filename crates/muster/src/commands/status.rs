@@ -137,7 +137,8 @@ async fn wait_for_stall(client: &Client) -> Result<StatusReply, CommandError> {
 async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), CommandError> {
     // The epoch counts a master's starts, so 0 means that a foreman answered. A foreman knows
     // neither wait reasons nor failures.
-    let (is_master, phases) = (live.status.epoch > 0, live.phases());
+    let is_master = live.status.epoch > 0;
+    let phases = live.phases();
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
     }
@@ -171,12 +172,14 @@ async fn group_open_failures(
     let all = TaskSet::from_iter([(TaskId(1), client.numbering().await?.last_used)]);
     let mut states = client.task_states(&all).await?;
     states.retain(|entry| entry.state == KnownState::Failed);
-    let (failed, mut standings) =
-        (states.iter().map(|entry| entry.range).collect(), Standings::default());
+    let failed = states.iter().map(|entry| entry.range).collect();
+    let mut standings = Standings::default();
     // Without readable records, all tasks count as external.
     load_standings(&mut standings, client, &failed, History::Recent).await.ok();
     let open = TaskSet::difference(&failed, &standings.obsolete());
-    let (mut groups, mut next_task, mut count) = (BTreeMap::new(), TaskId(1), open.len());
+    let mut groups = BTreeMap::new();
+    let mut next_task = TaskId(1);
+    let mut count = open.len();
     for _ in 0..FAILURE_PAGES_MAX {
         let Some((first, _)) = open.present_in((next_task, TaskId(u64::MAX))).next() else {
             let mut groups: Vec<FailureGroup> = groups.into_values().collect();

@@ -28,7 +28,8 @@ pub use crate::args::SubmitArgs;
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     // With `--in-place`, a marker file lets workers check that they see this same directory.
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
-    let (spec, planning) = (args.spec(in_place), &args.planning);
+    let spec = args.spec(in_place);
+    let planning = &args.planning;
     // A dry run also works if no master is selected.
     let master_name =
         args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
@@ -64,10 +65,8 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     }
     // Prepare two warnings before `send` consumes the plan: about files next to the inputs that are
     // not uploaded, and about an `--input` pattern that the shell has expanded.
-    let (related_files, hint) = (
-        (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files()),
-        hint_at_expanded_input(&spec, &plan.ensemble),
-    );
+    let related_files = (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files());
+    let hint = hint_at_expanded_input(&spec, &plan.ensemble);
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
@@ -123,7 +122,8 @@ async fn send(
 /// Estimates how much room the tasks need in the master's queue. The middle task's command line is
 /// taken as typical of all tasks.
 fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
-    let (ensemble, count) = (&plan.ensemble, plan.new_task_count());
+    let ensemble = &plan.ensemble;
+    let count = plan.new_task_count();
     let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
     let task = TaskBody { argv, ..TaskBody::default() };
     let count = count.saturating_add(args.on_done.is_some().into());

@@ -50,7 +50,8 @@ pub struct UpArgs {
 /// Starts the project's missing services and updates those whose settings have changed.
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     muster_deploy::services::environment::warn_of_fatal_limits();
-    let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
+    let name = &args.name;
+    let choice = args.system.unwrap_or(PoolChoice::Auto);
     // This account has joined as a remote site, and the master runs elsewhere.
     if account::is_joined_site_only(name)? {
         return up_without_master(&joined_site::plan(&Site::named(name)?, choice, &args.given.0)?);

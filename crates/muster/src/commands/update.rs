@@ -70,8 +70,10 @@ pub struct UpdateArgs {
 /// Updates the selected tasks, and prints how many were selected.
 pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
-    let (mut request, selector) = (args.request()?, args.selector.join(","));
-    let (name, tasks) = (master.name()?, TaskFilter::parse(&selector, &master)?);
+    let mut request = args.request()?;
+    let selector = args.selector.join(",");
+    let name = master.name()?;
+    let tasks = TaskFilter::parse(&selector, &master)?;
     let count = master.with_client(async |client| {
         check_not_reissued(&selector, &name, &client.numbering().await?)?;
         request.ranges = tasks.unfinished_ranges(client).await?;
@@ -109,7 +111,8 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
 /// Updates tasks at the master, and records their new options for resumes and retries.
 async fn update_and_record(client: &Client, request: UpdateTasks) -> Result<Updated, CommandError> {
     let reach = if request.includes_later_tasks { UpdateReach::Runs } else { UpdateReach::Tasks };
-    let (changes, mut states) = (request.changes.clone(), Vec::new());
+    let changes = request.changes.clone();
+    let mut states = Vec::new();
     if changes != TaskChanges::default() {
         states = client
             .durable_states(&request.ranges.iter().copied().collect())

@@ -77,8 +77,8 @@ type TotalsByRow = BTreeMap<Vec<String>, RowTotals>;
 /// Prints the totals, ordered by descending core time.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     // A `Span` holds microseconds.
-    let (since_ms, mut totals) =
-        (wall_ms().saturating_sub(args.since.0 / 1_000), TotalsByRow::new());
+    let since_ms = wall_ms().saturating_sub(args.since.0 / 1_000);
+    let mut totals = TotalsByRow::new();
     if args.all_sites || args.on.is_some() {
         for (account, usage) in args.fetch_from_masters(since_ms)? {
             let UsageAccount { site, project, person, pool, .. } = account;

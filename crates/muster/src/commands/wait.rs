@@ -55,7 +55,8 @@ pub struct WaitArgs {
 
 /// Waits until every selected task has an outcome.
 pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
-    let (master_name, selector) = (args.master.name()?, args.selector.join(","));
+    let master_name = args.master.name()?;
+    let selector = args.selector.join(",");
     let filter = TaskFilter::parse(&selector, &args.master)?;
     if args.discard {
         return args.master.with_client(async |client| {

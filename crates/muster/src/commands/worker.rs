@@ -351,8 +351,8 @@ impl WorkerArgs {
         let parent_state = Arc::new(ParentState::default());
         // Adds `--result-timeout` to a timeout while the worker holds undelivered results.
         let extend_for_results = |timeout: Span| {
-            let (state, extension) =
-                (Arc::clone(&parent_state), self.result_timeout.unwrap_or_default());
+            let state = Arc::clone(&parent_state);
+            let extension = self.result_timeout.unwrap_or_default();
             move || {
                 if state.has_results.load(Ordering::Relaxed) {
                     timeout + extension
@@ -365,8 +365,8 @@ impl WorkerArgs {
         if let Some(timeout) = self.idle_timeout {
             // An earlier exit would interrupt the task whose result is still being held back.
             let timeout = timeout.max(RESULT_HOLD_MAX + Span::secs(1));
-            let (stay_while_connected, parent_state) =
-                (self.stay_while_connected, Arc::clone(&parent_state));
+            let stay_while_connected = self.stay_while_connected;
+            let parent_state = Arc::clone(&parent_state);
             timed_exit::exit_after(extend_for_results(timeout), move || {
                 stay_while_connected && parent_state.is_connected.load(Ordering::Relaxed)
                     || timed_exit::has_task()

@@ -3,7 +3,8 @@
 /// Rounds milliseconds up to minutes and formats them in two units, such as `2h05m`.
 pub fn format_minutes(ms: u64) -> String {
     let minutes = ms.div_ceil(60_000);
-    let (days, hours) = (minutes / 1_440, minutes / 60 % 24);
+    let days = minutes / 1_440;
+    let hours = minutes / 60 % 24;
     match (days, hours) {
         (0, 0) => format!("{minutes}m"),
         (0, hours) => format!("{hours}h{:02}m", minutes % 60),

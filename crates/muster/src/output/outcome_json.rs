@@ -18,7 +18,8 @@ pub fn outcome_json(
     streams: &TaskStreams,
     command: Option<&str>,
 ) -> io::Result<serde_json::Value> {
-    let (stdout, stderr) = (streams.stdout.read()?, streams.stderr.read()?);
+    let stdout = streams.stdout.read()?;
+    let stderr = streams.stderr.read()?;
     let mut line = json!({
         "schema": "muster.outcome/1",
         "task": outcome.task.0,

@@ -87,7 +87,8 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         );
     }
     for WorkerUlimit { worker, limit, value } in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
-        let (worker, limit) = (escape_control(worker), escape_control(limit));
+        let worker = escape_control(worker);
+        let limit = escape_control(limit);
         let _ =
             writeln!(text, " at worker {worker} the limit of {limit} is {value}, lower than here");
     }
@@ -103,8 +104,9 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 }
 
 fn describe_renamed(result: &RenamedResult) -> String {
-    let (task, intended_path, path) =
-        (result.task.0, display_path(&result.requested_path), display_path(&result.path));
+    let task = result.task.0;
+    let intended_path = display_path(&result.requested_path);
+    let path = display_path(&result.path);
     let reason = match result.reason {
         RenameReason::SameName(TaskId(other)) => {
             format!("tasks {other} and {task} both returned {intended_path}")

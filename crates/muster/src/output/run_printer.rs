@@ -244,7 +244,8 @@ impl RunPrinter {
 
     /// Counts an outcome. `is_reported` says whether a failure is listed in the final summary.
     fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
-        let (outcome, failed_before) = (task.outcome, self.tally.failed);
+        let outcome = task.outcome;
+        let failed_before = self.tally.failed;
         self.tally.count(outcome, is_reported.then_some(|| task.command()));
         if self.style != PrintStyle::Wait {
             return;

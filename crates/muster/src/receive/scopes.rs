@@ -43,7 +43,8 @@ impl Waiter<'_> {
     }
 
     async fn wait_for_tasks(&mut self, selection: &WaitSelection) -> Result<Verdict, CommandError> {
-        let (client, selected) = (self.client, &selection.must_succeed);
+        let client = self.client;
+        let selected = &selection.must_succeed;
         // The tasks of one submit cannot repeat each other.
         let find_repeated = async |tasks: &TaskSet| match selection.scope {
             Scope::Submitted => Ok(TaskSet::default()),
@@ -89,7 +90,9 @@ impl Waiter<'_> {
     }
 
     async fn wait_for_study(&mut self, selection: &WaitSelection) -> Result<Verdict, CommandError> {
-        let (client, mut handled, mut has_named_run) = (self.client, TaskSet::default(), false);
+        let client = self.client;
+        let mut handled = TaskSet::default();
+        let mut has_named_run = false;
         loop {
             self.run.unlock_records().await;
             let study = read_study(client, &selection.name).await?;
@@ -136,7 +139,8 @@ impl Waiter<'_> {
         states: RowStates,
         selection: &WaitSelection,
     ) -> Result<Verdict, CommandError> {
-        let (client, current) = (self.client, states.all_tasks());
+        let client = self.client;
+        let current = states.all_tasks();
         let mut verdict = Verdict::of_rows(client, states).await?;
         verdict.follow_retries(client).await?;
         let foreign_retries =
@@ -202,7 +206,8 @@ impl Waiter<'_> {
 /// Records the scope of a wait for `tasks`, which a `wait all` without pending tasks then judges.
 fn remember_wait(client: &Client, name: &str, tasks: &TaskSet) -> Result<(), CommandError> {
     if !tasks.is_empty() {
-        let (waits, mut other) = (LastWaits::read(client.master_id(), name), WaitScope::default());
+        let waits = LastWaits::read(client.master_id(), name);
+        let mut other = WaitScope::default();
         other.add(&client.known_numbering(), &SubmittedTasks::read(client.master_id())?, tasks);
         if other != waits.other {
             LastWaits { other, ..waits }.write(client.master_id());

@@ -73,7 +73,8 @@ impl Verdict {
         client: &Client,
         tasks: &TaskSet,
     ) -> Result<(), CommandError> {
-        let (mut unfinished, mut batch) = (tasks.clone(), tasks.clone());
+        let mut unfinished = tasks.clone();
+        let mut batch = tasks.clone();
         while !batch.is_empty() {
             let mut still_unfinished = TaskSet::default();
             for entry in client.task_states(&batch).await? {
@@ -213,11 +214,13 @@ pub async fn find_superseded(
 /// Reports outputs that an earlier Muster release kept in a fallback directory because their
 /// destination could not be written. Returns a failure code if there are any.
 fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
-    let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
+    let index = SubmittedTasks::read(client.master_id())?;
+    let mut exit = ExitCode::Success;
     for (tasks, dir) in
         index.unplaced(&client.known_numbering(), tasks).iter().filter(|(_, dir)| !dir.is_empty())
     {
-        let (tasks, dir) = (tasks.describe(), escape_control(dir));
+        let tasks = tasks.describe();
+        let dir = escape_control(dir);
         eprintln!(" {tasks}: outputs could not be saved, and were kept in {dir}");
         exit = ExitCode::Failed;
     }

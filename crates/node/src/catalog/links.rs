@@ -377,7 +377,8 @@ impl LinkContext {
         let link_id = ReplicaLinkId(next_link_number());
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
-        let (writer, writer_link) = (Arc::clone(&outbox), link.clone());
+        let writer = Arc::clone(&outbox);
+        let writer_link = link.clone();
         tasks.spawn("catalog writer", async move {
             outbox::run_writer(&writer, send_stream, writer_link).await;
         });
@@ -411,7 +412,8 @@ impl LinkContext {
         let client = ClientId(next_link_number());
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
-        let (writer, writer_link) = (Arc::clone(&outbox), link.clone());
+        let writer = Arc::clone(&outbox);
+        let writer_link = link.clone();
         tasks.spawn("catalog writer", async move {
             outbox::run_writer(&writer, send_stream, writer_link).await;
         });

@@ -79,8 +79,8 @@ pub async fn keep_registered(
     };
     let mut logged_error = None;
     loop {
-        let (mut value, was_registered) =
-            (values.borrow_and_update().clone(), registration.is_registered);
+        let mut value = values.borrow_and_update().clone();
+        let was_registered = registration.is_registered;
         let addresses = own_addresses.as_ref().map(OwnAddresses::current);
         addresses.iter().for_each(|addresses| set_addresses(&mut value, addresses));
         let name = registration.key.name.clone();

@@ -332,7 +332,8 @@ impl Replica {
 
     /// Handles a new link to a replica, keeping at most one link per replica.
     fn handle_replica_link(&mut self, new_link: ReplicaLink) {
-        let (node, peer) = (new_link.node, new_link.link.peer().clone());
+        let node = new_link.node;
+        let peer = new_link.link.peer().clone();
         match self.replica_links.insert(self.clock.now(), new_link) {
             links::InsertResult::Rejected => return,
             links::InsertResult::Replaced => self.handle_input(ReplicaInput::LinkDown { node }),

@@ -386,9 +386,10 @@ impl EventLog {
         let new_path = self.path.with_extension("new");
         let mut writer = BufWriter::new(File::create(&new_path)?);
         let mut reader = BufReader::new(File::open(&self.path)?);
-        let (mut line, mut offset) = (Vec::new(), 0);
-        let (mut old_samples, cutoff_ms) =
-            (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
+        let mut line = Vec::new();
+        let mut offset = 0;
+        let mut old_samples = LoadHistory::default();
+        let cutoff_ms = wall_ms().saturating_sub(AGE_MAX_MS);
         while reader.read_until(b'\n', &mut line)? > 0 {
             let parsed = parse(&line);
             let at_ms = parsed.as_ref().and_then(IndexedLine::at_ms);
@@ -606,7 +607,8 @@ mod tests {
         let mut sample = LoadSample::default();
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
-        let (mut read, mut position) = (String::new(), LogPosition::default());
+        let mut read = String::new();
+        let mut position = LogPosition::default();
         log.add(&ended_entry(1, 1..2), wall_ms()).expect("the write succeeds");
         let early_position = log.read_lines(position).expect("the log's lines are readable").end;
 

@@ -256,7 +256,8 @@ fn open_store(
     options: &ForemanOptions,
     events: &[muster_foreman::SpoolEvent],
 ) -> Result<store_dir::ListedStore, DaemonError> {
-    let (common, spool) = (&options.common, store_dir::spool_of(events));
+    let common = &options.common;
+    let spool = store_dir::spool_of(events);
     let journaled_files = spool.files();
     if let Some(scratch) = &common.scratch_dir {
         let needed = journaled_files.iter().copied().chain(spool.reserved_inputs()).collect();

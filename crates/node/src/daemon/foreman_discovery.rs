@@ -65,7 +65,8 @@ impl ForemanDiscovery {
             options.parents.iter().map(|address| Parent::named(address, &roles));
         let (parents, wanted) = watch::channel(Vec::from_iter(configured_parents));
         let (weights, known_weights) = watch::channel(KnownItems::None);
-        let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
+        let (stop, stopped) = oneshot::channel();
+        let mut tasks = Tasks::new();
         let mut channels = CatalogChannels {
             parents: Parents { wanted, ..Parents::fixed(Vec::new()) },
             observer: None,

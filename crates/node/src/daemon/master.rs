@@ -118,7 +118,8 @@ impl AddressFile {
         options: &MasterOptions,
         address: Option<SocketAddr>,
     ) -> Result<AddressFile, DaemonError> {
-        let (host, state_dir) = (host_name(), &options.common.state_dir);
+        let host = host_name();
+        let state_dir = &options.common.state_dir;
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
         let advertised = options.advertise.join(",");
         // The lines are:
@@ -171,7 +172,8 @@ pub(super) async fn run_primary(
     context: &mut RoleContext<'_>,
     start: PrimaryStart,
 ) -> Result<PrimaryEnd, DaemonError> {
-    let (options, common) = (context.options, &context.options.common);
+    let options = context.options;
+    let common = &context.options.common;
     let clock = Clock::start();
     let absence = state::time_since_last_record(&common.state_dir);
     let mut recovered = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
@@ -223,10 +225,12 @@ pub(super) async fn run_primary(
         last_record: Lsn(recovered.journal.1.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
-    let (mut session, mut observer) = (CatalogSession::default(), None);
+    let mut session = CatalogSession::default();
+    let mut observer = None;
     let addresses = catalog.as_ref().map(|catalog| catalog.address_book.clone());
     if let Some(catalog) = catalog {
-        let (name, kind) = (&options.project, context.kind);
+        let name = &options.project;
+        let kind = context.kind;
         let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
         observer = Some(registration.await?);
     }
@@ -265,7 +269,8 @@ async fn serve(
     master: Master,
     opened: OpenedMaster,
 ) -> Result<(), DaemonError> {
-    let (options, common) = (context.options, &context.options.common);
+    let options = context.options;
+    let common = &context.options.common;
     let OpenedMaster { credentials, store, acceptor, .. } = opened;
     let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
     let address = listener.map(|listener| listener.local_address());

@@ -154,7 +154,8 @@ impl MasterCatalog {
 fn project_entry(master: &Master, addresses: &[String]) -> Value {
     let counts = master.counts();
     let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    let (unfinished, slots) = (counts.waiting + counts.leased, master.slots());
+    let unfinished = counts.waiting + counts.leased;
+    let slots = master.slots();
     let running = master.running_count();
     Value::Project(Project {
         addresses: addresses.to_vec(),

@@ -101,7 +101,8 @@ impl OfferedData {
 
     /// Imports the requested file into the store, and reports the result to the foreman.
     fn import_file(&mut self, request: DataRequest) {
-        let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
+        let shared = Arc::clone(&self.shared);
+        let inputs = self.inputs.clone();
         self.tasks.spawn("offered data", async move {
             let path = request.path.clone();
             let result = shared.read(path, None).await;
@@ -111,8 +112,9 @@ impl OfferedData {
     }
 
     fn write(&mut self, request: WriteRequest) {
-        let (shared, inputs, request_id) =
-            (Arc::clone(&self.shared), self.inputs.clone(), request.frame.ask);
+        let shared = Arc::clone(&self.shared);
+        let inputs = self.inputs.clone();
+        let request_id = request.frame.ask;
         let abort = Arc::clone(lock(&shared.abort_flags).entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
             // Without `write` and `check`, the request only asks whether writing is permitted, so
@@ -122,7 +124,8 @@ impl OfferedData {
             } else {
                 let hash = blake3::hash(request.frame.place.path.as_str().as_bytes());
                 let _path_guard = shared.path_locks[usize::from(hash.as_bytes()[0])].lock().await;
-                let (path, writer_data) = (request.frame.place.path.clone(), Arc::clone(&shared));
+                let path = request.frame.place.path.clone();
+                let writer_data = Arc::clone(&shared);
                 let write = move || {
                     (!abort.load(Ordering::Relaxed))
                         .then(|| writer_data.storage.write(&request, &abort))
@@ -155,7 +158,8 @@ impl SharedData {
         path: RelPath,
         expected: Option<FileRef>,
     ) -> Result<FileRef, DataUnavailable> {
-        let (shared, import_path) = (Arc::clone(&self), path.clone());
+        let shared = Arc::clone(&self);
+        let import_path = path.clone();
         let import = move || shared.storage.import(&import_path, expected, &shared.is_closed);
         self.storage.run(&path, import).await.unwrap_or(Err(DataUnavailable::NoFile))
     }

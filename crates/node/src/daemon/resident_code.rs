@@ -46,7 +46,8 @@ fn copy_pages() -> io::Result<()> {
             permissions.starts_with("r-") || permissions.starts_with("rw") && !has_threads;
         if is_stable && line.ends_with(&*executable.to_string_lossy()) {
             let address = |digits| u64::from_str_radix(digits, 16).map_err(io::Error::other);
-            let (start, end) = (address(start)?, address(end)?);
+            let start = address(start)?;
+            let end = address(end)?;
             for offset in (start..end).step_by(BUFFER_BYTES) {
                 let pages = &mut buffer[..BUFFER_BYTES.min((end - offset) as usize)];
                 memory.read_exact_at(pages, offset)?;

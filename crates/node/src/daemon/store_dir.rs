@@ -85,7 +85,8 @@ fn take_over(store: ContentStore, small_files: SmallFiles) -> ListedStore {
     {
         tracing::warn!(why = %error, "cannot tidy up the store after the last stop");
     }
-    let (store, mut files) = (store.into_owned(small_files), Vec::new());
+    let store = store.into_owned(small_files);
+    let mut files = Vec::new();
     for stored in store.list() {
         match stored.and_then(|stored| store.unseal(&stored).map(|()| stored)) {
             Ok(stored) => files.push(FileRef { digest: stored.digest, bytes: stored.size }),
@@ -113,7 +114,8 @@ pub(super) fn relocate_store(
     scratch: &Path,
     needed: &BTreeSet<Digest>,
 ) -> Result<(), ContentError> {
-    let (link, new_link) = (dir.join(STORE_DIR), dir.join(NEW_LINK));
+    let link = dir.join(STORE_DIR);
+    let new_link = dir.join(NEW_LINK);
     finish_relocation(dir)?;
     if link.is_symlink() {
         return Ok(());
@@ -128,12 +130,10 @@ pub(super) fn relocate_store(
         create_dirs(&target, Durability::Synced)?;
         symlink(std::path::absolute(dir)?, target.join(OWNER_LINK))?;
         if !needed.is_empty() {
-            let (old, new) = (
-                ContentStore::open(&link)?.into_owned(SmallFiles::Separate),
-                ContentStore::open(&target)?
-                    .with_durability(Durability::Synced)
-                    .into_owned(allow_segments(dir)),
-            );
+            let old = ContentStore::open(&link)?.into_owned(SmallFiles::Separate);
+            let new = ContentStore::open(&target)?
+                .with_durability(Durability::Synced)
+                .into_owned(allow_segments(dir));
             if !old.is_fully_listed() {
                 return Err(io::Error::other("the old store cannot be read completely").into());
             }
@@ -156,7 +156,8 @@ pub(super) fn relocate_store(
 /// Completes a relocation, which a crash may have interrupted, by replacing the old store with the
 /// link to the new store.
 fn finish_relocation(dir: &Path) -> io::Result<()> {
-    let (link, new_link) = (dir.join(STORE_DIR), dir.join(NEW_LINK));
+    let link = dir.join(STORE_DIR);
+    let new_link = dir.join(NEW_LINK);
     if new_link.is_symlink() {
         sync(&File::open(dir)?)?;
         if link.exists() {
@@ -208,10 +209,8 @@ pub(super) fn spool_of(events: &[SpoolEvent]) -> Spool {
 pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     // Keep the journal open, so that the directory stays locked.
     let opened = state::open_journal::<SpoolEvent>(dir)?;
-    let (needed, (store, files)) = (
-        spool_of(&opened.events).files(),
-        open_store(dir, Durability::Synced, SmallFiles::Separate)?,
-    );
+    let needed = spool_of(&opened.events).files();
+    let (store, files) = open_store(dir, Durability::Synced, SmallFiles::Separate)?;
     for file in files.iter().filter(|file| !needed.contains(&file.digest)) {
         if !store.remove_small(file.digest) {
             store.remove(file.digest)?;

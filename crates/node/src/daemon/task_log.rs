@@ -32,7 +32,8 @@ impl TaskLog {
 
     /// Adds a task that has just ended.
     pub(super) fn add(&self, task: SiteTask) {
-        let (ended_ms, site) = (wall_ms(), self.site.clone());
+        let ended_ms = wall_ms();
+        let site = self.site.clone();
         if self.tasks.try_send(SiteTask { ended_ms, site, ..task }).is_err() {
             tracing::warn!("the task log is too far behind; some tasks will be missing from it");
         }
@@ -94,7 +95,8 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
 }
 
 fn run_writer(path: &Path, mut tasks: Receiver<SiteTask>) {
-    let (mut is_failing, mut batch) = (false, Vec::new());
+    let mut is_failing = false;
+    let mut batch = Vec::new();
     while tasks.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
         let mut lines = Vec::new();
         for task in batch.drain(..) {

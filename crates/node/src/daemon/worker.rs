@@ -146,7 +146,8 @@ impl ParentSource {
         credentials: &Arc<Credentials>,
         worker_inputs: mpsc::Sender<RunnerEvent>,
     ) -> (Parents, Option<Observer<Worker>>) {
-        let (addresses, roles) = (self.given_addresses(), [Role::Foreman, Role::Master]);
+        let addresses = self.given_addresses();
+        let roles = [Role::Foreman, Role::Master];
         match self {
             ParentSource::Address(given, catalog) => {
                 let parent = match &given[..] {

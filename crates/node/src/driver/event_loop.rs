@@ -367,7 +367,8 @@ where
     }
 
     fn check_disks(&mut self) {
-        let (store, journal) = (&self.store.threads().disk, self.journal.as_ref());
+        let store = &self.store.threads().disk;
+        let journal = self.journal.as_ref();
         if let Some(stalls) =
             self.stall_watch.check(self.clock.now(), store, journal, self.effects.is_behind())
         {
@@ -407,7 +408,8 @@ where
                 }
             }
             LinkEvent::Fetched { batch, results } => {
-                let (link, is_full) = (batch.link, results.contains(&FetchResult::DiskFull));
+                let link = batch.link;
+                let is_full = results.contains(&FetchResult::DiskFull);
                 if is_full {
                     // Pause, because the machine requests the file again at once and the disk would
                     // still be full.
@@ -600,7 +602,8 @@ where
             // The link was closed in the same step that requested this fetch. Report a failure,
             // because every fetch must get a result.
             tracing::debug!(%link, digest = %file.digest, "a fetch from a closed link");
-            let (digest, end) = (file.digest, FetchResult::Failed);
+            let digest = file.digest;
+            let end = FetchResult::Failed;
             self.queued_inputs.push_back(Input::Fetched { link, digest, end });
         }
     }
@@ -725,8 +728,9 @@ where
         let Some(peer) = self.links.peer(batch.link).cloned() else {
             return;
         };
-        let (connections, store, events) =
-            (Arc::clone(&self.connections), self.store.clone(), self.inputs.event_sender.clone());
+        let connections = Arc::clone(&self.connections);
+        let store = self.store.clone();
+        let events = self.inputs.event_sender.clone();
         let pause = self.clock.until(self.disk_full_until);
         self.transfers.spawn("transfer", async move {
             sleep(pause).await;

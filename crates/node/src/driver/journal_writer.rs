@@ -307,7 +307,8 @@ fn write_batches(
         store: store.map_or_else(|| disk.clone(), |store| Disk::of(store.root())),
     };
     while let Some(first) = next_job(backend.as_mut(), disk, jobs) {
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         let mut rewrite = None;
         let mut batches = Vec::new();
         for job in iter::once(first).chain(jobs.try_iter()) {

@@ -86,7 +86,8 @@ pub(super) struct LinkContext {
 
 /// Accepts connections until the process shuts down, and starts a task for each.
 pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Acceptor) {
-    let (mut control_tasks, mut bulk_tasks) = (Tasks::new(), Tasks::new());
+    let mut control_tasks = Tasks::new();
+    let mut bulk_tasks = Tasks::new();
     loop {
         let link = tokio::select! {
             link = acceptor.listener.accept() => link,
@@ -100,7 +101,8 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             (LinkKind::Copies, _) => context.forward_replication_link(link),
             (_, None) => link.close(CloseCode::WrongRole),
             (LinkKind::Control, Some((_, relation))) => {
-                let (context, relation) = (context.clone(), *relation);
+                let context = context.clone();
+                let relation = *relation;
                 control_tasks.spawn("link", async move {
                     let peer = link.peer().clone();
                     if let Err(error) =

@@ -240,7 +240,8 @@ impl MirrorFeed {
             .as_ref()
             .filter(|refused| now.since(refused.at) < REFUSAL_DISPLAY_TIME)
         {
-            let (host, key) = (host.clone(), key.to_string());
+            let host = host.clone();
+            let key = key.to_string();
             reply.notes.push(NoteKind::StandbyRefused { host, key }.into());
         }
         if let Some(StandbyProgress { host, state, .. }) = &feed.standby

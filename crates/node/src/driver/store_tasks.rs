@@ -34,7 +34,8 @@ impl SpaceNote {
 
     /// Returns a warning if the disk is short of space.
     pub fn warning(&self, now: Time, store: &ContentStore) -> Option<NoteKind> {
-        let (space, dir) = (self.last_measured?, store.root().display().to_string());
+        let space = self.last_measured?;
+        let dir = store.root().display().to_string();
         if self.over_quota_at.is_some_and(|at| now.since(at) < QUOTA_WARNING_TIME) {
             return Some(NoteKind::QuotaExceeded { dir });
         }
@@ -50,8 +51,9 @@ impl SpaceNote {
 /// --clean`. Each poll also compacts the store's segments, the large files into which small files
 /// are packed.
 pub(super) async fn watch_space(store: StoreHandle) {
-    let (mut reported_space, mut last_poll_ms, mut last_write_ms) =
-        (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
+    let mut reported_space = DiskSpace::UNKNOWN;
+    let mut last_poll_ms = wall_ms();
+    let mut last_write_ms = wall_ms();
     let disk = store.threads().disk.clone();
     let poll = move || {
         let contents = store.contents();
@@ -101,7 +103,9 @@ pub(super) async fn watch_space(store: StoreHandle) {
 /// Reads again whatever the store could not read, and reports each change.
 pub(super) async fn watch_read_faults(store: StoreHandle) {
     let contents = store.contents();
-    let (mut faults, mut objects, mut was_listed) = (Vec::new(), Vec::new(), true);
+    let mut faults = Vec::new();
+    let mut objects = Vec::new();
+    let mut was_listed = true;
     loop {
         let is_listed = contents.is_fully_listed();
         if !std::mem::replace(&mut was_listed, is_listed) && is_listed {
@@ -119,7 +123,8 @@ pub(super) async fn watch_read_faults(store: StoreHandle) {
             next_tick().await;
             continue;
         }
-        let (contents, started) = (Arc::clone(contents), Instant::now());
+        let contents = Arc::clone(contents);
+        let started = Instant::now();
         store.threads().run_long(move || contents.retry_unreadable()).await.ok();
         if store.contents().read_faults() == faults {
             // Spend at most a tenth of the time on a disk that keeps failing.

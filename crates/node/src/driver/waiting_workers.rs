@@ -80,7 +80,8 @@ impl WaitingRunner {
         let (kill, killed) = oneshot::channel();
         self.kills.retain(|_, sender| !sender.is_closed());
         self.kills.insert(run, kill);
-        let (slot, results) = (Arc::clone(&self.slot), self.results.clone());
+        let slot = Arc::clone(&self.slot);
+        let results = self.results.clone();
         self.runs.spawn("waiting run", async move {
             let wait = async {
                 let _slot = slot.lock().await;

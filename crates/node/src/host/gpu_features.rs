@@ -37,7 +37,9 @@ fn amd_target(properties: &str) -> Option<String> {
     let mut lines = properties.lines();
     let version = lines.find_map(|line| line.strip_prefix("gfx_target_version "))?;
     let version: u32 = version.trim().parse().ok().filter(|version| *version > 0)?;
-    let (major, minor, step) = (version / 10_000, version / 100 % 100, version % 100);
+    let major = version / 10_000;
+    let minor = version / 100 % 100;
+    let step = version % 100;
     Some(format!("gfx{major}{minor}{step:x}"))
 }
 

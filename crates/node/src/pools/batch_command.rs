@@ -78,7 +78,8 @@ fn try_run(
         CommandInput::Program => File::open("/proc/self/exe")?.into(),
     };
     // Use files instead of pipes, which a leftover child process could keep open.
-    let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    let mut stdout = tempfile::tempfile()?;
+    let mut stderr = tempfile::tempfile()?;
     let program = real_program(program, environment.get("PATH").map(String::as_str))?;
     let mut command = Command::new(program);
     for (name, value) in std::env::vars_os() {

@@ -91,7 +91,8 @@ impl JobWatch {
         };
         (self.unconnected).retain(|number, _| pool.jobs.get(number).is_some_and(is_unconnected));
         for (number, job) in pool.jobs.iter_mut().filter(|(_, job)| is_unconnected(job)) {
-            let (now, check_state) = (wall_ms(), self.unconnected.entry(*number).or_default());
+            let now = wall_ms();
+            let check_state = self.unconnected.entry(*number).or_default();
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
             // Skip a remote job while it is queued, or if this round's time budget is used up.

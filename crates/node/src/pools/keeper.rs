@@ -130,7 +130,8 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
         pool_threads.retain(|_, pool_thread| !pool_thread.is_finished());
         for dir in PoolDir::all(&parent.pools) {
             if !pool_threads.contains_key(dir.path()) {
-                let (path, site_state) = (dir.path().to_owned(), Arc::clone(&site_state));
+                let path = dir.path().to_owned();
+                let site_state = Arc::clone(&site_state);
                 let parent = parent.clone();
                 let pool_thread = spawn_thread(move || manage_pool(&parent, &dir, &site_state));
                 pool_threads.insert(path, pool_thread);

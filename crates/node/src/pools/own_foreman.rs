@@ -33,9 +33,12 @@ impl OwnPools {
     /// Starts the keeper's thread, and wakes it whenever a pool's definition changes.
     pub fn start(parent: PoolParent, inputs: mpsc::Sender<ForemanInput>) -> OwnPools {
         // A capacity of 1 is enough, because the keeper sends one request at a time.
-        let ((sender, answers), pace) = (mpsc::channel(1), Arc::<Pace>::default());
-        let (dir, poll_pace, mut last_mtimes, mut tasks) =
-            (parent.pools.clone(), Arc::clone(&pace), Vec::new(), Tasks::new());
+        let (sender, answers) = mpsc::channel(1);
+        let pace = Arc::<Pace>::default();
+        let dir = parent.pools.clone();
+        let poll_pace = Arc::clone(&pace);
+        let mut last_mtimes = Vec::new();
+        let mut tasks = Tasks::new();
         let poll = move || {
             let mtimes = Vec::from_iter(PoolDir::all(&dir).iter().map(PoolDir::defined_at));
             if std::mem::replace(&mut last_mtimes, mtimes) != last_mtimes {

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http_body_util::channel::Channel;
@@ -14,9 +15,10 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use muster_pool::systems::PROGRAM_PATH;
+use muster_transport::runtime::spawn_blocking;
+use muster_transport::tasks::Tasks;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::PoolDir;
@@ -25,7 +27,7 @@ use super::program::EXECUTABLE;
 /// Answers the connections from `requests` while a pool in `pools` needs the executable, and
 /// closes them otherwise.
 pub(crate) async fn serve_for_pools(pools: PathBuf, mut requests: mpsc::Receiver<TcpStream>) {
-    let mut downloads = Downloads::default();
+    let mut downloads = Downloads::new();
     while let Some(stream) = requests.recv().await {
         let pools = pools.clone();
         if spawn_blocking(move || is_needed(&pools)).await.unwrap_or(false) {
@@ -36,7 +38,7 @@ pub(crate) async fn serve_for_pools(pools: PathBuf, mut requests: mpsc::Receiver
 
 /// Answers every connection to `listener`. A factory needs this, because it has no foreman.
 pub async fn serve_program(listener: tokio::net::TcpListener) {
-    let mut downloads = Downloads::default();
+    let mut downloads = Downloads::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => downloads.start(stream).await,
@@ -51,23 +53,29 @@ fn is_needed(pools: &Path) -> bool {
     definitions.any(|definition| definition.system.fetches_from_foreman())
 }
 
-#[derive(Default)]
-struct Downloads(JoinSet<()>);
+struct Downloads {
+    tasks: Tasks,
+    permits: Arc<Semaphore>,
+}
 
 impl Downloads {
+    fn new() -> Downloads {
+        Downloads { tasks: Tasks::new(), permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
+    }
+
     async fn start(&mut self, stream: TcpStream) {
-        while self.0.try_join_next().is_some() {}
-        if self.0.len() >= DOWNLOADS_MAX {
-            self.0.join_next().await;
-        }
-        self.0.spawn(answer(stream));
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        self.tasks.spawn("download of the executable", async {
+            answer(stream).await;
+            drop(permit);
+        });
     }
 }
 
 /// Answers one request. Gives up on a client that is silent for `STALL_TIMEOUT`.
 async fn answer(stream: TcpStream) {
     let (start, started) = oneshot::channel();
-    let start = std::sync::Mutex::new(Some(start));
+    let start = Mutex::new(Some(start));
     let service = service_fn(|request: Request<Incoming>| {
         let (sender, body) = Channel::<Bytes>::new(1);
         let mut response = Response::new(body);

@@ -209,10 +209,8 @@ impl Submitter<'_> {
             });
         };
         for node in 0..nodes {
-            let (identity, path) = (
-                self.identity(&keys, &format!("{name}.{node}"), job)?,
-                job_dir.join(format!("{IDENTITY}.{node}")),
-            );
+            let identity = self.identity(&keys, &format!("{name}.{node}"), job)?;
+            let path = job_dir.join(format!("{IDENTITY}.{node}"));
             write_private(&path, &identity.to_pem(), 0o600)
                 .map_err(|source| FileError::new(&path, source))?;
         }
@@ -388,7 +386,8 @@ mod tests {
     #[test]
     fn copy_program_recreates_a_purged_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (program, copy) = (dir.path().join("muster"), dir.path().join("purged/store/muster"));
+        let program = dir.path().join("muster");
+        let copy = dir.path().join("purged/store/muster");
         fs::write(&program, "program").unwrap();
 
         copy_program(&program, &copy).unwrap();

@@ -197,7 +197,9 @@ impl Draft for OutputDraft<'_> {
     }
 
     fn rename(&self) -> io::Result<()> {
-        let (dir, from, to) = (&self.directory, &self.temporary, self.name);
+        let dir = &self.directory;
+        let from = &self.temporary;
+        let to = self.name;
         if find_in(dir, to)?.as_ref() != self.replaces {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -237,7 +239,8 @@ fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
     };
     // Read the metadata again, because a network file system refreshes it when the file is opened.
     let metadata = file.metadata()?;
-    let (stamp, mut bytes) = (stamp_of(&metadata), [0; MARK_BYTES_MAX]);
+    let stamp = stamp_of(&metadata);
+    let mut bytes = [0; MARK_BYTES_MAX];
     let length = rustix::fs::fgetxattr(&file, MARK_ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
     let mark = StampedMark::decode(&bytes[..length], &stamp);
     Ok(Some(ExistingFile { bytes: metadata.len(), stamp, mark }))

@@ -28,7 +28,8 @@ impl Ledger {
     }
 
     pub fn add(&self, path: &RelPath, stamp: &str, mark: &Mark) -> io::Result<()> {
-        let (entry, bytes) = (self.entry_path(path), StampedMark::encode(stamp, mark)?);
+        let entry = self.entry_path(path);
+        let bytes = StampedMark::encode(stamp, mark)?;
         create_dirs(entry.parent().unwrap_or(&self.0), Durability::Synced)?;
         write_file(&entry, Durability::Synced, |file| file.write_all(&bytes))
     }

@@ -124,7 +124,8 @@ impl Backend for Remote {
             }
         };
         let copy = || {
-            let (mut writer, mut received) = (store.writer(bytes)?, 0);
+            let mut writer = store.writer(bytes)?;
+            let mut received = 0;
             run(rclone().arg("cat").arg(self.object_path(path)), abort, &mut |chunk| {
                 received += chunk.len() as u64;
                 Ok(writer.write_all(chunk)?)

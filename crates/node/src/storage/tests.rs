@@ -70,13 +70,14 @@ fn writes_do_not_follow_symlinks() {
 /// one submission.
 #[test]
 fn only_a_later_submission_by_the_same_person_replaces_a_file() {
-    let (site, mut rng) = (Site::new(), Rng::new(1));
+    let site = Site::new();
+    let mut rng = Rng::new(1);
     // Maps each file name to its last write: (actor, task, contents).
     let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
     for task in 1..300 {
         let name = *rng.pick(&["x", "y", "z"]);
-        let (actor, text) =
-            (*rng.pick(&["a", "a", "a", "b", "editor", "rm"]), rng.below(4).to_string());
+        let actor = *rng.pick(&["a", "a", "a", "b", "editor", "rm"]);
+        let text = rng.below(4).to_string();
         // A write takes effect if the file is new, or if the same person wrote it in an earlier
         // submission. For example, task 20 replaces the file of task 19, but task 21 does not
         // replace the file of task 20.

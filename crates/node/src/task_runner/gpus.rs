@@ -126,8 +126,8 @@ impl Gpus {
         dev_dir: &Path,
         requested: Option<u32>,
     ) -> Gpus {
-        let (nvidia_count, has_amd_driver) =
-            (count_devices(dev_dir, "nvidia"), dev_dir.join("kfd").exists());
+        let nvidia_count = count_devices(dev_dir, "nvidia");
+        let has_amd_driver = dev_dir.join("kfd").exists();
         let has_nvidia_smi = || {
             std::env::split_paths(&variable("PATH").unwrap_or_default())
                 .any(|dir| dir.join("nvidia-smi").exists())

@@ -119,7 +119,8 @@ impl OwnedJob {
         // The launcher's complaints belong in the job's output.
         command.stderr(std::process::Stdio::inherit());
         read_output(command, ANSWER_TIMEOUT);
-        let (answered, nodes) = (fs::read_dir(alive)?.count(), self.layout.nodes);
+        let answered = fs::read_dir(alive)?.count();
+        let nodes = self.layout.nodes;
         if answered < nodes as usize {
             return Err(io::Error::other(format!("{answered} of the job's {nodes} nodes answer")));
         }
@@ -133,7 +134,8 @@ impl OwnedJob {
             command.arg("--");
             return Ok(command);
         }
-        let (mut command, nodes) = (Command::new(real_program("srun", None)?), self.layout.nodes);
+        let mut command = Command::new(real_program("srun", None)?);
+        let nodes = self.layout.nodes;
         command.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
         command.args(["--ntasks-per-node=1", "--mpi=none", "--chdir=/"]).env("SLURM_OVERLAP", "1");
         Ok(command)

@@ -344,7 +344,8 @@ impl SlotTask {
         &self,
         namespace: UserNamespace,
     ) -> io::Result<(UnixStream, u32, Confinement)> {
-        let (fork_server, number) = (Arc::clone(&self.fork_server), self.number);
+        let fork_server = Arc::clone(&self.fork_server);
+        let number = self.number;
         let link =
             self.threads.run(move || fork_server.start_supervisor(number, namespace)).await??;
         link.stream.set_nonblocking(true)?;

@@ -94,7 +94,8 @@ async fn only_users_may_upload_and_contents_must_match_their_digest() {
     let master = world.master();
     let user = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
     let worker = world.dial(Role::Worker, "w", &master, LinkKind::Bulk).await;
-    let (small, large) = (pattern(1, 1_000), pattern(2, 2 << 20));
+    let small = pattern(1, 1_000);
+    let large = pattern(2, 2 << 20);
     // Below, `query_stored` gives 0 for a missing file and 1 for a stored file. `put` gives
     // `Some(1)` on success.
     let digests = vec![digest_of(&small), digest_of(&large)];

@@ -88,7 +88,8 @@ async fn a_path_that_loses_full_size_packets_gets_no_tcp_stream() {
 async fn uploads_over_tcp_need_the_right_role_and_contents() {
     let world = World::new();
     let master = world.master();
-    let (contents, other) = (pattern(1, 2 << 20), pattern(2, 2 << 20));
+    let contents = pattern(1, 2 << 20);
+    let other = pattern(2, 2 << 20);
     let digest = digest_of(&contents);
     for (role, sent, refusal) in [
         (Role::Worker, &contents, Some(RefusalReason::Protocol)),
@@ -157,7 +158,8 @@ async fn transfer(route: Route, rule: FirewallRule, contents: &[u8]) -> usize {
     let world = World::new();
     let mut master = world.master();
     let firewall = Firewall::start(master.address.expect("the master has an address"), rule);
-    let (digest, dir) = (digest_of(contents), world.dir.path());
+    let digest = digest_of(contents);
+    let dir = world.dir.path();
     let worker = || {
         world.node(
             Role::Worker,
@@ -243,7 +245,8 @@ impl Firewall {
             .expect("a port is free for both UDP and TCP");
         listener.set_nonblocking(true).expect("a socket");
         let listener = TcpListener::from_std(listener).expect("a runtime");
-        let (mut tcp, stream_bytes) = (Tasks::new(), Arc::default());
+        let mut tcp = Tasks::new();
+        let stream_bytes = Arc::default();
         let count = Arc::clone(&stream_bytes);
         tcp.spawn("firewall", async move {
             let mut connections = Tasks::new();
@@ -271,7 +274,8 @@ async fn relay(
 ) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((NEARBY_HOST, 0).into())?;
-    let (mut server, mut hello) = (socket.connect(target).await?, [0; 1024]);
+    let mut server = socket.connect(target).await?;
+    let mut hello = [0; 1024];
     server.set_nodelay(true)?;
     client.set_nodelay(true)?;
     client.peek(&mut hello).await?;
@@ -280,7 +284,8 @@ async fn relay(
     if !String::from_utf8_lossy(&hello).contains("muster-stream") {
         return tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop);
     }
-    let (client, server) = (client.split(), server.split());
+    let client = client.split();
+    let server = server.split();
     tokio::select! {
         end = forward(client.0, server.1, rule, count) => end,
         end = forward(server.0, client.1, rule, count) => end,
@@ -293,7 +298,8 @@ async fn forward(
     rule: FirewallRule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
-    let (mut buffer, mut forwarded_bytes) = (vec![0; 64 << 10], 0);
+    let mut buffer = vec![0; 64 << 10];
+    let mut forwarded_bytes = 0;
     while let length @ 1.. = from.read(&mut buffer).await? {
         count.fetch_add(length, Relaxed);
         forwarded_bytes += length;

@@ -104,14 +104,16 @@ impl SlowPair {
     /// which proves that they are queued.
     async fn queue_frames(&mut self) {
         let frames = [parent_frame(0)].into_iter().chain(vec![large_frame(); FRAMES]);
-        let (link, gate) = (self.link, Gate::Now);
+        let link = self.link;
+        let gate = Gate::Now;
         let outputs = frames.map(|frame| Output::Send { link, frame, gate });
         self.master.emit(outputs.collect()).await;
         assert_eq!(self.user.next_frame().await, parent_frame(0));
     }
 
     async fn close(&mut self) {
-        let (link, code) = (self.link, CloseCode::Done);
+        let link = self.link;
+        let code = CloseCode::Done;
         self.master.emit(vec![Output::Close { link, code }]).await;
         self.master.expect_link_down(link).await;
     }

@@ -50,7 +50,8 @@ async fn repeatedly_interrupted_transfer_resends_little_data() {
 
 #[tokio::test]
 async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
-    let (world, contents) = (World::new(), pattern(2, FILE_BYTES as usize));
+    let world = World::new();
+    let contents = pattern(2, FILE_BYTES as usize);
     let mut relay = Relay::start(&world, &contents).await;
     let (original, _control) = start_receiver(&world, "first", relay.digest).await;
     let link = connect(&world, &original).await;
@@ -110,7 +111,8 @@ impl Relay {
 
     /// Serves requests until the receiver has stored the file, and verifies the file.
     async fn serve_rest(&mut self, world: &World, receiver: &mut Node) {
-        let (link, digest) = (connect(world, receiver).await, self.digest);
+        let link = connect(world, receiver).await;
+        let digest = self.digest;
         tokio::select! {
             _ = self.serve_until(&link, 2 * FILE_BYTES) => panic!("the file was sent twice"),
             () = expect_fetch_end(receiver, digest, FetchResult::Stored) => {}

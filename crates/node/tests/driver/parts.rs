@@ -36,10 +36,11 @@ async fn check_corrupt_contents(large_size: usize) {
     for _ in 0..2 {
         master.expect_link_up().await;
     }
-    let (never_sent, already_sent) = (pattern(3, large_size), pattern(4, large_size));
+    let never_sent = pattern(3, large_size);
+    let already_sent = pattern(4, large_size);
     let small = pattern(5, 900);
-    let (never_sent, already_sent) =
-        (store_bytes(&master.store, &never_sent), store_bytes(&master.store, &already_sent));
+    let never_sent = store_bytes(&master.store, &never_sent);
+    let already_sent = store_bytes(&master.store, &already_sent);
     let small = store_bytes(&master.store, &small);
 
     // Send one of the large files while it is still intact.

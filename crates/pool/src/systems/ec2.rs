@@ -163,7 +163,8 @@ const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "-
 /// and EC2 then terminates the instance. A watchdog also shuts the instance down if the worker has
 /// not fetched its credentials within `INSTANCE_START_MS`.
 fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
-    let (url, name) = (quote(&settings.program_url), &submission.files.name);
+    let url = quote(&settings.program_url);
+    let name = &submission.files.name;
     format!(
         r#"#!/bin/sh
 trap 'kill $watchdog $notice_watcher 2> /dev/null; shutdown -h now' EXIT
@@ -244,7 +245,8 @@ fn submit(
     submission: &JobSubmission<'_>,
     extra_args: &[&str],
 ) -> CommandLine {
-    let (definition, name) = (submission.definition, &submission.files.name);
+    let definition = submission.definition;
+    let name = &submission.files.name;
     let mut tags = settings.tags.clone();
     tags.entry("Name".to_owned()).or_insert_with(|| name.clone());
     tags.extend([(POOL_TAG.to_owned(), pool_tag(definition)), (JOB_TAG.to_owned(), name.clone())]);

@@ -139,7 +139,8 @@ impl Handler for GridEngine {
 
 fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
     let definition = submission.definition;
-    let (directory, output) = (&submission.files.directory, submission.path("output"));
+    let directory = &submission.files.directory;
+    let output = submission.path("output");
     let fixed =
         ["qsub", "-terse", "-notify", "-S", "/bin/sh", "-j", "y", "-wd", directory, "-o", &output];
     let mut args: Vec<String> = fixed.map(str::to_owned).into();

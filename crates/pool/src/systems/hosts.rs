@@ -25,7 +25,8 @@ impl Handler for Hosts {
 
     fn submit(&self, submission: &JobSubmission<'_>) -> Vec<CommandLine> {
         let version = &submission.program.version;
-        let (definition, name) = (submission.definition, &submission.files.name);
+        let definition = submission.definition;
+        let name = &submission.files.name;
         let host = submission.job.host.as_deref().unwrap_or("localhost");
         // Start the job script in the background and print its process id. `$s` is `setsid`, if the
         // host has it. `$r` is the `systemd-run` prefix from `SYSTEMD_SCOPE_SETUP`, and is always

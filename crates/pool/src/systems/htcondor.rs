@@ -76,7 +76,9 @@ impl Handler for HtCondor {
     ) -> Result<Vec<ListedJob>, String> {
         let parse_job = |line: &str| {
             let mut parts = line.trim().splitn(4, ' ');
-            let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
+            let name = parts.next()?;
+            let id = parts.next()?;
+            let state = parts.next()?;
             let reason = parts.next().unwrap_or_default();
             // `state` is HTCondor's numeric `JobStatus`.
             let (listed, label) = match state {
@@ -118,8 +120,8 @@ impl Handler for HtCondor {
     /// Determines which resources the user's submit options already fix. The pool does not request
     /// these resources itself.
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        let (cores, gpus) =
-            (user_setting(definition, "requestcpus"), user_setting(definition, "requestgpus"));
+        let cores = user_setting(definition, "requestcpus");
+        let gpus = user_setting(definition, "requestgpus");
         JobShape {
             fixes_cores: cores.is_some(),
             fixes_memory: user_setting(definition, "requestmemory").is_some(),
@@ -160,7 +162,8 @@ impl Handler for HtCondor {
 
     /// HTCondor enforces defaults that are too small for a worker.
     fn default_size(&self, cores: u64) -> Option<Resources> {
-        let (memory_bytes, disk_bytes) = (cores * (2 << 30), 2 << 30);
+        let memory_bytes = cores * (2 << 30);
+        let disk_bytes = 2 << 30;
         Some(Resources { memory_bytes, disk_bytes, ..Resources::default() })
     }
 

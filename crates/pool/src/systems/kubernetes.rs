@@ -87,7 +87,8 @@ impl Handler for KubernetesSettings {
     fn after_submit(&self, submission: &JobSubmission<'_>, stdout: &str) -> Option<CommandLine> {
         let mut secret = objects::secret(submission);
         let job: Value = serde_json::from_str(stdout).ok()?;
-        let (name, uid) = (&job["metadata"]["name"], &job["metadata"]["uid"]);
+        let name = &job["metadata"]["name"];
+        let uid = &job["metadata"]["uid"];
         secret["metadata"]["ownerReferences"] =
             json!([{ "apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid }]);
         Some(self.create(submission.definition, &secret, &["--validate=false", "--output=name"]))
@@ -185,7 +186,8 @@ impl Handler for KubernetesSettings {
     }
 
     fn default_size(&self, cores: u64) -> Option<Resources> {
-        let (memory_bytes, disk_bytes) = (cores << 30, cores * (2 << 30));
+        let memory_bytes = cores << 30;
+        let disk_bytes = cores * (2 << 30);
         Some(Resources { memory_bytes, disk_bytes, ..Resources::default() })
     }
 

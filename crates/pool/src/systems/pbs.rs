@@ -79,8 +79,8 @@ impl Handler for Pbs {
         let stdout = format!("\n{}", stdout.replace("\n\t", ""));
         let parse_job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);
-            let (state_code, comment) =
-                (attribute("job_state")?, attribute("comment").unwrap_or_default());
+            let state_code = attribute("job_state")?;
+            let comment = attribute("comment").unwrap_or_default();
             let (state, label) = match state_code {
                 "Q" if comment.starts_with("Can Never Run") => (ListedState::Stuck, "queued"),
                 "Q" | "W" | "T" | "M" => (ListedState::Waiting, "queued"),
@@ -233,7 +233,8 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 
 /// Returns `-l` values for the resources that the user's options do not specify.
 fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
-    let (definition, requested) = (submission.definition, &submission.job.shape);
+    let definition = submission.definition;
+    let requested = &submission.job.shape;
     // State the node size explicitly, because a chunk (a per-node request) without a size may get
     // one core and 256 MB, even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
@@ -248,7 +249,8 @@ fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let unspecified =
         amounts.into_iter().filter(|(name, amount, _)| *amount > 0 && !is_given(name));
     let request = submission.job.request();
-    let (nodes, mut resources) = (u64::from(definition.nodes_of(&request)), Vec::new());
+    let nodes = u64::from(definition.nodes_of(&request));
+    let mut resources = Vec::new();
     if definition.requested_chunks().is_none() {
         // PBS refuses `select` if the user's options request a resource such as `mem=` for the
         // whole job. Request the other resources as totals for the whole job too.

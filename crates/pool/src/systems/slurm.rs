@@ -81,8 +81,10 @@ impl Handler for Slurm {
         let parse_job = |line: &str| {
             // The columns are id, state, name, reason, number of CPUs and run time.
             let mut parts = line.trim().split('|');
-            let (id, state) = (parts.next()?, parts.next()?);
-            let (name, reason) = (parts.next()?, parts.next()?);
+            let id = parts.next()?;
+            let state = parts.next()?;
+            let name = parts.next()?;
+            let reason = parts.next()?;
             Some(ListedJob {
                 granted: parts
                     .next()
@@ -120,8 +122,10 @@ impl Handler for Slurm {
     /// Determines which resources the user's `sbatch` options already fix. `ranks` is the number of
     /// Slurm tasks (processes) on each node.
     fn job_shape(&self, definition: &Definition) -> JobShape {
-        let (size, nodes) = (SlurmSize::parse(&definition.options), definition.workers_per_job());
-        let (ranks, gpus) = (size.tasks_on_node(nodes), size.gpus_on_node(nodes));
+        let size = SlurmSize::parse(&definition.options);
+        let nodes = definition.workers_per_job();
+        let ranks = size.tasks_on_node(nodes);
+        let gpus = size.gpus_on_node(nodes);
         let cores = size.cpus_of_task(nodes).map(|cpus| cpus.saturating_mul(ranks.unwrap_or(1)));
         JobShape {
             fixes_cores: size.cpus_per_task.or(size.cpus_per_gpu).is_some()
@@ -227,8 +231,10 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 
 /// Returns options for the resources that the user's options do not specify.
 fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
-    let (definition, requested) = (submission.definition, &submission.job.shape);
-    let (layout, size) = (submission.job.request().layout(), SlurmSize::parse(&definition.options));
+    let definition = submission.definition;
+    let requested = &submission.job.shape;
+    let layout = submission.job.request().layout();
+    let size = SlurmSize::parse(&definition.options);
     let user_shape = layout
         .map_or_else(|| Slurm.job_shape(definition), |layout| definition.job_shape_for(layout));
     let has_ranks = user_shape.ranks.or(size.ntasks_per_gpu).is_some();

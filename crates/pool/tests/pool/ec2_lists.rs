@@ -16,7 +16,8 @@ fn unlisted_instance_counts_as_ended_only_after_five_minutes() {
         max_workers: 1,
         ..Definition::new("p", "0a", BatchSystem::Ec2(settings))
     };
-    let (mut pool, start) = (Pool::default(), 1_700_000_000_000);
+    let mut pool = Pool::default();
+    let start = 1_700_000_000_000;
     let number = pool.plan(start, &definition, &[]).submit[0];
     let id = (definition.system).job_id(r#"{"Instances": [{"InstanceId": "i-1"}]}"#);
     pool.record_submission(number, id.ok_or_else(String::new));

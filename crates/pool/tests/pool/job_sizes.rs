@@ -48,7 +48,8 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
     // The job has memory for one 1-core task. If it is granted 4 cores, 3 stay idle, so the pool
     // retires it: the job gets no more tasks and is then replaced.
     for (cores, retired_count) in [(1, 0), (4, 1)] {
-        let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
+        let definition = definition(BatchSystem::Slurm, "-p whole");
+        let mut pool = Pool::default();
         pool.plan(NOW, &definition, &[tasks(1)]);
         // The batch system accepts job 1 under the id 7, and its worker connects.
         pool.record_submission(1, Ok("7".to_owned().into()));

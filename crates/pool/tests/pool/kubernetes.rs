@@ -58,7 +58,8 @@ fn states_and_end_causes_come_from_the_pod() {
 
 #[test]
 fn a_truncated_listing_is_an_error_and_not_an_empty_list() {
-    let (pool, text) = (pool(), sample("running"));
+    let pool = pool();
+    let text = sample("running");
 
     assert!(pool.system.listed(&pool, &BTreeMap::new(), &text[..text.len() / 2]).is_err());
 }
@@ -95,7 +96,8 @@ fn only_the_secret_has_the_key_and_the_job_owns_it() {
 
 #[test]
 fn every_command_names_the_context_and_namespace_and_selects_only_the_pools_objects() {
-    let (pool, job) = (pool(), new_job());
+    let pool = pool();
+    let job = new_job();
     let name = pool.job_name(7);
     let mut commands = pool.system.cancel(&pool, &[(name.clone(), &job)], false);
     commands.extend(pool.system.output(&pool, &name, &job));
@@ -129,7 +131,8 @@ fn a_pod_requests_its_limits_and_more_than_its_worker_offers() {
 
 #[test]
 fn a_quota_that_stays_full_never_pauses_the_pool_for_good() {
-    let (definition, mut pool) = (pool(), Pool::default());
+    let definition = pool();
+    let mut pool = Pool::default();
     for hour in 0..10 {
         pool.jobs.insert(hour, Job::new(0, JobRequest::smallest(&definition), None));
         pool.record_refusal(hour * 3_600_000, &definition, hour, "exceeded quota");

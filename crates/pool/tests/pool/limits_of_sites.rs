@@ -380,7 +380,8 @@ impl Site {
     fn run_for(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += 1_000;
-            let (now, definition) = (self.now, &self.definition.clone());
+            let now = self.now;
+            let definition = &self.definition.clone();
             let tasks = u32::from(self.is_busy);
             let worker = |job: &u64| (definition.job_name(*job), WorkerUse { slots: 1, tasks });
             (self.pool).observe(now, definition, &self.jobs.keys().map(worker).collect());

@@ -53,7 +53,8 @@ fn a_pool_says_why_it_cannot_submit_a_job() {
 fn b1_each_node_counts_towards_the_maximum_and_is_paid_for() {
     let mut definition =
         Definition { max_workers: 9, backlog: 99, ..definition(BatchSystem::Slurm, "") };
-    let (mut pool, waiting) = (Pool::default(), [tasks(2, 4, 50), tasks(0, 1, 50)]);
+    let mut pool = Pool::default();
+    let waiting = [tasks(2, 4, 50), tasks(0, 1, 50)];
     let submitted = pool.plan(NOW, &definition, &waiting).submit;
     assert_eq!(Vec::from_iter(pool.jobs.values().map(|job| job.owned_nodes)), [2, 2, 2, 2, 0]);
 

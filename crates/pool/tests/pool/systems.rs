@@ -135,7 +135,8 @@ fn custom_command_jobs_are_matched_by_name_or_id() {
     // The pool's job was last listed with id 7, which now belongs to the unrelated job `thesis`.
     let mut stale_job = Job::new(0, request(1), None);
     (stale_job.id, stale_job.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
-    let (jobs, pool) = (BTreeMap::from([(1, stale_job.clone())]), definition(system.clone()));
+    let jobs = BTreeMap::from([(1, stale_job.clone())]);
+    let pool = definition(system.clone());
     let ids = |stdout| {
         Vec::from_iter(system.listed(&pool, &jobs, stdout).unwrap().into_iter().map(|job| job.id))
     };

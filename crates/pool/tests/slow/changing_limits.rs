@@ -14,7 +14,8 @@ use muster_proto::wire::WaitingTasks;
 #[test]
 fn b1_a_pool_follows_its_limits_and_counts_only_jobs_that_work() {
     for seed in 0..100 {
-        let (rng, mut cluster) = (&mut Rng::new(seed), Cluster::new());
+        let rng = &mut Rng::new(seed);
+        let mut cluster = Cluster::new();
         for phase in 0..8 {
             cluster.definition.max_workers = 2 + rng.below(11) as u32;
             let site_max = rng.permille(300).then(|| 2 + rng.below(6) as usize);
@@ -96,7 +97,8 @@ impl Cluster {
 
     /// Ends and starts tasks, and returns the connected workers.
     fn run_tasks(&mut self) -> BTreeMap<String, WorkerUse> {
-        let (now, idle_ms) = (self.now, self.definition.idle_ms);
+        let now = self.now;
+        let idle_ms = self.definition.idle_ms;
         for job in self.jobs.values_mut() {
             job.task_end.take_if(|end| *end <= now);
         }

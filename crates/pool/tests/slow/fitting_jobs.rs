@@ -151,7 +151,8 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
 /// Submits jobs until a worker takes the task or the pool refuses it. Returns whether the task was
 /// taken, and the number of jobs whose workers stayed idle (`u32::MAX` if the pool never stops).
 fn submit_until_served(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
-    let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
+    let mut pool = Pool::default();
+    let mut now = 1_700_000_000_000;
     let waiting = scheduler_with_task(class).waiting_tasks(None);
     for idle_jobs in 0..10 {
         let plan = pool.plan(now, definition, &waiting);
@@ -209,7 +210,8 @@ fn b1_submitted_job_can_run_its_task() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..20_000 {
         let rng = &mut Rng::new(seed);
-        let (definition, class) = (random_definition(rng), random_task_class(rng));
+        let definition = random_definition(rng);
+        let class = random_task_class(rng);
         let has_queue = definition.system.hosts().is_none();
         let node = Node {
             shape: Resources {
@@ -241,7 +243,9 @@ fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
     let definition = Definition { backlog: 1, ..Definition::new("p", "0a", BatchSystem::Slurm) };
     let resources = Resources { memory_bytes: 1 << 30, ..Resources::cores(1) };
     let waiting = [muster_proto::wire::WaitingTasks { resources, count: 8, ..Default::default() }];
-    let (mut pool, now, name) = (Pool::default(), 1_700_000_000_000, definition.job_name(1));
+    let mut pool = Pool::default();
+    let now = 1_700_000_000_000;
+    let name = definition.job_name(1);
     assert_eq!(pool.plan(now, &definition, &waiting).submit, [1]);
     let node = Node { shape: Resources { cores_milli: 8_000, ..resources }, time_limit: None };
     pool.record_submission(1, Ok("1".to_owned().into()));

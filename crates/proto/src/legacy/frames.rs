@@ -115,7 +115,8 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             .into())
     } else if kind == FrameKind::Submit {
         let (session, sequence, template, tasks): (_, _, Template, Vec<TaskBody>) = read(payload)?;
-        let (template, tasks) = (template.into(), convert(tasks));
+        let template = template.into();
+        let tasks = convert(tasks);
         Ok(Submit {
             session,
             sequence,

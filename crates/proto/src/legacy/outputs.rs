@@ -113,9 +113,11 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
         return SplitList::default();
     }
     let mut list = SplitList::default();
-    let (mut slots, mut limit_slots) = (ThinVec::new(), Vec::new());
+    let mut slots = ThinVec::new();
+    let mut limit_slots = Vec::new();
     let files = entries.into_iter().enumerate().filter_map(|(index, entry)| {
-        let (FileRef { digest, bytes }, executable) = (entry.file, entry.executable);
+        let FileRef { digest, bytes } = entry.file;
+        let executable = entry.executable;
         let slot = EntrySlot { index, digest, executable };
         match entry.into_item() {
             ListItem::Returned(file) => return Some(file),

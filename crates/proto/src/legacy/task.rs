@@ -314,7 +314,8 @@ fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFil
     };
     let placeholder_name =
         || RelPath::new(&format!(".after-{index}")).expect("the placeholder name is a valid path");
-    let (first, last) = (dependency.first, dependency.last);
+    let first = dependency.first;
+    let last = dependency.last;
     InputFile {
         name: dependency.output().cloned().unwrap_or_else(placeholder_name),
         file: FileRef { digest: Digest([0; 32]), bytes: 0 },

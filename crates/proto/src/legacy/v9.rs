@@ -39,7 +39,8 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     } else if let Frame::Submitted(frame) = frame
         && let Err(SubmitRefusal::OutputOfOthers(_)) = frame.result
     {
-        let (sequence, result) = (frame.sequence, Err(SubmitRefusal::MissingFile));
+        let sequence = frame.sequence;
+        let result = Err(SubmitRefusal::MissingFile);
         Some(Submitted { sequence, result }.into())
     } else {
         replace_unknown_frame(frame)
@@ -64,7 +65,8 @@ fn replace_site_data_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::WriteData(write) = frame {
         // Version 9 has no `WriteData`. Ask for the output of a nonexistent task instead, so that
         // the foreman replies "not found".
-        let (ask, master) = (write.ask, Some(write.master));
+        let ask = write.ask;
+        let master = Some(write.master);
         Some(
             ReadOutput { ask, master, task: TaskId(0), source: OutputSource::Stdout, from: 0 }
                 .into(),
@@ -74,7 +76,8 @@ fn replace_site_data_frame(frame: &Frame) -> Option<Frame> {
     } else if let Frame::FoundData(reply) = frame
         && let Some(earlier) = reply.found.err().and_then(downgrade_reason)
     {
-        let (ask, found) = (reply.ask, Err(earlier));
+        let ask = reply.ask;
+        let found = Err(earlier);
         Some(FoundData { ask, found }.into())
     } else {
         None

@@ -330,8 +330,8 @@ impl TaskRecord {
 fn shorten_stderr(stderr: &[u8]) -> String {
     let last_bytes =
         |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
-    let (cause, tail) =
-        (ErrorExcerpt::of(&last_bytes(usize::MAX)).cause, last_bytes(STDERR_BYTES_MAX));
+    let cause = ErrorExcerpt::of(&last_bytes(usize::MAX)).cause;
+    let tail = last_bytes(STDERR_BYTES_MAX);
     let short_tail = last_bytes(STDERR_BYTES_MAX / 2);
     match short_tail.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
         Some((_, lines)) if ErrorExcerpt::of(&tail).cause != cause => {

@@ -147,7 +147,8 @@ impl TaskChanges {
 
     fn applied_to(&self, template: &Template) -> Template {
         let mut changed = template.clone();
-        let (resources, policy) = (&mut changed.resources, &mut changed.policy);
+        let resources = &mut changed.resources;
+        let policy = &mut changed.policy;
         resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);
         resources.memory_bytes = self.memory_bytes.unwrap_or(resources.memory_bytes);
         resources.disk_bytes = self.disk_bytes.unwrap_or(resources.disk_bytes);

@@ -31,7 +31,8 @@ impl DataPlace {
     /// Parses `SITE:NAME/PATH`. Returns `None` if the text is not a valid storage path.
     pub fn parse(text: &str) -> Option<DataPlace> {
         let (site, path) = text.split_once(':')?;
-        let (site, path) = (site.to_owned(), RelPath::new(path).ok()?);
+        let site = site.to_owned();
+        let path = RelPath::new(path).ok()?;
         Some(DataPlace { site, path }).filter(DataPlace::is_valid)
     }
 
@@ -81,8 +82,8 @@ impl SiteDestination {
     ) -> impl Iterator<Item = (&'a ReturnedFile, Option<DataPlace>)> {
         let files = result.outputs.iter().filter(|output| self.covers(output));
         files.map(|file| {
-            let (site, path) =
-                (self.place.site.clone(), file.name.moved(&self.name, &self.place.path));
+            let site = self.place.site.clone();
+            let path = file.name.moved(&self.name, &self.place.path);
             (file, path.map(|path| DataPlace { site, path }).filter(DataPlace::is_valid))
         })
     }

@@ -65,7 +65,8 @@ impl Overlay {
             pack,
             overlay: Some(Box::new(self.clone())),
         };
-        let (mut inputs, mut files) = (Vec::new(), Vec::new());
+        let mut inputs = Vec::new();
+        let mut files = Vec::new();
         for output in outputs.iter().filter(|output| output.is_for_user()) {
             let is_included =
                 self.output.as_str() == HERE || output.name.below(&self.output).is_some();

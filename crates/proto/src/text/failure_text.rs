@@ -214,7 +214,8 @@ fn has_windows_line_end(line: &str) -> bool {
 }
 
 fn describe_long_stream(name: &str, bytes: u64) -> String {
-    let (written, limit) = (binary_bytes(bytes), binary_bytes(STREAM_BYTES_MAX));
+    let written = binary_bytes(bytes);
+    let limit = binary_bytes(STREAM_BYTES_MAX);
     format!(
         "wrote {written} to standard {name}; the limit is half of the free disk of its worker, and \
          {limit} for earlier releases"
@@ -247,7 +248,8 @@ fn signal_name(signal: i32) -> &'static str {
 
 /// Describes a limit that a task has exceeded.
 fn describe_limit(resource: Resource, measured: u64, limit: u64) -> String {
-    let (used, allowed) = (binary_bytes(measured), binary_bytes(limit));
+    let used = binary_bytes(measured);
+    let allowed = binary_bytes(limit);
     match resource {
         Resource::Disk => format!("used {used} of disk space, more than its limit of {allowed}"),
         Resource::Memory => format!("used {used} of memory, more than its limit of {allowed}"),

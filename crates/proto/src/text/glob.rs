@@ -24,7 +24,8 @@ fn matches(
 ) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let (mut pattern_pos, mut name_pos) = (0, 0);
+    let mut pattern_pos = 0;
+    let mut name_pos = 0;
     // The backtracking point: the pattern position after the last star, and the matching name
     // position. After a mismatch, that star consumes one more character.
     let mut backtrack_point = None;

@@ -76,7 +76,8 @@ impl Header {
     pub fn read(bytes: [u8; HEADER_BYTES]) -> Result<Header, WireError> {
         let [a, b, c, d, k0, k1, s0, s1] = bytes;
         let length = u32::from_le_bytes([a, b, c, d]);
-        let (kind, schema) = (u16::from_le_bytes([k0, k1]), u16::from_le_bytes([s0, s1]));
+        let kind = u16::from_le_bytes([k0, k1]);
+        let schema = u16::from_le_bytes([s0, s1]);
         if length as usize > FrameKind::of(kind).map_or(FRAME_BYTES_MAX, bytes_max) {
             return Err(WireError::Long { bytes: length });
         }

@@ -153,7 +153,8 @@ pub struct PoolTime {
 impl PoolSummary {
     /// Adds the counts from another summary for the same pool.
     pub fn merge(&mut self, other: &PoolSummary) {
-        let (size, time) = (&mut self.size, &mut self.time);
+        let size = &mut self.size;
+        let time = &mut self.time;
         size.workers = size.workers.saturating_add(other.size.workers);
         size.hosts = size.hosts.saturating_add(other.size.hosts);
         size.slots = size.slots.saturating_add(other.size.slots);

@@ -155,7 +155,9 @@ impl PoolLimit {
 impl ReserveBatch {
     /// Splits tasks into batches that each fit a frame or a journal record.
     pub fn cut(tasks: impl IntoIterator<Item = (Assigned, Arc<Template>)>) -> Vec<ReserveBatch> {
-        let (mut batches, mut batch, mut bytes) = (Vec::new(), ReserveBatch::default(), 0);
+        let mut batches = Vec::new();
+        let mut batch = ReserveBatch::default();
+        let mut bytes = 0;
         for (task, template) in tasks {
             batch.templates.entry(task.template).or_insert_with(|| {
                 bytes += template.weight();

@@ -54,7 +54,8 @@ tagged_fields!(OptionChanges {
 impl OptionChanges {
     /// Overwrites each option in `template` for which a new value is set.
     pub fn apply(&self, template: &mut Template) {
-        let (resources, policy) = (&mut template.resources, &mut template.policy);
+        let resources = &mut template.resources;
+        let policy = &mut template.policy;
         resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);
         resources.memory_bytes = self.memory_bytes.unwrap_or(resources.memory_bytes);
         resources.disk_bytes = self.disk_bytes.unwrap_or(resources.disk_bytes);

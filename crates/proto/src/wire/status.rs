@@ -114,7 +114,8 @@ impl StatusReply {
         if let Some(activity) = &self.activity {
             return activity.phases;
         }
-        let (tasks, child_links) = (&self.tasks, self.links.iter().filter(|link| link.is_below));
+        let tasks = &self.tasks;
+        let child_links = self.links.iter().filter(|link| link.is_below);
         let running = child_links.map(|link| u64::from(link.leased.min(link.slots)));
         let load = Load { running: running.sum(), ..Load::default() };
         PhaseCounts {

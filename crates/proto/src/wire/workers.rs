@@ -114,7 +114,8 @@ impl WorkerInfo {
 impl WorkerPage {
     /// Builds a page from as many `workers` as fit. They must be sorted by key.
     pub fn of(workers: impl IntoIterator<Item = WorkerInfo>) -> WorkerPage {
-        let (mut page, mut bytes) = (WorkerPage::default(), 0);
+        let mut page = WorkerPage::default();
+        let mut bytes = 0;
         for worker in workers {
             page.is_cut = bytes > WORKER_PAGE_BYTES_MAX;
             if page.is_cut {
@@ -133,7 +134,9 @@ impl WorkerPage {
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
         let cut_pages = pages.iter().filter(|page| page.is_cut);
         let end = cut_pages.filter_map(|page| Some(page.workers.last()?.key.clone())).min();
-        let (mut workers, mut tasks_at_sites, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut workers = Vec::new();
+        let mut tasks_at_sites = Vec::new();
+        let mut notes = Vec::new();
         for page in pages {
             workers.extend(page.workers);
             tasks_at_sites.extend(page.tasks_at_sites);

@@ -338,7 +338,8 @@ impl Draw {
 
     fn failure(&mut self) -> Failure {
         let code = self.any_u32().cast_signed();
-        let (name, archive) = (self.path(), self.path());
+        let name = self.path();
+        let archive = self.path();
         self.pick(&[
             Failure::Exit(code),
             Failure::Signal(code),

@@ -65,7 +65,8 @@ fn check_decoding_with_header(header: Header, payload: &[u8]) {
 
 fn header_bytes(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
     let [a, b, c, d] = bytes.to_le_bytes();
-    let ([e, f], [g, h]) = (kind.to_le_bytes(), schema.to_le_bytes());
+    let [e, f] = kind.to_le_bytes();
+    let [g, h] = schema.to_le_bytes();
     [a, b, c, d, e, f, g, h]
 }
 
@@ -167,7 +168,8 @@ proptest! {
 fn truncated_and_bit_flipped_frames_decode_safely() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
         let mut header = encoded(&frame);
-        let (payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
+        let payload = header.split_off(HEADER_BYTES);
+        let schema = header[6].into();
         for length in 0..payload.len() {
             let bytes = u32::try_from(length).expect("samples are short");
             let header = Header { bytes, kind: frame.kind(), schema };
@@ -195,10 +197,11 @@ fn truncated_and_bit_flipped_frames_decode_safely() {
 fn bytes_after_a_frame_are_refused() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
         let mut header = encoded(&frame);
-        let (mut payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
+        let mut payload = header.split_off(HEADER_BYTES);
+        let schema = header[6].into();
         payload.push(0);
-        let (bytes, kind) =
-            (u32::try_from(payload.len()).expect("samples are short"), frame.kind());
+        let bytes = u32::try_from(payload.len()).expect("samples are short");
+        let kind = frame.kind();
         let found = Frame::decode(Header { bytes, kind, schema }, &payload);
         assert_eq!(found, Err(WireError::Malformed { kind: kind as u16 }));
     }
@@ -292,7 +295,8 @@ fn invalid_offers_are_refused() {
         reserves_successors: false,
         holds_results: false,
     };
-    let (small, large) = (Resources::cores(1), Resources::cores(2));
+    let small = Resources::cores(1);
+    let large = Resources::cores(2);
     assert!(round_trip(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
     assert_exceeds_limit(offer(vec![(small, 0)]), "a shape that no worker has");
     assert_exceeds_limit(

@@ -135,7 +135,9 @@ pub fn submit_with_settings() -> Submit {
 
 /// Returns frames that together use the tagged fields of schema 9.
 pub fn schema_9_samples() -> Vec<Frame> {
-    let (base, path, signature) = ("/data".to_owned(), "out".to_owned(), Signature([8; 16]));
+    let base = "/data".to_owned();
+    let path = "out".to_owned();
+    let signature = Signature([8; 16]);
     let output_dir = Some(Arc::new(OutputDir { base, path, signature }));
     let mut submit = Submit {
         begins: Some(vec![1]),
@@ -182,7 +184,9 @@ fn protection_samples() -> [Frame; 2] {
 /// Returns the samples for `kind`, if it is one of the frames about takeovers, projects, task
 /// numbering or task states.
 pub fn master_state_samples(kind: FrameKind) -> Vec<Frame> {
-    let (master, epoch, range) = (MasterId(9), Epoch(300), (TaskId(2), TaskId(300)));
+    let master = MasterId(9);
+    let epoch = Epoch(300);
+    let range = (TaskId(2), TaskId(300));
     let mut numbering = Numbering::consecutive(master, 3);
     (numbering.incarnation, numbering.last_used) = (Incarnation(u64::MAX), TaskId(1_000));
     numbering.issue_up_to(TaskId(1_005), epoch);

@@ -24,7 +24,8 @@ pub fn foreman() -> Peer {
 
 #[rustfmt::skip]
 pub fn note_kinds() -> Vec<NoteKind> {
-    let (site, pools) = (text("campus"), vec![IdlePool { name: text("gpu"), reason: text("it is paused") }]);
+    let site = text("campus");
+let pools = vec![IdlePool { name: text("gpu"), reason: text("it is paused") }];
     vec![
         NoteKind::Restarted(restart()),
         NoteKind::ChildSilent { child: foreman(), tasks: 1, wait: TIME },

@@ -10,7 +10,8 @@ pub const LIMIT: FailureLimit = FailureLimit { command: 77, tolerated: 3, keeps_
 
 /// Returns the sample frames of the given `kind`.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
-    let (master, task) = (MasterId(7), TaskId(300));
+    let master = MasterId(7);
+    let task = TaskId(300);
     let changes = TaskChanges::of(&Template {
         failure_limit: Some(LIMIT),
         running_max: Some(4),

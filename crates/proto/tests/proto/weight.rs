@@ -21,8 +21,11 @@ proptest! {
     #[test]
     fn weight_bounds_the_encoded_size(seed: u64) {
         let mut draw = Draw::new(seed);
-        let (template, body) = (draw.template(), draw.body());
-        let (ran, report, outcome) = (draw.run_result(), draw.report(), draw.outcome());
+        let template = draw.template();
+let body = draw.body();
+        let ran = draw.run_result();
+let report = draw.report();
+let outcome = draw.outcome();
         prop_assert!(bytes_of(&template) <= template.weight(), "{template:?}");
         prop_assert!(bytes_of(&body) <= body.weight(), "{body:?}");
         prop_assert!(bytes_of(&ran) <= ran.weight(), "{ran:?}");

@@ -68,7 +68,8 @@ impl Axes {
 
     /// Draws the title of the left axis, rotated by 90 degrees and outside the plot area.
     pub fn left_title(&self, title: &str) -> Markup {
-        let (x, y) = (AXIS_TITLE_X_PX, self.top + self.height / 2.0);
+        let x = AXIS_TITLE_X_PX;
+        let y = self.top + self.height / 2.0;
         let title_text = tag("text")
             .attr("class", "axis")
             .attr("text-anchor", "middle")

@@ -29,9 +29,11 @@ pub fn draw(marks: &[EventMark], axes: &Axes, bottom: f64) -> Markup {
     let marks = &marks[..marks.len().min(LETTERS_MAX)];
     let event_xs: Vec<f64> = marks.iter().map(|mark| axes.x_px(mark.at)).collect();
     let label_xs = style::spread_labels(&event_xs, LETTER_GAP_PX / rows as f64, axes.right());
-    let (mut lines, mut letters) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut letters = Vec::new();
     for (n, mark) in marks.iter().enumerate() {
-        let (x, label_x) = (event_xs[n], label_xs[n]);
+        let x = event_xs[n];
+        let label_x = label_xs[n];
         let y = axes.top - 36.0 - LETTER_GAP_PX * (n % rows) as f64;
         let line = style::path([(label_x, y + 10.0), (x, axes.top - 6.0), (x, bottom)]);
         lines.push(tag("path").attr("class", "event").attr("d", line).empty());

@@ -103,7 +103,8 @@ impl Figure {
         (canvas, drawing): &(Canvas, Drawing),
         background: impl IntoIterator<Item = Markup>,
     ) -> Markup {
-        let (title, description) = (format!("{}-title", canvas.id), format!("{}-says", canvas.id));
+        let title = format!("{}-title", canvas.id);
+        let description = format!("{}-says", canvas.id);
         let labels = [
             tag("title").attr("id", &title).text(&self.title),
             tag("desc").attr("id", &description).text(&self.description),

@@ -38,10 +38,8 @@ impl Axis {
     fn covering(means: impl Iterator<Item = f64>, upper_bounds: impl Iterator<Item = f64>) -> Axis {
         let (lowest_mean, highest_mean) = means
             .fold((f64::INFINITY, 0.0_f64), |(low, high), mean| (low.min(mean), high.max(mean)));
-        let (is_logarithmic, highest_bound) = (
-            lowest_mean > 0.0 && highest_mean >= LOGARITHMIC_RATIO * lowest_mean,
-            upper_bounds.fold(highest_mean, f64::max),
-        );
+        let is_logarithmic = lowest_mean > 0.0 && highest_mean >= LOGARITHMIC_RATIO * lowest_mean;
+        let highest_bound = upper_bounds.fold(highest_mean, f64::max);
         let scale = if is_logarithmic {
             Scale::new(lowest_mean.log10().floor(), highest_bound.log10().ceil())
         } else {

@@ -66,7 +66,8 @@ impl Panels {
     }
 
     fn draw_on(&self, canvas: &Canvas) -> Drawing {
-        let (id, entries) = (&canvas.id, self.legend_entries());
+        let id = &canvas.id;
+        let entries = self.legend_entries();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
             _ => style::legend(canvas, &entries, LEFT_PX),

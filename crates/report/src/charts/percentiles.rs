@@ -112,7 +112,8 @@ fn limit_line(axes: &Axes, limit: f64) -> Markup {
 
 /// Draws a line at each power of ten, and labels as many lines as there is space for.
 fn draw_grid(axes: &Axes) -> Markup {
-    let (low, high) = (axes.x.low as i32, axes.x.high as i32);
+    let low = axes.x.low as i32;
+    let high = axes.x.high as i32;
     let label_stride = (f64::from(high - low) * LABEL_WIDTH_PX / axes.width).ceil().max(1.0) as i32;
     all((low..=high).map(|exponent| {
         let x = axes.x_px(f64::from(exponent));

@@ -127,7 +127,8 @@ impl RankPlot {
             label.coord("x", x).coord("y", y + 4.5).text(replica)
         };
         let ends = points.first().zip(points.last()).map(|(first, last)| {
-            let ((first_x, first_y), (last_x, last_y)) = (*first, *last);
+            let (first_x, first_y) = *first;
+            let (last_x, last_y) = *last;
             all([
                 replica_label((first_x - 8.0, first_y), "end"),
                 replica_label((last_x + 8.0, last_y), "start"),
@@ -146,7 +147,8 @@ fn curve(points: &[(f64, f64)]) -> String {
             Some((_, y_before)) if y_before == *y => path.push_str(&format!("H{}", px(*x))),
             Some((x_before, y_before)) => {
                 let middle = px((x + x_before) / 2.0);
-                let (start, end) = (px(y_before), px(*y));
+                let start = px(y_before);
+                let end = px(*y);
                 path.push_str(&format!("C{middle} {start} {middle} {end} {} {end}", px(*x)));
             }
         }

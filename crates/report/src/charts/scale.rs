@@ -48,8 +48,8 @@ impl Scale {
     /// Returns about `count` ticks at multiples of 1, 2 or 5 times a power of ten.
     pub fn ticks(&self, count: u32) -> Ticks {
         let step = self.step(count);
-        let (first, last) =
-            ((self.low / step - TOLERANCE).ceil(), (self.high / step + TOLERANCE).floor());
+        let first = (self.low / step - TOLERANCE).ceil();
+        let last = (self.high / step + TOLERANCE).floor();
         let steps = (last - first).max(0.0) as u32;
         Ticks {
             positions: (0..=steps).map(|n| (first + f64::from(n)) * step).collect(),

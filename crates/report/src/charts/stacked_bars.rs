@@ -120,11 +120,13 @@ fn grid_lines(axes: &Axes, ticks: &Ticks) -> Markup {
 }
 
 fn draw_bar(canvas: &Canvas, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
-    let (top, bottom) = (center_y - 0.32 * ROW_PX, center_y + 0.32 * ROW_PX);
+    let top = center_y - 0.32 * ROW_PX;
+    let bottom = center_y + 0.32 * ROW_PX;
     let mut segment_start = 0.0;
     let segments = row.drawn_lengths().enumerate().filter(|(_, length)| *length > 0.0);
     all(segments.map(|(n, length)| {
-        let (left, right) = (axes.x_px(segment_start), axes.x_px(segment_start + length));
+        let left = axes.x_px(segment_start);
+        let right = axes.x_px(segment_start + length);
         segment_start += length;
         let corners = [(left, top), (right, top), (right, bottom), (left, bottom)];
         style::hatched_area(&canvas.id, n, style::path(corners) + "Z")

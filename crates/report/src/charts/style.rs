@@ -39,7 +39,8 @@ pub fn hatch_patterns(figure_id: &str, count: usize) -> Markup {
 /// Draws the marker of series `n` at a point. The shapes cycle through circle, square, triangle and
 /// diamond.
 pub fn marker(n: usize, x: f64, y: f64) -> Markup {
-    let (shape, r) = (n % 4, MARKER_RADIUS_PX);
+    let shape = n % 4;
+    let r = MARKER_RADIUS_PX;
     let corners = match shape {
         0 => {
             let circle = tag("circle").coord("cx", x).coord("cy", y).coord("r", r);
@@ -98,9 +99,11 @@ pub fn text_width(text: &str) -> f64 {
 /// Draws a legend at the top of `canvas`, and returns it with its height. On a wide canvas, it
 /// begins at `left`.
 pub fn legend(canvas: &Canvas, entries: &[LegendEntry], left: f64) -> (Markup, f64) {
-    let (left, top) = (if canvas.is_narrow() { 4.0 } else { left }, 4.0);
+    let left = if canvas.is_narrow() { 4.0 } else { left };
+    let top = 4.0;
     let mut elements = Vec::new();
-    let (mut x, mut y) = (left, top + LEGEND_ROW_PX / 2.0);
+    let mut x = left;
+    let mut y = top + LEGEND_ROW_PX / 2.0;
     for entry in entries {
         let text = shorten(&entry.label, canvas.width - left - SAMPLE_WIDTH_PX - 8.0);
         let entry_width = SAMPLE_WIDTH_PX + 8.0 + text_width(&text);

@@ -69,7 +69,8 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
 /// log. The master's periodic load samples also cover running and lost attempts. Each bucket uses
 /// the larger of the two values.
 pub(super) fn running(history: &History) -> Vec<f64> {
-    let (buckets, samples) = (&history.buckets, history.load.samples());
+    let buckets = &history.buckets;
+    let samples = history.load.samples();
     let steps = bucket_steps(history);
     let sampled = steps.all_running(samples);
     let last = samples.last().filter(|_| history.ended() < history.submitted);
@@ -87,7 +88,8 @@ pub(super) fn running(history: &History) -> Vec<f64> {
 /// Returns the number of tasks that have succeeded by the end of each bucket. The load samples
 /// supply the tasks whose events were dropped from the size-limited log.
 fn done(history: &History) -> Vec<f64> {
-    let (steps, mut done) = (bucket_steps(history), 0);
+    let steps = bucket_steps(history);
+    let mut done = 0;
     let mut samples = history.load.samples().iter().peekable();
     let bucket_value = |index: usize| {
         done += history.buckets.entries.get(index).map_or(0, |bucket| bucket.done);
@@ -120,7 +122,8 @@ const SAMPLED_STEPS_MAX: u64 = 1_000;
 /// Draws the size of each pool (a group of workers that a foreman starts). If any site reported no
 /// pools, for example because it runs an earlier release, draws each site's task slots instead.
 fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option<Panel> {
-    let (pools, changes) = (&history.pools, &history.slots.changes);
+    let pools = &history.pools;
+    let changes = &history.slots.changes;
     let end = to_axis_time(history.buckets.end_ms);
     // A pool's label starts with its site and a slash.
     let sites_with_pools: BTreeSet<&str> =
@@ -253,7 +256,8 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
         let factor = f64::from(stats.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
         let limit = factor * stats.run_times.mean();
         let of = if name.is_empty() { "" } else { " of " };
-        let (time, name) = (amounts::seconds(limit), truncate_cell(name));
+        let time = amounts::seconds(limit);
+        let name = truncate_cell(name);
         (
             limit,
             format!(" A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."),

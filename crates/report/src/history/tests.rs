@@ -96,7 +96,8 @@ fn a_month_of_events_fits_in_bounded_buckets() {
 fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
     let mut history = History::default();
     for workers in 1..=5_000 {
-        let (pool, at_ms) = (["", "gpu"][workers % 2], 60_000 * workers);
+        let pool = ["", "gpu"][workers % 2];
+        let at_ms = 60_000 * workers;
         history.add_line(&format!(
             r#"{{"event":"pool_changed","site":"a","pool":"{pool}","workers":{workers},"hosts":3,"slots":9,"at_ms":{at_ms}}}"#
         ));

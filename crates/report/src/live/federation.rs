@@ -88,7 +88,8 @@ impl<'a> Federation<'a> {
                     entry.summary = summary;
                 }
                 entry.state = entry.state.take().max(Some(live.site_state(summary)));
-                let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
+                let parent_site = summary.parent_site.as_str();
+                let load = summary.load();
                 entry.project_loads.push(ProjectLoad { project, parent_site, load });
             }
         }

@@ -128,7 +128,8 @@ fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
 }
 
 fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
-    let (status, phases) = (&live.overview.status, live.phases());
+    let status = &live.overview.status;
+    let phases = live.phases();
     writer.write_header("muster_tasks", "gauge", "Tasks in each state.");
     for (state, count) in [
         ("waiting", phases.open() - phases.running),
@@ -180,7 +181,8 @@ fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
         };
         // `is_below` selects the master's links to workers and foremen.
         for link in status.links.iter().filter(|link| link.is_below) {
-            let (site, peer) = (("site", &*link.peer.site), ("name", &*link.peer.name));
+            let site = ("site", &*link.peer.site);
+            let peer = ("name", &*link.peer.name);
             writer.sample(&name, &[project, site, peer], value(link));
         }
     }
@@ -192,10 +194,9 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
     let Some(time_to_expiry) = status.certificates_left else {
         return;
     };
-    let (name, help) = (
-        "muster_certificate_left_seconds",
-        "Time until the first certificate of the master, of a site or of their hosts expires.",
-    );
+    let name = "muster_certificate_left_seconds";
+    let help =
+        "Time until the first certificate of the master, of a site or of their hosts expires.";
     writer.write_header(name, "gauge", help);
     // `time_to_expiry` is in microseconds.
     writer.sample(name, &[project], time_to_expiry.0 / 1_000_000);

@@ -28,7 +28,8 @@ impl Steps {
     /// With `window_ms`, the steps cover only that much of the recent past. Otherwise they cover
     /// the whole history, which ends at the last sample if the project is idle.
     pub fn of(project: &LiveProject, window_ms: Option<u64>, count: usize) -> Option<Steps> {
-        let (samples, now_ms) = (project.history.samples(), project.overview.at_ms);
+        let samples = project.history.samples();
+        let now_ms = project.overview.at_ms;
         let first = samples.iter().find(|sample| sample.phases != PhaseCounts::default())?;
         let is_idle = project.phases().open() == 0 && window_ms.is_none();
         let end_ms = if is_idle { samples.last()?.at_ms } else { now_ms };
@@ -48,7 +49,8 @@ impl Steps {
         {
             let first = sample.begin_ms().saturating_sub(self.begin_ms) / self.step_ms;
             for step in first as usize..self.count {
-                let (from, until) = (self.step_start_ms(step), self.step_start_ms(step + 1));
+                let from = self.step_start_ms(step);
+                let until = self.step_start_ms(step + 1);
                 let overlap_ms =
                     until.min(sample.at_ms).saturating_sub(from.max(sample.begin_ms()));
                 if overlap_ms == 0 {

@@ -70,7 +70,8 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     let mut table = Table::new("Workers", columns);
     let or_dash = |text: &str| if text.is_empty() { DASH } else { text }.to_owned();
     for worker in workers {
-        let (used, capacity) = (&worker.used, &worker.shape);
+        let used = &worker.used;
+        let capacity = &worker.shape;
         let format_usage = |used: String, total: String| {
             format!("{} of {total}", if worker.is_estimate { DASH } else { &used })
         };
@@ -100,7 +101,9 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
         used_memory_bytes gpus used_gpus seconds_left running";
     let mut table = Table::new("", columns.split(' '));
     for worker in workers {
-        let (key, used, capacity) = (&worker.key, &worker.used, &worker.shape);
+        let key = &worker.key;
+        let used = &worker.used;
+        let capacity = &worker.shape;
         let pool = pool_of_worker(&key.name).unwrap_or_default();
         let names = [&key.name, &key.site, &worker.host, pool, &worker.batch_job];
         let unless_estimated = |amount: f64| (!worker.is_estimate).then_some(amount);

@@ -138,7 +138,8 @@ fn grafana_dashboard_queries_only_exported_metrics() {
 
 #[test]
 fn leases_beyond_slots_count_as_queued_for_older_masters() {
-    let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
+    let mut project = LiveProject::default();
+    let mut status = status(1, "a");
     // Like an older master's status, this one has no `activity`. The worker's 8 slots run 8 of its
     // 100 leased tasks. The other 92 add to the 500 000 queued tasks.
     (status.tasks.leased, status.links[0].leased) = (100, 100);

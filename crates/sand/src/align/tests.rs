@@ -42,14 +42,16 @@ proptest! {
         // Align a different pair first, to check that stale data in the aligner's buffers does no
         // harm.
         aligner.align([&second, &first], Method::Parts);
-        let (scalar, simd) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
+        let scalar = ScoreMatrix::new(reads, method).best(reads, method);
+let simd = aligner.align(reads, method);
         prop_assert_eq!(format!("{scalar:?}"), format!("{simd:?}"));
     }
 }
 
 #[test]
 fn overlap_alignment_finds_suffix_prefix_match() {
-    let (first, second) = ([0, 1, 2, 3, 3, 1, 0, 2], [3, 1, 0, 2, 2, 2]);
+    let first = [0, 1, 2, 3, 3, 1, 0, 2];
+    let second = [3, 1, 0, 2, 2, 2];
     let alignment = Aligner::default().align([&first, &second], Method::Ends { min: 0 });
     // The reads share 3, 1, 0, 2, at 4..=7 in the first and 0..=3 in the second. A match scores 2.
     assert_eq!((alignment.starts, alignment.ends), ([4, 0], [7, 3]));

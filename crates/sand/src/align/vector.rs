@@ -61,7 +61,8 @@ impl Aligner {
     }
 
     fn prepare(&mut self, [first, second]: [&[u8]; 2]) {
-        let (width, height) = (first.len(), second.len());
+        let width = first.len();
+        let height = second.len();
         for diagonal in &mut self.diagonals {
             diagonal.clear();
             diagonal.resize(width + 2 * LANES, 0);
@@ -89,8 +90,8 @@ impl Aligner {
 
     fn compute_diagonal(&mut self, diagonal: usize, [width, height]: [usize; 2], method: Method) {
         // The first and last column in which this diagonal has a cell to compute.
-        let (mut first_column, mut last_column) =
-            (diagonal.saturating_sub(height).max(1), width.min(diagonal - 1));
+        let mut first_column = diagonal.saturating_sub(height).max(1);
+        let mut last_column = width.min(diagonal - 1);
         // Initialise the cells on the left and top borders.
         let [current, ..] = &mut self.diagonals;
         current[0] = 0;

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn x11_quota_error_limits_cache_to_half_its_peak_for_a_day() {
-        let (mut limit, unlimited_disk) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
+        let mut limit = CacheLimit::new(5_000);
+        let unlimited_disk = DiskSpace::UNKNOWN;
         limit.note_size(800);
 
         limit.set_space(Time(0), DiskSpace { was_over_quota: true, ..unlimited_disk }, 0);

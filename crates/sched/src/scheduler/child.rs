@@ -295,7 +295,8 @@ impl Child {
         {
             self.by_class.retain(|_, leases| leases.running + leases.prefetched > 0);
         }
-        let (shapes, counted) = (&self.shapes, &self.counted_workers);
+        let shapes = &self.shapes;
+        let counted = &self.counted_workers;
         self.by_class.or_insert_with(class, || ClassLeases {
             slots: slots(shapes, counted, request),
             ..ClassLeases::default()
@@ -621,7 +622,8 @@ impl Child {
     /// Checks the counters against `leased`, the actual number of leases in each class.
     pub fn check(&self, classes: &ClassTable, leased: &BTreeMap<u32, u32>) {
         let mut used = ResourceSum::default();
-        let (mut prefetched, mut prefetched_ns) = (0, 0);
+        let mut prefetched = 0;
+        let mut prefetched_ns = 0;
         for (class, leases) in self.by_class.iter() {
             let request = &classes.get(class).spec.request;
             assert_eq!(

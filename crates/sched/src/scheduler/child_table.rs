@@ -101,7 +101,8 @@ impl ChildTable {
 
     /// Notes that a child may have more free slots than before.
     pub fn mark_changed(&mut self, number: u32) {
-        let (last_read, sequence) = (self.last_read, self.last_change + 1);
+        let last_read = self.last_read;
+        let sequence = self.last_change + 1;
         let child = self.get_mut(number);
         if child.last_log_entry > last_read {
             return;

@@ -367,7 +367,8 @@ impl Estimates {
 impl Scheduler {
     /// Estimates the turnaround of a new task at a site, excluding the download of its inputs.
     pub(super) fn turnaround(&self, class: u32, site: u32) -> Turnaround {
-        let (task, work) = (self.typical_task(class), self.work_at(class, site));
+        let task = self.typical_task(class);
+        let work = self.work_at(class, site);
         let site = self.estimates.site(site);
         let upload_time = |bytes| site.upload.time_for(self.now, bytes, task.output_bytes);
         // The site's pending uploads and the results of its other leases use the link before this
@@ -399,7 +400,8 @@ impl Scheduler {
     /// Returns the time between two results if a site runs a class in `slots` slots. The bottleneck
     /// is either the slots or the upload link.
     pub(super) fn result_interval(&self, class: u32, site: u32, slots: u64) -> Span {
-        let (task, measured) = (self.typical_task(class), self.estimates.site(site));
+        let task = self.typical_task(class);
+        let measured = self.estimates.site(site);
         let slowdown = measured.cpus.slowdown(self.work_at(class, site).compared_runs);
         let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
         let slot_time = self.download_time(class, site) + run_time;
@@ -409,7 +411,8 @@ impl Scheduler {
 
     /// Estimates the turnaround of a class's next task, including the download of its inputs.
     pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
-        let (download, rest) = (self.download_time(class, site), self.turnaround(class, site));
+        let download = self.download_time(class, site);
+        let rest = self.turnaround(class, site);
         Turnaround { usual: download + rest.usual, long: download + rest.long }
     }
 
@@ -417,7 +420,8 @@ impl Scheduler {
     /// An untried link counts as fast, so that it gets a task and is measured.
     pub(super) fn download_time(&self, class: u32, site: u32) -> Span {
         let category = self.categories.get(self.classes.get(class).category);
-        let (site, inputs) = (self.estimates.site(site), &category.estimate.inputs);
+        let site = self.estimates.site(site);
+        let inputs = &category.estimate.inputs;
         if site.download.is_untried_for(sum_bytes(site.missing(inputs))) {
             return Span::ZERO;
         }

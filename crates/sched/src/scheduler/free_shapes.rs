@@ -280,8 +280,8 @@ impl Scheduler {
     /// idle.
     pub(super) fn has_unused_slot(&mut self, class: u32, child: u32) -> bool {
         self.children.get(child).has_backlog() && self.reported_slots(class, child) > Some(0) && {
-            let (child, request) =
-                (self.children.get_mut(child), &self.classes.get(class).spec.request);
+            let child = self.children.get_mut(child);
+            let request = &self.classes.get(class).spec.request;
             child.class_leases(class, request).has_few_prefetched()
                 && child.leases.length < LEASES_PER_CHILD_MAX
         }
@@ -313,7 +313,8 @@ impl Scheduler {
     /// Returns how many tasks of a class fit a foreman's free shapes, or `None` if there is no
     /// report.
     fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
-        let (report, class) = (self.children.get(child).report.as_ref()?, self.classes.get(class));
+        let report = self.children.get(child).report.as_ref()?;
+        let class = self.classes.get(class);
         let is_unfit = report.unfit_steps.contains(&(class.spec.owner, class.step));
         Some(if is_unfit { 0 } else { report.free.slots(&class.spec.request) })
     }

@@ -176,7 +176,8 @@ impl Scheduler {
         else {
             return HostVerdict::Undecided;
         };
-        let (pair, submit) = (ClassAtChild { class, child }, run.template.submit);
+        let pair = ClassAtChild { class, child };
+        let submit = run.template.submit;
         let symptom = self.symptom_of(class, run);
         if symptom != Symptom::Works && self.moves_of(key) > 0 {
             // Remember this host even if the task is not moved again, so that an ordinary retry
@@ -572,7 +573,8 @@ impl Scheduler {
             Span(EXCLUSION_MIN.0 << (2 * record.exclusions.min(8))).min(EXCLUSION_MAX)
         };
         record.exclusions += 1;
-        let (class, host) = (pair.class, self.children.get(pair.child).host_id);
+        let class = pair.class;
+        let host = self.children.get(pair.child).host_id;
         for number in self.children.numbers() {
             let child = self.children.get_mut(number);
             if child.host_id == host {
@@ -673,7 +675,8 @@ impl Scheduler {
         };
         let old_index = self.find_report(pair);
         let old_report = old_index.and_then(|index| self.host_faults.reports.remove(index));
-        let (class, child) = (self.classes.get(pair.class), self.children.get(pair.child));
+        let class = self.classes.get(pair.class);
+        let child = self.children.get(pair.child);
         let is_missing = matches!(failure, Failure::NotFound | Failure::NotExecutable);
         let argv = run.template.command.listed(&run.body.argv);
         let program = argv.iter().next().filter(|_| is_missing);
@@ -705,7 +708,8 @@ impl Scheduler {
     }
 
     fn find_report(&self, pair: ClassAtChild) -> Option<usize> {
-        let (class, child) = (self.classes.get(pair.class), self.children.get(pair.child));
+        let class = self.classes.get(pair.class);
+        let child = self.children.get(pair.child);
         self.host_faults.reports.iter().position(|report| {
             (report.child, report.owner, report.category)
                 == (child.id, class.spec.owner, class.category)

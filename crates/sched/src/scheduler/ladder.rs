@@ -29,7 +29,8 @@ pub(super) struct StepIds {
 impl StepIds {
     /// Adds a class to its step, and returns the step's id.
     pub fn acquire(&mut self, spec: &ClassSpec) -> u32 {
-        let (mut rounded, step) = (spec.clone(), spec.size().step());
+        let mut rounded = spec.clone();
+        let step = spec.size().step();
         (rounded.request.resources, rounded.policy.wall_max) = (step.resources, Some(step.time));
         rounded.template = None;
         let rounded = Arc::new(rounded);
@@ -146,7 +147,9 @@ mod tests {
 
     #[test]
     fn the_index_finds_the_same_classes_as_a_scan() {
-        let (mut rng, mut ladder, mut model) = (Rng::new(1), Ladder::default(), BTreeMap::new());
+        let mut rng = Rng::new(1);
+        let mut ladder = Ladder::default();
+        let mut model = BTreeMap::new();
         for _ in 0..2_000 {
             let rank = Rank {
                 supply: Supply::Ample,

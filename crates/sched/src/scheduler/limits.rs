@@ -187,7 +187,8 @@ impl Scheduler {
     /// because a short task's result may arrive before its start report.
     pub(super) fn count_end(&mut self, task: u32) {
         let entry = self.tasks.get(task);
-        let (key, spec) = (entry.key, &self.classes.get(entry.class).spec);
+        let key = entry.key;
+        let spec = &self.classes.get(entry.class).spec;
         self.limits.leave_new_group(key);
         if spec.group.is_none() {
             return;

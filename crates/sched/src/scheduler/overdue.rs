@@ -84,8 +84,8 @@ impl Scheduler {
         {
             return recalled;
         }
-        let (mut targets, mut moved) =
-            (self.open_children_with_shapes(), MovedDownloads::default());
+        let mut targets = self.open_children_with_shapes();
+        let mut moved = MovedDownloads::default();
         let fetching = self.fetching_tasks();
         self.download_search
             .repeat(self.now, fetching.first().map(|task| self.estimates.fetches[task].since));
@@ -120,7 +120,8 @@ impl Scheduler {
     pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<u32> {
         let number = child.and_then(|child| self.children.find(child));
         let pool_site = number.map(|number| self.children.get(number).site_number);
-        let (mut overdue, mut moved) = (self.fetching_tasks(), MovedDownloads::default());
+        let mut overdue = self.fetching_tasks();
+        let mut moved = MovedDownloads::default();
         overdue.retain(|task| {
             let fetch = &self.estimates.fetches[task];
             let is_overdue = Some(fetch.site) != pool_site
@@ -221,7 +222,8 @@ impl Scheduler {
     /// is not taken from a paused child, or from the first host or site in the user's `--prefer`
     /// list (preference 0).
     fn may_recall_fetch(&self, task: u32) -> bool {
-        let (entry, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
+        let entry = self.tasks.get(task);
+        let fetch = &self.estimates.fetches[&task];
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;
         let holder = entry.state.child().map(|child| self.children.get(child));
         fetch.since + MOVE_THRESHOLD <= self.now
@@ -231,8 +233,10 @@ impl Scheduler {
     /// Returns how much sooner the `target` site would deliver a task that is waiting for its
     /// inputs. `None` means a site with no measurements.
     fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
-        let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
-        let (source_site, unmeasured_site) = (self.estimates.site(fetch.site), Site::default());
+        let fetch = &self.estimates.fetches[&task];
+        let class = self.tasks.get(task).class;
+        let source_site = self.estimates.site(fetch.site);
+        let unmeasured_site = Site::default();
         // Estimate the remaining download time at the current site. If the download's speed is not
         // being measured (`awaited` is empty), assume that it needs as much time again as it has
         // taken. Otherwise use the link's backlog, minus the downloads that this search has already
@@ -272,7 +276,8 @@ impl Scheduler {
     /// If the link's speed is unknown, only one task is sent, in order to measure the link. A task
     /// that has already moved once is never chosen for the measurement.
     fn may_try_link(&self, task: u32, target: u32, moved: &MovedDownloads) -> bool {
-        let (target_site, fetch) = (self.estimates.site(target), &self.estimates.fetches[&task]);
+        let target_site = self.estimates.site(target);
+        let fetch = &self.estimates.fetches[&task];
         let bytes = sum_bytes(target_site.missing(&fetch.inputs));
         let is_idle =
             target_site.download.pending_bytes == 0 && !moved.added.contains_key(&Some(target));

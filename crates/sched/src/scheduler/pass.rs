@@ -112,7 +112,8 @@ impl Scheduler {
         // Release the workers that were reserved for classes that are no longer blocked. A blocked
         // class keeps at most one worker per queued task. Only a complete pass shows which classes
         // are blocked.
-        let (blocked, classes) = (&self.pass.blocked, &self.classes);
+        let blocked = &self.pass.blocked;
+        let classes = &self.classes;
         self.reservations.trim(|class| {
             if blocked.contains(&class) { classes.get(class).queue.length } else { 0 }
         });
@@ -128,7 +129,8 @@ impl Scheduler {
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         let mut heads = Contenders(self.order.open()).heads(supply);
-        let (mut misses, mut step_search) = (self.pass.blocked.len(), None);
+        let mut misses = self.pass.blocked.len();
+        let mut step_search = None;
         let awaited = if heads.is_empty() { None } else { self.awaited_master() };
         while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min() {
             if misses >= BLOCKED_MAX
@@ -183,7 +185,8 @@ impl Scheduler {
     /// Starts a search by step at each step's first class that is worth visiting. Returns `None` if
     /// there are so few classes that no ladder was built.
     fn begin_step_search(&self) -> Option<StepSearch> {
-        let (ladder, mut search) = (self.order.open_ladder()?, StepSearch::default());
+        let ladder = self.order.open_ladder()?;
+        let mut search = StepSearch::default();
         if self.may_have_free_cores() {
             search.free_sizes = self.leasable_sizes();
         } else if self.pass.blocked.len() == BLOCKED_MAX {

@@ -84,7 +84,9 @@ impl Scheduler {
         };
         let follower_rank = self.order.followers(old_rank).next().copied();
         let mut inputs = Vec::new();
-        let (mut current_rank, mut is_blocked, mut is_limited) = (Some(old_rank), false, false);
+        let mut current_rank = Some(old_rank);
+        let mut is_blocked = false;
+        let mut is_limited = false;
         while out.len() < out_len_max
             && current_rank.is_some_and(|current_rank| {
                 follower_rank.is_none_or(|follower_rank| current_rank < follower_rank)

@@ -126,7 +126,8 @@ impl Health {
 /// Whether a streak of `length` failures is unlikely, given how many other attempts `failed` and
 /// `succeeded`. The streak's probability is the failure rate to the power of `length`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
-    let (failed, succeeded) = (failed.min(SAMPLE_COUNT_MAX), succeeded.min(SAMPLE_COUNT_MAX));
+    let failed = failed.min(SAMPLE_COUNT_MAX);
+    let succeeded = succeeded.min(SAMPLE_COUNT_MAX);
     let mut probability = 1 << PROBABILITY_BITS;
     for _ in 0..length.min(SAMPLE_COUNT_MAX) {
         // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.

@@ -47,7 +47,8 @@ impl Scheduler {
     /// Costs O(children + unstarted tasks), plus O(children with free cores) for each class of
     /// unstarted tasks.
     pub fn find_recall_candidates(&mut self, limit: usize) -> Vec<Placement> {
-        let (mut targets, mut to_recall) = (self.open_children_with_shapes(), Vec::new());
+        let mut targets = self.open_children_with_shapes();
+        let mut to_recall = Vec::new();
         // Remember the classes that no target can start, to skip their remaining tasks.
         let mut unplaceable = BTreeSet::new();
         for holder in self.children.numbers() {
@@ -55,14 +56,16 @@ impl Scheduler {
                 break;
             }
             let child = self.children.get(holder);
-            let (id, is_worker) = (child.id, child.kind == ChildKind::Worker);
+            let id = child.id;
+            let is_worker = child.kind == ChildKind::Worker;
             // Each task recalled from a foreman claims a free slot in `targets`. Without a report,
             // however, all of the foreman's tasks are candidates, although most are running and
             // will not come back. In that case, restore `targets` afterwards, so that the slots
             // remain available for the next child's tasks.
             let saved_targets = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.possibly_unstarted_leases(holder) {
-                let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
+                let key = self.tasks.get(task).key;
+                let class = self.tasks.get(task).class;
                 if to_recall.len() >= limit || unplaceable.contains(&class) {
                     continue;
                 }
@@ -135,7 +138,8 @@ impl Scheduler {
 
     /// Notes that a task is recalled from `holder` for a slot at `target`.
     pub(super) fn recall_for(&mut self, task: u32, holder: u32, target: u32) -> Placement {
-        let (key, target) = (self.tasks.get(task).key, self.children.get(target).id);
+        let key = self.tasks.get(task).key;
+        let target = self.children.get(target).id;
         self.recalled.entry(key).or_insert(Recalled { target, returned_at: None }).target = target;
         if self.recalled.len() > RECALLED_TASKS_MAX {
             self.recalled.pop_first();

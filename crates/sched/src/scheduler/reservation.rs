@@ -258,7 +258,8 @@ impl Scheduler {
                 let cores_of = |class: u32| {
                     u64::from(self.classes.get(class).spec.request.resources.cores_milli)
                 };
-                let (mut wide_count, mut narrow_cores) = (0, 0);
+                let mut wide_count = 0;
+                let mut narrow_cores = 0;
                 for (&other, &(count, last_position)) in &waiting {
                     if other == class {
                         wide_count = count;
@@ -338,7 +339,8 @@ impl Scheduler {
     /// Other classes that already wait at the site are assumed to need one worker each, if they
     /// hold similar tasks of the same submitter and have at least the same priority.
     fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
-        let (site, own) = (self.children.get(foreman), self.classes.get(class));
+        let site = self.children.get(foreman);
+        let own = self.classes.get(class);
         let is_ahead = |number: u32| {
             let other = self.classes.get(number);
             number != class
@@ -372,8 +374,10 @@ impl Scheduler {
     /// counting once there are enough to justify one more reservation.
     fn count_tasks_ahead(&self, class: u32, rival: u32, position: u64) -> u32 {
         let count_max = self.reservations.count(class) + 1;
-        let (own, rival) = (self.classes.get(class), self.classes.get(rival));
-        let (request, total) = (&own.spec.request, &self.total_resources);
+        let own = self.classes.get(class);
+        let rival = self.classes.get(rival);
+        let request = &own.spec.request;
+        let total = &self.total_resources;
         let all_if = |is_ahead: bool| if is_ahead { count_max } else { 0 };
         // Follow the scheduling order: scarce workers, project share, priority, submitter share,
         // and finally queue position.

@@ -302,7 +302,8 @@ impl Iterator for QueueWalk<'_> {
             else {
                 continue;
             };
-            let (task, next) = (tasks.get(number), tasks.next(number));
+            let task = tasks.get(number);
+            let next = tasks.next(number);
             if next != NO_TASK {
                 heads.push(Reverse((tasks.position(next), next)));
             }

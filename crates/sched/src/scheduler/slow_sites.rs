@@ -102,8 +102,10 @@ impl Scheduler {
         {
             return false;
         }
-        let (id, site) = (self.children.get(child).id, self.children.get(child).site_number);
-        let (typical_task, site_estimate) = (self.typical_task(class), self.estimates.site(site));
+        let id = self.children.get(child).id;
+        let site = self.children.get(child).site_number;
+        let typical_task = self.typical_task(class);
+        let site_estimate = self.estimates.site(site);
         // A site can only be slow because of its CPUs or its file transfers.
         if !self.has_slow_cpus(class, site)
             && typical_task.output_bytes == 0
@@ -177,11 +179,14 @@ impl Scheduler {
             return others;
         }
         let category = self.categories.get(self.classes.get(class).category);
-        let (mut queued, mut free, mut tasks_per_year) = (category.estimate.queued, 0, 0_u64);
-        let (mut best_turnaround, mut active_at) = (None, Time(0));
+        let mut queued = category.estimate.queued;
+        let mut free = 0;
+        let mut tasks_per_year = 0_u64;
+        let mut best_turnaround = None;
+        let mut active_at = Time(0);
         for (site, slots) in self.slots_by_site(class, own_site) {
-            let (work, turnaround) =
-                (self.work_at(class, site), self.turnaround_with_inputs(class, site));
+            let work = self.work_at(class, site);
+            let turnaround = self.turnaround_with_inputs(class, site);
             // The slots that this category can count on: the slots it occupies, plus the free
             // slots.
             let usable = (u64::from(work.leased).saturating_sub(slots.waiting) + slots.free)
@@ -216,10 +221,8 @@ impl Scheduler {
             if child.site_number == own_site || !self.could_run(class, child) {
                 continue;
             }
-            let (slots, request) = (
-                sites.entry(child.site_number).or_default(),
-                &self.classes.get(class).spec.request,
-            );
+            let slots = sites.entry(child.site_number).or_default();
+            let request = &self.classes.get(class).spec.request;
             let waiting = child.report.as_ref().map_or(0, |site| site.waiting_count());
             slots.total += u64::from(child.class_slots(class, request));
             slots.waiting += u64::from(waiting);

@@ -24,7 +24,8 @@ impl Scheduler {
         // that it reported as free.
         let child_number =
             free.min_by_key(|child| self.children.get(*child).kind != ChildKind::Worker)?;
-        let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
+        let key = self.tasks.get(task).key;
+        let class = self.tasks.get(task).class;
         Some(self.lease_copy(key, class, child_number))
     }
 

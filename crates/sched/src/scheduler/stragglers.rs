@@ -211,7 +211,8 @@ impl Scheduler {
         let SchedulingState::Running { since, .. } = self.tasks.get(task).state else {
             return;
         };
-        let (number, key) = (self.tasks.get(task).class, self.tasks.get(task).key);
+        let number = self.tasks.get(task).class;
+        let key = self.tasks.get(task).key;
         let class = self.classes.get_mut(number);
         class.watched.retain(|_, attempts| {
             attempts.remove(&WatchedAttempt { since, key, task });

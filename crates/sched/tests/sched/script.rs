@@ -140,7 +140,8 @@ impl World {
     /// Runs one command, and returns its output lines.
     fn command(&mut self, line: &str) -> Vec<String> {
         let mut args = line.split_whitespace();
-        let (verb, args) = (args.next().unwrap(), args.collect::<Vec<_>>());
+        let verb = args.next().unwrap();
+        let args = args.collect::<Vec<_>>();
         match verb {
             "child" => self.join(&args),
             "offer" => self.sched.set_offer(self.child(args[0]), &shapes(&args[1..])),

@@ -35,8 +35,8 @@ impl Estimate {
     /// Returns whether two means differ at the 5 % significance level (Welch's t-test), or `None`
     /// if either has a single value.
     pub fn differs_from(&self, other: &Estimate) -> Option<bool> {
-        let ((own_variance, own_freedom), (other_variance, other_freedom)) =
-            (self.error?, other.error?);
+        let (own_variance, own_freedom) = self.error?;
+        let (other_variance, other_freedom) = other.error?;
         let combined_variance = own_variance + other_variance;
         let distance = (self.mean - other.mean).abs();
         if combined_variance == 0.0 {

@@ -206,7 +206,8 @@ pub fn links(report: &RunReport) -> StackedBarChart {
 /// Charts hits and misses of the caches.
 pub fn caches(report: &RunReport) -> StackedBarChart {
     let rows = report.caches.iter().map(|cache| {
-        let (hits, misses) = (cache.hits as f64, cache.misses as f64);
+        let hits = cache.hits as f64;
+        let misses = cache.misses as f64;
         let hit_share = amounts::share(hits, hits + misses);
         StackedBar {
             name: cache.level.clone(),

@@ -345,7 +345,8 @@ mod tests {
                     .map(|(seed, span)| json!({"seed": seed, "makespan_s": span})),
             )
         };
-        let (base, better) = (runs(0, [100.0, 200.0, 300.0]), [95.0, 194.0, 295.0]);
+        let base = runs(0, [100.0, 200.0, 300.0]);
+        let better = [95.0, 194.0, 295.0];
         // With the same seeds, every run is about 5 s faster, which is significant.
         assert_eq!(makespan().differs(&runs(0, better), &base), Some(true));
         // Seeds 3 to 5 form no pairs with `base`, and 5 s is lost in the spread between runs.

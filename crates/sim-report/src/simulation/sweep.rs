@@ -233,7 +233,8 @@ impl Sweep {
     fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, divisor: f64) -> LinePlot {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
         for (row, &x) in self.rows().zip(&axis.x_values) {
-            let (setting, runs) = (row.setting, row.json);
+            let setting = row.setting;
+            let runs = row.json;
             let others = self
                 .swept_keys
                 .iter()
@@ -268,7 +269,8 @@ impl Sweep {
             .chain(["bottleneck".to_owned()]);
         let mut table = Table::new("Scaling", self.swept_keys.iter().cloned().chain(labels));
         for row in self.rows() {
-            let (setting, json_reports) = (row.setting, row.json);
+            let setting = row.setting;
+            let json_reports = row.json;
             let figures = metrics.iter().map(|metric| metric.format(json_reports));
             table.push(
                 self.swept_values(setting)
@@ -293,7 +295,8 @@ impl Sweep {
     fn bars(&self) -> StackedBarChart {
         let (unit_s, unit) = self.makespan_unit();
         let rows = self.rows().map(|row| {
-            let (setting, runs) = (row.setting, row.json);
+            let setting = row.setting;
+            let runs = row.json;
             let makespan = metrics::makespan().estimate(runs);
             let goodput = metrics::goodput().format(runs);
             let note = match runs {

@@ -46,7 +46,8 @@ pub fn completion(report: &RunReport) -> String {
     if report.is_complete {
         let mut text = format!("complete: every task had its outcome after {makespan}");
         if report.failed > 0 {
-            let (failed, submitted) = (report.failed, report.submitted);
+            let failed = report.failed;
+            let submitted = report.submitted;
             text +=
                 &format!("; {} of {} failed", amounts::count(failed), amounts::count(submitted));
         }

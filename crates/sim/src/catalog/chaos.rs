@@ -178,11 +178,9 @@ impl ChaosRun {
                     let replica_status = node.status();
                     let ReplicaStatus { term, committed, applied, .. } = replica_status;
                     let leader = short_ids(&Vec::from_iter(replica_status.leader));
-                    let (voters, outgoing, learners) = (
-                        short_ids(&replica_status.voters),
-                        short_ids(&replica_status.outgoing),
-                        short_ids(&replica_status.learners),
-                    );
+                    let voters = short_ids(&replica_status.voters);
+                    let outgoing = short_ids(&replica_status.outgoing);
+                    let learners = short_ids(&replica_status.learners);
                     let log = format!("{applied} of {committed}");
                     let members = format!("[{voters}] [{outgoing}] [{learners}]");
                     format!("{id} follows {leader} in {term}, {log}, {members}")
@@ -269,7 +267,8 @@ impl ChaosRun {
         self.report.partitions += 1;
         let until = self.world.now + self.rng.between(300, 6_000) * 1_000;
         // `directions` is 0 to cut incoming traffic, 1 to cut outgoing traffic, and 2 to cut both.
-        let (directions, is_single_link) = (self.rng.below(3), self.rng.permille(300));
+        let directions = self.rng.below(3);
+        let is_single_link = self.rng.permille(300);
         let single_peer = self.rng.below(host_count) as usize;
         for other in (0..host_count as usize)
             .filter(|other| *other != host && (!is_single_link || *other == single_peer))

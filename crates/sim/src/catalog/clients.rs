@@ -198,7 +198,8 @@ impl Clients {
         let calls = self.history.entry(key).or_default();
         let index = calls.len();
         // The history uses the number of simulated events as its clock.
-        let (begun, ended) = (world.event_count, None);
+        let begun = world.event_count;
+        let ended = None;
         calls.push(Call { operation, begun, ended });
         let begun_at = world.now;
         client.pending = Some(PendingCall { key, index, operation, begun_at });
@@ -215,8 +216,8 @@ impl Clients {
         match pending.operation {
             Operation::Get => CatalogOperation::Query(Query::Get(key), Freshness::Linearizable),
             Operation::Put { value, expect } => {
-                let (value, expect) =
-                    (Value::Setting(value.to_le_bytes().to_vec()), precondition(expect));
+                let value = Value::Setting(value.to_le_bytes().to_vec());
+                let expect = precondition(expect);
                 CatalogOperation::Command(command_id, CatalogCommand::Put { key, value, expect })
             }
             Operation::Delete { expect } => {

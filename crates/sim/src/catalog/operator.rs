@@ -112,7 +112,8 @@ impl CatalogOperator {
         let find_lost_member =
             |nodes: &[NodeId]| nodes.iter().copied().find(|node| !current_ids.contains(node));
         let is_member = |node: &NodeId| voters.contains(node) || learners.contains(node);
-        let (new, old) = (learners.first().copied(), find_lost_member(voters));
+        let new = learners.first().copied();
+        let old = find_lost_member(voters);
         if let Some(node) = find_lost_member(learners) {
             return Some(MembershipChange::Remove(node));
         }

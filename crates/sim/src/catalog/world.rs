@@ -349,7 +349,8 @@ impl CatalogWorld {
         if !are_boots_current || self.hosts[other].replica.is_none() {
             return;
         }
-        let (node, peer) = (self.hosts[other].node_id, self.hosts[other].identity.clone());
+        let node = self.hosts[other].node_id;
+        let peer = self.hosts[other].identity.clone();
         // If `other` restarted before its old link was reported as down, report that first.
         if !self.hosts[host].linked_hosts.insert(other) {
             self.handle_input(host, ReplicaInput::LinkDown { node });
@@ -377,7 +378,8 @@ impl CatalogWorld {
             (host.last_durable_record + surviving_unsynced + 1 - host.first_record) as usize;
         host.records.truncate(kept_count);
         host.replica = None;
-        let (id, boot) = (host.node_id, host.boot);
+        let id = host.node_id;
+        let boot = host.boot;
         host.boot += 1;
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
         host.held_messages.clear();
@@ -511,7 +513,8 @@ impl CatalogWorld {
             return;
         }
         host.is_syncing = true;
-        let (boot, lsn) = (host.boot, Lsn(host.last_record()));
+        let boot = host.boot;
+        let lsn = Lsn(host.last_record());
         let (low, high) = self.conditions.sync_ms;
         // A sync takes between 0.3 * `low` and `high` ms, and 1 % of syncs stall for 150 ms more.
         let stall_us = if self.rng.permille(10) { 150_000 } else { 0 };
@@ -604,7 +607,8 @@ impl CatalogWorld {
             let at = at + self.geography.delay_us(from, host);
             let last = self.last_arrival.entry((from, host)).or_insert(0);
             *last = at.max(*last);
-            let (at, boot) = (*last, self.hosts[host].boot);
+            let at = *last;
+            let boot = self.hosts[host].boot;
             let message = message.clone();
             self.schedule(at, CatalogEvent::Deliver { host, boot, from: from_id, message });
         }
@@ -685,6 +689,7 @@ impl CatalogWorld {
 
 /// Returns the identity of a peer at the site `campus`.
 pub fn identity(role: Role, name: &str) -> Peer {
-    let (site, name) = ("campus".to_owned(), name.to_owned());
+    let site = "campus".to_owned();
+    let name = name.to_owned();
     Peer { role, site, name }
 }

@@ -204,7 +204,8 @@ impl FaultInjector {
             others.map(move |other| (*one, *other))
         });
         let siblings = pairs.filter(|(one, other)| {
-            let (a, b) = (world.identity(*one), world.identity(*other));
+            let a = world.identity(*one);
+            let b = world.identity(*other);
             world.parents(*one) == world.parents(*other) && a.site == b.site
         });
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
@@ -234,7 +235,8 @@ impl FaultInjector {
     /// The cut lasts slightly longer than the parent waits for a reconnect, so the parent starts
     /// the task elsewhere. The first attempt is still running when the link returns.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
-        let (now, duration) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
+        let now = world.now();
+        let duration = Span::millis(self.rng.between(19_000, 26_000));
         // The attempt must outlast both the cut and the time to reconnect.
         let is_long = |run: &SimulatedRun| {
             run.started + run_result(run).measured.wall > now + duration + REDIAL_MAX
@@ -272,7 +274,8 @@ impl FaultInjector {
     /// timeout.
     fn plan_flapping<O: Observer>(&mut self, world: &World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
-        let (directions, longest_ms) = (self.rng.below(4), *self.rng.pick(&[500, 3_000, 30_000]));
+        let directions = self.rng.below(4);
+        let longest_ms = *self.rng.pick(&[500, 3_000, 30_000]);
         let mut at = world.now();
         for _ in 0..self.rng.between(2, 10) {
             let heals_at = at + Span::millis(self.rng.between(20, longest_ms));

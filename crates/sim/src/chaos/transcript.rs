@@ -75,7 +75,8 @@ impl Transcript {
             return Some(format!("{kind:?}"));
         }
         if let Frame::Backlog(backlog) = frame {
-            let (free, tasks) = (backlog.free_cores, &backlog.tasks);
+            let free = backlog.free_cores;
+            let tasks = &backlog.tasks;
             let task_ids = Vec::from_iter(tasks.iter().map(|task| task.0));
             let line = format!("{kind:?} {task_ids:?} with {free} free cores");
             let is_to_master = endpoints.iter().any(|actor| self.masters.contains(actor));
@@ -94,7 +95,8 @@ impl Transcript {
         if !self.is_relevant(&endpoints) {
             return None;
         }
-        let (last, settled) = (inventory.last, inventory.settled);
+        let last = inventory.last;
+        let settled = inventory.settled;
         Some(format!("{kind:?} without it, last={last} settled={settled}"))
     }
 

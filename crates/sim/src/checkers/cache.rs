@@ -362,7 +362,8 @@ impl CacheChecker {
             | Frame::Stop(Stop { master, attempts })
             | Frame::Recall(Recall { master, attempts }) => {
                 for (task, _) in attempts {
-                    let (master, task) = (*master, *task);
+                    let master = *master;
+                    let task = *task;
                     let lease = self.leases.get_mut(&(to, TaskKey { master, task }));
                     lease.into_iter().for_each(|lease| lease.certainty = Certainty::Uncertain);
                 }

@@ -63,14 +63,16 @@ impl CapacityChecker {
     fn find_excess(&self, worker: ActorId) -> Option<String> {
         let capacity = self.capacities.get(&worker)?;
         let available = self.counted_capacities.get(&worker).cloned().unwrap_or_default();
-        let (mut used_resources, mut counted) = (Resources::default(), Counted::NONE);
+        let mut used_resources = Resources::default();
+        let mut counted = Counted::NONE;
         // Thousandths in use, by GPU index. GPUs are counted separately because runs can share one.
         let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
         for Occupied { request, gpus } in self.running.get(&worker)?.values() {
             if gpus.len() != request.resources.gpus as usize {
                 return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
             }
-            let (needed, owned) = (JobLayout::of(&request.counted), JobLayout::of(&available));
+            let needed = JobLayout::of(&request.counted);
+            let owned = JobLayout::of(&available);
             if needed != owned {
                 return Some(format!("owns the job {owned:?}, and runs a task for {needed:?}"));
             }

@@ -153,7 +153,8 @@ impl Default for Coverage {
 impl Coverage {
     /// Returns the coverage of a world whose tasks had these features.
     pub fn of_world(tasks: impl Iterator<Item = FeatureSet>) -> Coverage {
-        let (mut coverage, mut world) = (Coverage::default(), FeatureSet::default());
+        let mut coverage = Coverage::default();
+        let mut world = FeatureSet::default();
         for task in tasks {
             add_pairs(&mut coverage.on_same_task, task);
             world.0 |= task.0;

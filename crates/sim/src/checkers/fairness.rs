@@ -148,7 +148,8 @@ impl FairnessChecker {
         cores_milli: u64,
         findings: &mut Findings<'_>,
     ) {
-        let (wait_max, longest_so_far) = (self.start_wait_max, self.longest_wait);
+        let wait_max = self.start_wait_max;
+        let longest_so_far = self.longest_wait;
         let Some(master) = self.master_of(key) else {
             return;
         };

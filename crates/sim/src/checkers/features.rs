@@ -156,7 +156,8 @@ impl FeatureTracker {
     }
 
     fn run_started(&mut self, now: Time, facts: Facts<'_>, worker: ActorId, run: &SimulatedRun) {
-        let (key, template) = (run.attempt.key, &run.template);
+        let key = run.attempt.key;
+        let template = &run.template;
         let Some(entry) = facts.book.get(key) else {
             return;
         };
@@ -335,7 +336,8 @@ fn features_from_settings(
     entry: &BookedTask,
     run: &SimulatedRun,
 ) -> [(Feature, bool); 9] {
-    let (template, body) = (&entry.description.template, &entry.description.body);
+    let template = &entry.description.template;
+    let body = &entry.description.body;
     let is_missing_on_some_worker =
         |feature| facts.actors.features.values().any(|features| !features.contains(feature));
     [

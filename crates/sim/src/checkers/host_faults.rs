@@ -91,8 +91,8 @@ impl HostFaultChecker {
         {
             return;
         }
-        let (runs, runs_without_moves) =
-            (failure_times.len(), usize::from(submitted.template.policy.retries) + 1);
+        let runs = failure_times.len();
+        let runs_without_moves = usize::from(submitted.template.policy.retries) + 1;
         let losses = self.loss_counts.get(&key).copied().unwrap_or(0);
         let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
         let moves_max = if has_single_worker { 0 } else { usize::from(MOVES_MAX) };

@@ -107,7 +107,8 @@ impl IdleFitChecker {
                     .is_some_and(|available| submitted.template.resources.fits(available))
             };
             if let Some(worker) = eligible.find(fits) {
-                let (waited, worker) = (now.since(since), worker.0);
+                let waited = now.since(since);
+                let worker = worker.0;
                 let description =
                     format!("{key} has waited for {waited}, while worker {worker} had room");
                 findings.add("idle_fit", description, vec![key]);
@@ -123,7 +124,8 @@ fn category_key(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
 /// Returns whether a task needs nothing but a free slot on a worker that is large enough and has
 /// the required features (labels). The module documentation lists the tasks that need more.
 pub(super) fn needs_only_a_slot(task: &TaskDescription) -> bool {
-    let (template, ChaosTask { quirk, .. }) = (&task.template, task.program);
+    let template = &task.template;
+    let ChaosTask { quirk, .. } = task.program;
     task.body.dependencies.is_empty()
         && template.running_max.is_none()
         && template.start_interval.is_none()

@@ -380,7 +380,8 @@ impl LeaseChecker {
         let Some(conflict) = self.suspected_conflicts.first().filter(is_confirmed) else {
             return;
         };
-        let (child, parent) = (conflict.child.0, conflict.parent.0);
+        let child = conflict.child.0;
+        let parent = conflict.parent.0;
         let description = format!(
             "{} is leased as {} while {child} holds it of {parent}",
             conflict.earlier, conflict.later

@@ -271,7 +271,8 @@ impl OutcomeChecker {
         run: &SimulatedRun,
         findings: &mut Findings<'_>,
     ) {
-        let (attempt, uid) = (run.attempt, ChaosTask::from_argv(&run.argv).task_uid);
+        let attempt = run.attempt;
+        let uid = ChaosTask::from_argv(&run.argv).task_uid;
         if self.acknowledged_to_worker.contains(&(worker, attempt))
             && !self.rerunnable_attempts.contains(&attempt)
         {

@@ -146,7 +146,8 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     };
     for assigned in &assign.tasks {
         // An assignment lists only the dependencies that the site still has to wait for.
-        let (task, leased_dependencies) = (assigned.task, &assigned.body.dependencies);
+        let task = assigned.task;
+        let leased_dependencies = &assigned.body.dependencies;
         let key = TaskKey { master, task };
         let may_lease_ahead = !leased_dependencies.is_empty()
             && !has_side_effects(task)

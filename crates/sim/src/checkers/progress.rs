@@ -252,7 +252,8 @@ impl ProgressChecker {
 /// - the task has dependencies, and the master was moved (restarted from an up-to-date copy of its
 ///   state).
 fn is_progress_valid(facts: Facts<'_>, attempt: AttemptId) -> bool {
-    let (book, master) = (facts.book, attempt.key.master);
+    let book = facts.book;
+    let master = attempt.key.master;
     let is_open =
         book.get(attempt.key).is_some_and(|task| task.outcome.is_none() && !task.has_new_inputs);
     is_open

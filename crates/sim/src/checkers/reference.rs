@@ -166,7 +166,8 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
 /// Returns whether `ran` equals the result of an uninterrupted run on the predecessor outputs in
 /// `produced_inputs`.
 fn matches_reference(task: &TaskDescription, produced_inputs: &[Files], ran: &RunResult) -> bool {
-    let (template, body) = (&task.template, &task.body);
+    let template = &task.template;
+    let body = &task.body;
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
     // A task's own input file replaces a file of the same name in its template (the settings that
     // it shares with other tasks).

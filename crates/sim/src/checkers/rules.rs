@@ -46,8 +46,8 @@ impl RuleChecker {
         let Some((windows, _)) = self.drains.get(&master).filter(|(_, since)| *since < at) else {
             return false;
         };
-        let (peer, master_clock_ms) =
-            (&actors.peers[child.0], actors.clocks[master.0].reading_at(at).0 / 1_000);
+        let peer = &actors.peers[child.0];
+        let master_clock_ms = actors.clocks[master.0].reading_at(at).0 / 1_000;
         windows.iter().any(|window| {
             [&peer.name, &peer.site].contains(&&window.name)
                 && (window.begins_ms..window.ends_ms).contains(&master_clock_ms)

@@ -239,16 +239,13 @@ impl LoggedRun {
             let least = min_input_bytes.entry(&record.category).or_insert(u64::MAX);
             *least = record.input_bytes.min(*least);
         }
-        let (mut writers, steps) = (
-            BTreeMap::new(),
-            Steps::find(
-                self.tasks
-                    .values()
-                    .map(|task| (&*task.record, self.submitted_ms(task.record.task))),
-            ),
+        let mut writers = BTreeMap::new();
+        let steps = Steps::find(
+            self.tasks.values().map(|task| (&*task.record, self.submitted_ms(task.record.task))),
         );
         let job = |task: &LoggedTask| {
-            let (record, settings) = (&task.record, task.settings());
+            let record = &task.record;
+            let settings = task.settings();
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
             let (mut names, is_reaction) =
                 self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
@@ -306,7 +303,8 @@ impl LoggedRun {
         steps: &Steps,
         writers: &mut BTreeMap<LoggedFile, BTreeSet<TaskId>>,
     ) -> (TaskNames, bool) {
-        let (id, work) = (task.record.task, &task.work);
+        let id = task.record.task;
+        let work = &task.work;
         let has_run = !task.record.host.is_empty();
         let ranges = work.after.iter().filter(|(first, last)| first <= last);
         let declared = ranges.flat_map(|(first, last)| self.tasks.range(*first..=*last));

@@ -95,7 +95,8 @@ impl Platform {
                     site_line = format!("site = \"{name}\"\n");
                 }
                 let Resources { gpus, memory_bytes, .. } = shape;
-                let (workers, cores) = (arrivals.len(), shape.cores_milli / 1_000);
+                let workers = arrivals.len();
+                let cores = shape.cores_milli / 1_000;
                 assumptions.push(format!(
                     "Workers of {name}: {workers}; cores of each: {cores}; memory: {} MiB; GPUs: {gpus}.",
                     memory_bytes >> 20
@@ -136,7 +137,8 @@ impl Platform {
             let later = later.iter().take_while(|change| change.at_ms < period_ms.end);
             let changes = Vec::from_iter(at_start.into_values().chain(later));
             let cores_per_worker = estimator.cores_per_worker(&site.name, &changes);
-            let (mut history, mut by_child) = (WorkerHistory::default(), BTreeMap::new());
+            let mut history = WorkerHistory::default();
+            let mut by_child = BTreeMap::new();
             for change in changes {
                 let mut workers = change.workers.clone();
                 if workers.is_empty() && change.slots > 0 {
@@ -219,7 +221,8 @@ impl<'a> ShapeEstimator<'a> {
             has_estimated: false,
         };
         for task in tasks.values() {
-            let (record, settings) = (&task.record, task.settings());
+            let record = &task.record;
+            let settings = task.settings();
             estimator.max_task_cores = estimator.max_task_cores.max(task.cores());
             estimator.max_task_memory_bytes =
                 estimator.max_task_memory_bytes.max(settings.memory_bytes);
@@ -263,7 +266,8 @@ impl<'a> ShapeEstimator<'a> {
 /// Returns an unused pool name for a site, for example `campus` and then `campus-2`.
 fn unique_name(site: &str, taken: &mut BTreeSet<String>) -> String {
     let base_name = category_name(site);
-    let (mut name, mut number) = (base_name.clone(), 1);
+    let mut name = base_name.clone();
+    let mut number = 1;
     while !taken.insert(name.clone()) {
         number += 1;
         name = format!("{base_name:.16}-{number}");

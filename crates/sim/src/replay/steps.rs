@@ -18,7 +18,9 @@ impl Steps {
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
         let dependencies_per_task = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
         // `successes` holds `(end time, task)` for the successful tasks of the current step.
-        let (mut steps, mut successes, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
+        let mut steps = BTreeMap::new();
+        let mut successes = Vec::new();
+        let mut last_end_ms = 0;
         for (record, submitted_ms) in tasks {
             if submitted_ms.is_some_and(|ms| ms >= last_end_ms) {
                 successes.sort_unstable();

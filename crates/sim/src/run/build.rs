@@ -312,7 +312,8 @@ impl ScenarioBuilder<'_> {
     /// they will submit.
     fn add_users(&mut self) -> u64 {
         let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
-        let (mut task_count, all_work) = (0, &self.scenario.work);
+        let mut task_count = 0;
+        let all_work = &self.scenario.work;
         // Each user needs a unique session number. An owner gets its master's actor ID plus 1,
         // which is at most the number of actors so far. Other users get the numbers above that.
         let mut last_session = self.actors_by_name.len() as u64;

@@ -130,7 +130,8 @@ impl OnDemandPool {
         let now = wall_ms(now);
         let running = pilots_by_job.iter().filter(|(_, pilot)| pilot.is_up);
         let workers = running.map(|(job, pilot)| {
-            let (slots, tasks) = (pilot.shape.cores_milli / 1_000, pilot.tasks);
+            let slots = pilot.shape.cores_milli / 1_000;
+            let tasks = pilot.tasks;
             (self.definition.job_name(*job), WorkerUse { slots, tasks })
         });
         let workers = workers.collect();

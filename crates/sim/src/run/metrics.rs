@@ -275,7 +275,8 @@ impl RunMetrics {
         frame: &Frame,
         bytes: usize,
     ) {
-        let (sender, receiver) = (self.kind_of_actor[from.0], self.kind_of_actor[to.0]);
+        let sender = self.kind_of_actor[from.0];
+        let receiver = self.kind_of_actor[to.0];
         self.traffic.count_message(sender, receiver, bytes);
         match frame {
             Frame::Assign(assign) => {
@@ -345,8 +346,10 @@ impl RunMetrics {
     }
 
     fn content_fetched(&mut self, actor: ActorId, peer: ActorId, digest: Digest, bytes: u64) {
-        let (receiver_level, sender_level) = (self.level_of(actor), self.level_of(peer));
-        let (sender, receiver) = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
+        let receiver_level = self.level_of(actor);
+        let sender_level = self.level_of(peer);
+        let sender = self.kind_of_actor[peer.0];
+        let receiver = self.kind_of_actor[actor.0];
         self.traffic.count_file(sender, receiver, bytes);
         let from_parent = self.traffic.is_above(sender, receiver);
         self.file_traffic.file_arrived(digest, bytes, receiver_level, from_parent);
@@ -417,8 +420,8 @@ impl RunMetrics {
             category.unwrap_or_default(),
             pool,
         );
-        let (cores_milli, worker_cores_milli) =
-            (run.resources.cores_milli, self.actors[actor.0].cores_milli);
+        let cores_milli = run.resources.cores_milli;
+        let worker_cores_milli = self.actors[actor.0].cores_milli;
         // Work out how much of the worker this task blocks. For example, if an 8-core worker has
         // memory for only 2 such tasks, it has 2 slots of 4 cores, even if each task uses 1 core.
         let slots_by_memory =

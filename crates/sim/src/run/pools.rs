@@ -365,7 +365,8 @@ impl Pools {
             } else {
                 0
             };
-            let (is_up, shape) = (pilot.is_up, pilot.shape);
+            let is_up = pilot.is_up;
+            let shape = pilot.shape;
             (*job, PilotState { is_up, tasks, shape })
         };
         let states = on_demand.pilot_indices.iter().map(state).collect();
@@ -526,7 +527,8 @@ impl Pools {
             return;
         }
         if now < pool_state.closed_until {
-            let (at, event) = (pool_state.closed_until, PoolEvent::StartSession { pool, pilot });
+            let at = pool_state.closed_until;
+            let event = PoolEvent::StartSession { pool, pilot };
             return self.event_queue.schedule(at, event);
         }
         let host = pool_state.pilots[pilot].fixed_machine.as_ref();
@@ -536,8 +538,8 @@ impl Pools {
             None => pool_state.rng.below(pool_state.machine_speeds.len() as u64) as usize,
         };
         pool_state.ensure_actor(pilot, machine, world);
-        let (config, speed) =
-            (pool_state.role_config(pilot, machine), pool_state.machine_speeds[machine]);
+        let config = pool_state.role_config(pilot, machine);
+        let speed = pool_state.machine_speeds[machine];
         world.move_host(pool_state.pilots[pilot].actor, config, speed);
         let duration = pool_state.spec.eviction.as_ref();
         let duration = duration.map(|eviction| eviction.draw(&mut pool_state.rng));

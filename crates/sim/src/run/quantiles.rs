@@ -68,7 +68,8 @@ impl Quantiles {
         for (bucket, count) in self.counts() {
             let lowest = bucket.checked_sub(1).map_or(0, |previous| bucket_max_us(previous) + 1);
             // A bucket may span several bars, so spread its count evenly over them.
-            let (first, last) = (bar_of(lowest), bar_of(bucket_max_us(bucket)));
+            let first = bar_of(lowest);
+            let last = bar_of(bucket_max_us(bucket));
             let bars_spanned = (last - first + 1) as u64;
             for (bar, position) in (first..=last).zip(0..) {
                 // Take the difference of two running totals, so that rounding loses nothing: a
@@ -100,7 +101,8 @@ fn bucket_max_us(bucket: usize) -> u64 {
     if bucket < 2 * BUCKETS_PER_OCTAVE {
         return bucket;
     }
-    let (octave, step) = (bucket / BUCKETS_PER_OCTAVE - 1, bucket % BUCKETS_PER_OCTAVE);
+    let octave = bucket / BUCKETS_PER_OCTAVE - 1;
+    let step = bucket % BUCKETS_PER_OCTAVE;
     ((BUCKETS_PER_OCTAVE + step) << octave) + ((1 << octave) - 1)
 }
 

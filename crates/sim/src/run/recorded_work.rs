@@ -40,7 +40,8 @@ impl RecordedWork {
             template.command = Command::Exec(replace_argv(args, model_index));
         }
         let mut batches = Vec::new();
-        let (mut bodies, mut bytes) = (Vec::new(), 0);
+        let mut bodies = Vec::new();
+        let mut bytes = 0;
         for (body, _) in &self.tasks {
             let mut body = body.clone();
             if !body.argv.is_empty() {

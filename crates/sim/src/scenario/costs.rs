@@ -73,7 +73,8 @@ impl Costs {
         if !keys.has("costs") {
             return Ok(None);
         }
-        let (mut keys, default) = (keys.table_or_word("costs", Some("measured"))?, Costs::MEASURED);
+        let mut keys = keys.table_or_word("costs", Some("measured"))?;
+        let default = Costs::MEASURED;
         let mut time = |key, default| {
             Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(default, |duration| duration.0))
         };

@@ -49,7 +49,8 @@ impl FromStr for DailyHours {
     fn from_str(text: &str) -> Result<DailyHours, String> {
         let time = |text: &str| {
             let (hours, minutes) = text.trim().split_once(':')?;
-            let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
+            let hours: u64 = hours.parse().ok()?;
+            let minutes: u64 = minutes.parse().ok()?;
             let minutes = (hours <= 24 && minutes < 60).then(|| 60 * hours + minutes)?;
             (minutes <= 24 * 60).then_some(minutes * 60_000_000 % DAY)
         };

@@ -120,7 +120,8 @@ fn draw_unit(rng: &mut Rng) -> f64 {
 /// Draws a standard normal value by Marsaglia's polar method.
 fn draw_normal(rng: &mut Rng) -> f64 {
     loop {
-        let (x, y) = (2.0 * draw_unit(rng) - 1.0, 2.0 * draw_unit(rng) - 1.0);
+        let x = 2.0 * draw_unit(rng) - 1.0;
+        let y = 2.0 * draw_unit(rng) - 1.0;
         let square = x * x + y * y;
         if square < 1.0 && square > 0.0 {
             return x * (-2.0 * ln(square) / square).sqrt();

@@ -33,7 +33,8 @@ impl HostTimes {
             let time = |column| {
                 row.required(Some(column), "a time, in seconds or with a unit,", parse_instant)
             };
-            let (from, to) = (time(from)?, time(to)?);
+            let from = time(from)?;
+            let to = time(to)?;
             if from < to {
                 hosts.entry(row.text(Some(host)).to_owned()).or_default().push((from, to));
             }

@@ -107,7 +107,8 @@ pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
             |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
         let (key, values) =
             spec.split_once('=').ok_or_else(|| spec_error("must be written as key=value"))?;
-        let (key, values) = (key.trim(), split_values(values));
+        let key = key.trim();
+        let values = split_values(values);
         if key.is_empty() || values.iter().any(String::is_empty) {
             return Err(spec_error("lacks a key or a value"));
         }
@@ -130,7 +131,8 @@ pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
 /// Splits values at commas outside quotes, brackets and braces.
 fn split_values(values: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
-    let (mut depth, mut quote) = (0_i32, None);
+    let mut depth = 0_i32;
+    let mut quote = None;
     for character in values.chars() {
         match (quote, character) {
             (Some(open), _) if character == open => quote = None,

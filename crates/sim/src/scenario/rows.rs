@@ -54,7 +54,9 @@ pub(super) fn read_rows(
     // A row may lack the unnamed columns that spreadsheets append.
     let unnamed = header.iter().rev().take_while(|name| name.is_empty()).count();
     let widths = header.len() - unnamed..=header.len();
-    let (mut row_count, mut count, mut first) = (0, 0, None);
+    let mut row_count = 0;
+    let mut count = 0;
+    let mut first = None;
     for row in rows {
         row_count += 1;
         let result = match row.cells.len() {

@@ -128,7 +128,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
     ) -> Result<Option<i64>, InvalidScenario> {
         self.get(key, |value| {
             parse_integer(value).filter(|n| bounds.contains(n)).ok_or_else(|| {
-                let (min, max) = (bounds.start(), bounds.end());
+                let min = bounds.start();
+                let max = bounds.end();
                 format!("must be a whole number from {min} to {max}, not {}", describe_value(value))
             })
         })
@@ -151,7 +152,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
     ) -> Result<Option<f64>, InvalidScenario> {
         self.get(key, |value| {
             parse_number(value).filter(|n| bounds.contains(n)).ok_or_else(|| {
-                let (min, max) = (bounds.start(), bounds.end());
+                let min = bounds.start();
+                let max = bounds.end();
                 format!("must be a number from {min} to {max}, not {}", describe_value(value))
             })
         })

@@ -83,10 +83,8 @@ fn apply_total_workers(scenario: &mut Scenario) {
 /// shrinks pools that have more permanent workers than their foreman or masters can accept.
 pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
     apply_total_workers(scenario);
-    let (workers, masters) = (
-        scenario.initial_workers(),
-        scenario.masters.iter().map(|master| master.count).sum::<u32>(),
-    );
+    let workers = scenario.initial_workers();
+    let masters = scenario.masters.iter().map(|master| master.count).sum::<u32>();
     for work in &mut scenario.work {
         let Some(per_worker) = work.tasks_per_worker else {
             continue;

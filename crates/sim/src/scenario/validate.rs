@@ -261,7 +261,8 @@ impl Validator<'_, '_> {
     /// earlier work to wait for. `prefer` names sites, pools or machines.
     fn check_work_references(&self, index: usize) -> Result<(), String> {
         let Scenario { work: all, sites, pools, .. } = self.scenario;
-        let (work, category) = (&all[index], &all[index].category);
+        let work = &all[index];
+        let category = &all[index].category;
         if let Some(name) = &work.after {
             let mut predecessors =
                 all[..index].iter().filter(|other| other.category == *name).peekable();

@@ -55,7 +55,8 @@ pub(super) struct FaultPlan {
 impl FaultPlan {
     pub fn draw(seed: u64) -> FaultPlan {
         let mut rng = Rng::new(seed).fork(1);
-        let (mut faults, mut at) = (Vec::new(), Time(0));
+        let mut faults = Vec::new();
+        let mut at = Time(0);
         loop {
             // Vary the gaps widely, so that some faults hit during a take-over or a snapshot.
             let gap_max_us = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);

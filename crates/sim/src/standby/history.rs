@@ -55,7 +55,8 @@ impl History {
     /// sync. `check_name` labels the finding if a record is missing.
     pub fn check_disk(&self, check_name: &'static str, disk: &Disk) -> Result<(), Finding> {
         if !disk.journal.starts_with(&self.acknowledged) {
-            let (on_disk, acknowledged) = (disk.journal.len(), self.acknowledged.len());
+            let on_disk = disk.journal.len();
+            let acknowledged = self.acknowledged.len();
             return Err((
                 check_name,
                 format!(

@@ -88,8 +88,8 @@ impl World {
         host: usize,
         promoted_process_id: Option<u64>,
     ) -> Result<(), Finding> {
-        let (process_id, record_id) =
-            (promoted_process_id.unwrap_or_else(|| self.rng.next()), self.rng.next());
+        let process_id = promoted_process_id.unwrap_or_else(|| self.rng.next());
+        let record_id = self.rng.next();
         let host = &mut self.hosts[host];
         self.history.start_primary(process_id, &host.disk)?;
         let epoch = Epoch(host.disk.epoch().0 + 1);

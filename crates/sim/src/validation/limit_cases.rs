@@ -92,8 +92,8 @@ impl LimitCase {
             LimitCase::Link => (160, 1, 500, 100_000),
             LimitCase::Graph | LimitCase::Replay => (200, 5, 1_200, 200_000),
         };
-        let (count, mut rng) =
-            (u64::from(tasks.unwrap_or(default_count)), Rng::new(seed).fork(self as u64));
+        let count = u64::from(tasks.unwrap_or(default_count));
+        let mut rng = Rng::new(seed).fork(self as u64);
         let layer_size = count.div_ceil(layer_count);
         let file = |name: String| NamedFile { name, bytes: Some(bytes) };
         let jobs = Vec::from_iter((0..count).map(|number| {
@@ -172,11 +172,13 @@ pub fn real_tasks<E>(
     layers: &[Vec<ParsedJob>],
     mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
 ) -> Result<Vec<Vec<TaskBody>>, E> {
-    let (mut writers, mut task_id) = (BTreeMap::new(), 0);
+    let mut writers = BTreeMap::new();
+    let mut task_id = 0;
     let mut body_of = |entry: &ParsedJob| {
         task_id += 1;
         // The script receives the run time in seconds as `$0`.
-        let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());
+        let mut body = TaskBody::default();
+        let mut script = "sleep $0".to_owned();
         let names = entry.names.clone().unwrap_or_default();
         for NamedFile { name, bytes } in names.inputs {
             if let Some(&task) = writers.get(&name) {

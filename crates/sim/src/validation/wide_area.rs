@@ -100,7 +100,8 @@ impl WorkShape {
         host: &HostParameters,
         mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
     ) -> Result<Vec<RecordedWork>, E> {
-        let (mut submits, mut number) = (Vec::new(), 0);
+        let mut submits = Vec::new();
+        let mut number = 0;
         for step in self.steps() {
             let mut tasks = Vec::new();
             for _ in 0..step.tasks {

@@ -335,7 +335,8 @@ impl Bandwidth {
     /// resets those channels for a new rate computation.
     fn reset_affected(&mut self) -> (Vec<ChannelId>, Vec<usize>) {
         let mut pending = std::mem::take(&mut self.changed_channels);
-        let (mut channels, mut paths) = (Vec::new(), BTreeSet::new());
+        let mut channels = Vec::new();
+        let mut paths = BTreeSet::new();
         while let Some(channel) = pending.pop() {
             let state = &mut self.channels[channel.0 as usize];
             if std::mem::replace(&mut state.round, self.round) == self.round {

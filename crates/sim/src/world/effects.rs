@@ -185,7 +185,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(link_state) = process.links.get_mut(link) else {
             return;
         };
-        let (conn, side, to) = (link_state.conn, link_state.side, link_state.peer);
+        let conn = link_state.conn;
+        let side = link_state.side;
+        let to = link_state.peer;
         // After connecting, a process first lists what it still runs and holds (its inventory). An
         // injected bug in `loses_frame` needs to know whether that list is still being sent.
         let is_sending_inventory = link_state.is_sending_inventory;
@@ -211,7 +213,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         if let Some(link_state) = process.links.get(link) {
-            let (conn, side) = (link_state.conn, link_state.side);
+            let conn = link_state.conn;
+            let side = link_state.side;
             self.close_endpoint(conn, side, CloseMode::Notify);
         }
     }

@@ -31,7 +31,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some((loss, _)) = fault else {
             return false;
         };
-        let (incarnation, run) = (host.incarnation, run_spec.run);
+        let incarnation = host.incarnation;
+        let run = run_spec.run;
         let at = self.now + Span(self.rng.between(500, REFUSAL_US_MAX));
         self.event_queue.schedule(
             at,
@@ -98,7 +99,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let accepted = self.network.connections_of(listener).into_iter();
         let accepted = accepted.filter(|(_, side)| *side == ConnectionSide::Listener);
         let accepted: Vec<ConnId> = accepted.map(|(conn, _)| conn).collect();
-        let (network, actors) = (&mut self.network, &self.actors);
+        let network = &mut self.network;
+        let actors = &self.actors;
         let has_same_name = |conn: &ConnId| {
             network.get(*conn).is_some_and(|connection| {
                 // Endpoint 0 is the dialler's end, and endpoint 1 is the listener's end.

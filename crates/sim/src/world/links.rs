@@ -33,7 +33,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// parent's index in the process's `dialers`.
     pub(super) fn schedule_dial(&mut self, actor: ActorId, dial: usize) {
         let host = &mut self.actors[actor.0];
-        let (incarnation, latency_us) = (host.incarnation, host.details.spec.latency_us);
+        let incarnation = host.incarnation;
+        let latency_us = host.details.spec.latency_us;
         let Some(process) = &mut host.process else {
             return;
         };
@@ -75,10 +76,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (actor, peer) = (
-            connection.endpoints[side as usize].actor,
-            connection.endpoints[side.other() as usize].actor,
-        );
+        let actor = connection.endpoints[side as usize].actor;
+        let peer = connection.endpoints[side.other() as usize].actor;
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
@@ -108,8 +107,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (route, sender) = (connection.route, connection.endpoints[from as usize].actor);
-        let (now, receiver) = (self.now, connection.endpoints[from.other() as usize].actor);
+        let route = connection.route;
+        let sender = connection.endpoints[from as usize].actor;
+        let now = self.now;
+        let receiver = connection.endpoints[from.other() as usize].actor;
         self.charge(sender, |costs| costs.message);
         // A busy process sends a frame only when its CPU has caught up with the earlier work.
         let cpu_delay = self.actors[sender.0]
@@ -131,10 +132,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let Some(connection) = self.network.get(conn) else {
                 return;
             };
-            let (sender, receiver) = (
-                connection.endpoints[from as usize].actor,
-                connection.endpoints[from.other() as usize].actor,
-            );
+            let sender = connection.endpoints[from as usize].actor;
+            let receiver = connection.endpoints[from.other() as usize].actor;
             let direction = &mut connection.directions[from as usize];
             let Some((at, _)) = direction.packets.front() else {
                 continue;
@@ -156,10 +155,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         connection.directions[from as usize].is_arrival_scheduled = false;
-        let (sender, receiver) = (
-            connection.endpoints[from as usize].actor,
-            connection.endpoints[from.other() as usize].actor,
-        );
+        let sender = connection.endpoints[from as usize].actor;
+        let receiver = connection.endpoints[from.other() as usize].actor;
         let state = connection.endpoints[from.other() as usize].state;
         if state == EndpointState::Closed {
             connection.directions[from as usize].packets.truncate(0);
@@ -200,7 +197,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (dialer, listener) = (connection.endpoints[0].actor, connection.endpoints[1].actor);
+        let dialer = connection.endpoints[0].actor;
+        let listener = connection.endpoints[1].actor;
         if !self.admit_name(conn, dialer, listener) {
             return;
         }
@@ -293,10 +291,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (actor, peer) = (
-            connection.endpoints[side as usize].actor,
-            connection.endpoints[side.other() as usize].actor,
-        );
+        let actor = connection.endpoints[side as usize].actor;
+        let peer = connection.endpoints[side.other() as usize].actor;
         let state = std::mem::replace(
             &mut connection.endpoints[side as usize].state,
             EndpointState::Closed,
@@ -362,13 +358,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (end, other) =
-            (&connection.endpoints[side as usize], &connection.endpoints[side.other() as usize]);
+        let end = &connection.endpoints[side as usize];
+        let other = &connection.endpoints[side.other() as usize];
         if end.state == EndpointState::Closed {
             return;
         }
-        let (actor, peer, peer_closed, was_silent) =
-            (end.actor, other.actor, other.state == EndpointState::Closed, end.is_silent);
+        let actor = end.actor;
+        let peer = other.actor;
+        let peer_closed = other.state == EndpointState::Closed;
+        let was_silent = end.is_silent;
         let stopped =
             |host: ActorId| self.actors[host.0].process.is_none() || self.actors[host.0].is_paused;
         let is_now_silent =

@@ -155,8 +155,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             Frame::Reports(reports) => reports.reports.len(),
             _ => 0,
         } as u64;
-        let (is_idle, task_cost_override) =
-            (processor.busy_until < self.now, host.details.spec.task_cost);
+        let is_idle = processor.busy_until < self.now;
+        let task_cost_override = host.details.spec.task_cost;
         // A host may override the cost per task. A nonzero override is charged here, and
         // `costs.task` is then not charged below.
         processor.add_work(self.now, (task_cost_override.0 * task_count / 2) as f64);

@@ -58,7 +58,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         }
         let host = &mut self.actors[actor.0];
-        let (incarnation, attempt, run) = (host.incarnation, run_spec.attempt, run_spec.run);
+        let incarnation = host.incarnation;
+        let attempt = run_spec.attempt;
+        let run = run_spec.run;
         let stored = &host.details.contents;
         let missing_file = run_spec
             .files()
@@ -155,7 +157,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Raises the time limit of a run that has not reached its limit yet.
     pub(super) fn extend_run(&mut self, actor: ActorId, run: u64, limit: Option<Span>) {
-        let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        let now = self.now;
+        let incarnation = self.actors[actor.0].incarnation;
         if let Some(run_spec) =
             self.process(actor, incarnation).and_then(|process| process.runs.get_mut(run))
             && let Some(old_limit) = run_spec.time_limit
@@ -173,7 +176,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Asks a run to exit gracefully. There are two exceptions. A run that is still queued is
     /// reported as lost. A run from a scenario is killed if its task makes no checkpoints.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
-        let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        let now = self.now;
+        let incarnation = self.actors[actor.0].incarnation;
         self.extended_ends.remove(&(actor, incarnation, run));
         let Some(process) = self.process(actor, incarnation) else {
             return;

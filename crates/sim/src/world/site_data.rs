@@ -21,7 +21,8 @@ const IO_US_MAX: u64 = 500_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_data_read(&mut self, actor: ActorId, request: DataRequest) {
-        let (incarnation, request) = (self.actors[actor.0].incarnation, Box::new(request));
+        let incarnation = self.actors[actor.0].incarnation;
+        let request = Box::new(request);
         let at = self.now + Span(self.rng.between(50, IO_US_MAX));
         self.event_queue.schedule(at, ScheduledEvent::DataRead { actor, incarnation, request });
     }
@@ -48,7 +49,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             } else {
                 StorageKind::Directory
             };
-            let (ask, result) = (request.ask, self.write_file(actor, request).map(|()| kind));
+            let ask = request.ask;
+            let result = self.write_file(actor, request).map(|()| kind);
             self.handle_input(
                 actor,
                 Input::Local(LocalInput::DataWritten(DataWritten { ask, result })),
@@ -62,7 +64,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(write) = &request.write else {
             return Ok(());
         };
-        let (place, file) = (storage_key(&request.place), write.version.file);
+        let place = storage_key(&request.place);
+        let file = write.version.file;
         if let Some(existing) = self.storage.get(&place)
             && !write.version.replaces(existing)?
         {
@@ -89,8 +92,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         request: DataRequest,
     ) {
         if self.process(actor, incarnation).is_some() {
-            let (site, path) =
-                (self.actors[actor.0].details.spec.peer.site.clone(), request.path.clone());
+            let site = self.actors[actor.0].details.spec.peer.site.clone();
+            let path = request.path.clone();
             let written = self.storage.get(&storage_key(&DataPlace { site, path }));
             // A file that no task has written is generated from its path.
             let file = written.map_or_else(|| site_data(&request.path), |version| version.file);

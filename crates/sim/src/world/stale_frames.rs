@@ -91,10 +91,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         for (conn, side) in self.network.connections_of(from) {
             let open = self.network.get(conn).filter(|connection| {
-                let (end, other) = (
-                    &connection.endpoints[side as usize],
-                    &connection.endpoints[side.other() as usize],
-                );
+                let end = &connection.endpoints[side as usize];
+                let other = &connection.endpoints[side.other() as usize];
                 matches!(end.state, EndpointState::Open(_)) && other.actor == to
             });
             if open.is_some() {

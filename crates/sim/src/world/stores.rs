@@ -90,8 +90,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Reads a file for a peer, and removes it if it is damaged. Returns false on a read error.
     pub(super) fn read_content(&mut self, actor: ActorId, digest: Digest) -> bool {
-        let (incarnation, host) =
-            (self.actors[actor.0].incarnation, &mut self.actors[actor.0].details);
+        let incarnation = self.actors[actor.0].incarnation;
+        let host = &mut self.actors[actor.0].details;
         let at = host.store.reads_fail_until;
         if self.now >= at || !host.contents.contains_key(&digest) {
             if host.store.damaged.remove(&digest) {
@@ -131,7 +131,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns whether an actor's disk has at least `bytes` of free space.
     pub(super) fn has_free_space(&self, actor: ActorId, bytes: u64) -> bool {
-        let (host, role) = (&self.actors[actor.0].details, self.actors[actor.0].role);
+        let host = &self.actors[actor.0].details;
+        let role = self.actors[actor.0].role;
         self.config
             .cache_disk_bytes
             .filter(|_| matches!(role, Role::Foreman | Role::Worker))
@@ -240,8 +241,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 )
             }
         };
-        let (at, incarnation) =
-            (self.now + Span(self.rng.between(50, 20_000)), self.actors[actor.0].incarnation);
+        let at = self.now + Span(self.rng.between(50, 20_000));
+        let incarnation = self.actors[actor.0].incarnation;
         self.event_queue.schedule(
             at,
             ScheduledEvent::StoreAnswered { actor, incarnation, event: Box::new(event) },

@@ -94,7 +94,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
-        let (digest, bytes, source) = (pending.digest, pending.bytes, pending.source);
+        let digest = pending.digest;
+        let bytes = pending.bytes;
+        let source = pending.source;
         let route = Route { latency_us, loss_ppm: 0 };
         let full_disk_pause = self.actors[actor.0].details.store.paused_until.since(self.now);
         let queueing_delay = self.queue_delay(actor, source) + self.queue_delay(source, actor);
@@ -158,7 +160,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     fn path_between(&mut self, actor: ActorId, source: ActorId) -> Option<Path> {
         let is_from_parent = self.parents(actor).contains(&source);
         if !is_from_parent && !self.parents(source).contains(&actor) {
-            let (from, to) = (self.peer_channel(source)?, self.peer_channel(actor)?);
+            let from = self.peer_channel(source)?;
+            let to = self.peer_channel(actor)?;
             return Some(Path { channels: vec![from.up, to.down], transfer_bytes_per_s_max: None });
         }
         let (child, parent) = if is_from_parent { (actor, source) } else { (source, actor) };
@@ -185,7 +188,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
         let (child, parent) =
             if self.parents(one).contains(&other) { (one, other) } else { (other, one) };
-        let (child, parent) = (&self.actors[child.0], &self.actors[parent.0]);
+        let child = &self.actors[child.0];
+        let parent = &self.actors[parent.0];
         parent.processor.as_ref()?;
         // The child's configured latency applies. Between a master and its foremen or workers, the
         // master's configured latency applies instead if it is higher.
@@ -233,11 +237,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Handles the arrival of a transfer's first bytes. From now on, the transfer shares the
     /// bandwidth on its path.
     pub(super) fn fetch_started(&mut self, actor: ActorId, incarnation: u32, fetch: u64) {
-        let (now, pending) = (self.now, self.process(actor, incarnation));
+        let now = self.now;
+        let pending = self.process(actor, incarnation);
         let Some(pending) = pending.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
-        let (source, digest, bytes) = (pending.source, pending.digest, pending.bytes);
+        let source = pending.source;
+        let digest = pending.digest;
+        let bytes = pending.bytes;
         if !pending.other_sources.is_empty() && self.awaits_content(source, digest) {
             if self.has_wait_cycle(source, actor, digest) {
                 return self.fetch_from_next_source(actor, fetch);
@@ -270,7 +277,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
             return;
         };
-        let (digest, source) = (pending.digest, pending.source);
+        let digest = pending.digest;
+        let source = pending.source;
         let host = &self.actors[source.0];
         let source_is_up = host.process.is_some()
             && host.incarnation == pending.source_incarnation
@@ -352,7 +360,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn transfers_done(&mut self) {
         let completed = self.bandwidth.complete_transfers(self.now);
         for transfer in completed {
-            let (actor, fetch) = (ActorId((transfer >> 32) as usize), transfer & FETCH_BITS);
+            let actor = ActorId((transfer >> 32) as usize);
+            let fetch = transfer & FETCH_BITS;
             let incarnation = self.actors[actor.0].incarnation;
             if let Some(process) = &mut self.actors[actor.0].process
                 && let Some(pending) = process.fetches.get_mut(&fetch)
@@ -407,8 +416,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         else {
             return;
         };
-        let (source, source_incarnation) = (pending.source, pending.source_incarnation);
-        let (digest, bytes) = (pending.digest, pending.bytes);
+        let source = pending.source;
+        let source_incarnation = pending.source_incarnation;
+        let digest = pending.digest;
+        let bytes = pending.bytes;
         let is_last_source = pending.other_sources.is_empty();
         let retry_event = ScheduledEvent::FetchDone { actor, incarnation, fetch };
         if self.actors[actor.0].details.contents.contains_key(&digest) {
@@ -514,8 +525,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         else {
             return;
         };
-        let (link, digest, source, bytes) =
-            (pending.link, pending.digest, pending.source, pending.bytes);
+        let link = pending.link;
+        let digest = pending.digest;
+        let source = pending.source;
+        let bytes = pending.bytes;
         if result == FetchResult::Stored {
             self.put_content(actor, digest, bytes);
             self.charge(actor, |costs| costs.file);

@@ -112,7 +112,8 @@ fn broadcast_time_barely_grows_with_worker_count() {
     };
     // The foreman and each worker serve two transfers at once over a 10 MB/s link, so the 100 MB
     // file takes 20 s. The tasks then take 30 s.
-    let (few, many) = (makespan(2), makespan(200));
+    let few = makespan(2);
+    let many = makespan(200);
     assert!((50.0..51.0).contains(&few), "{few}");
     assert!((50.0..52.0).contains(&many), "{many}");
 }
@@ -152,7 +153,8 @@ fn direct_workers_share_files_and_are_slowed_by_packet_loss() {
         report.makespan_s - 60.0
     };
     // Two copies of 100 MB take 20 s at 10 MB/s, and 25 s if a fifth of the packets are lost.
-    let (clean, lossy) = (transfer_time_s(0.0), transfer_time_s(0.2));
+    let clean = transfer_time_s(0.0);
+    let lossy = transfer_time_s(0.2);
     assert!((20.0..21.0).contains(&clean), "{clean}");
     assert!((25.0..26.0).contains(&lossy), "{lossy}");
 }

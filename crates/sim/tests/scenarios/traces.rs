@@ -72,7 +72,8 @@ fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
 
     // Two whole 4-core machines run the eight 2-core tasks in two rounds. Two batch jobs sized to 2
     // cores need four rounds.
-    let (whole, sized) = (run_pool(false), run_pool(true));
+    let whole = run_pool(false);
+    let sized = run_pool(true);
 
     assert_near(whole.makespan_s, 2.0 * 3_600.0, 0.01);
     assert_near(sized.makespan_s, 4.0 * 3_600.0, 0.01);

@@ -149,7 +149,8 @@ impl Campaign {
         let tasks = 4 * self.workers_per_site.iter().sum::<u64>() * 23 * 60
             / self.run_minutes
             / people.len() as u64;
-        let (mean, keys) = (self.run_minutes * 60, self.work_keys);
+        let mean = self.run_minutes * 60;
+        let keys = self.work_keys;
         let deviation = mean * self.spread_percent / 100;
         for person in people {
             write!(text, "[[work]],category = 'c',tasks = {tasks},run.lognormal.mean = '{mean}s',run.lognormal.sd = '{deviation}s',{keys},{person},").unwrap();

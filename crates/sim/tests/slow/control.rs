@@ -35,7 +35,8 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
             generate_workload(seed, |template| template.policy.wall_max = Some(Span::secs(100)));
         // Hold all tasks so that no more of them start, change their settings at 85 s, and then
         // release them. In `changes`, `Some(Some(x))` sets a limit to `x`.
-        let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
+        let hold_s = 50 + seed;
+        let release_s = 90 + 9 * seed;
         let changes = TaskChanges {
             time_limit: Some(Some(Span::secs(100_000))),
             memory_bytes: Some(1 << 30),
@@ -86,8 +87,10 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
 fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
     let mut lost_runs = 0;
     for seed in 0..SEEDS {
-        let (generated, mut rng) = (generate_workload(seed, |_| {}), Rng::new(seed));
-        let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
+        let generated = generate_workload(seed, |_| {});
+        let mut rng = Rng::new(seed);
+        let mut world = start(seed, &generated);
+        let roles = &generated.actors_by_role;
         let (master, _) = roles.masters[0];
         // Every minute, restart a worker, and 30 s later the master or a foreman.
         for minute in 1..12 {
@@ -124,7 +127,8 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
 fn budget_holds_during_master_outage_and_after_foreman_restart() {
     for seed in 0..SEEDS {
         let mut generated = generate_workload(seed, |_| {});
-        let (roles, budget_core_s) = (generated.actors_by_role.clone(), 150 + 5 * seed);
+        let roles = generated.actors_by_role.clone();
+        let budget_core_s = 150 + 5 * seed;
         let foreman = *roles.foremen.last().unwrap();
         let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
             panic!("the actor is not a foreman")
@@ -172,7 +176,8 @@ fn sites_apply_the_failure_limit_while_the_master_is_away() {
                 keeps_running: false,
             });
         });
-        let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
+        let mut world = start(seed, &generated);
+        let roles = &generated.actors_by_role;
         world.run_until(at(48));
         world.kill_process(roles.masters[0].0, Some(Span::secs(1_000)));
         world.run_until(at(1_000));
@@ -256,7 +261,8 @@ fn generate_workload(seed: u64, edit_template: impl Fn(&mut Template)) -> Genera
     else {
         panic!("the user's first action is not a submit")
     };
-    let (template, mut rng) = (Arc::make_mut(template), Rng::new(seed));
+    let template = Arc::make_mut(template);
+    let mut rng = Rng::new(seed);
     (template.excluded, template.policy.retries) = (Vec::new(), 0);
     edit_template(template);
     tasks.resize(TASKS as usize, Default::default());

@@ -143,7 +143,8 @@ fn master_cpu_cost_limits_throughput() {
         assert!(report.is_complete);
         report.makespan_s
     };
-    let (free, slow) = (makespan_with(""), makespan_with("task_cost = \"2ms\""));
+    let free = makespan_with("");
+    let slow = makespan_with("task_cost = \"2ms\"");
     assert!((10.0..12.0).contains(&free), "{free}");
     // 20 000 tasks at 2 ms of master CPU time each take 40 s.
     assert!((40.0..46.0).contains(&slow), "{slow}");

@@ -24,7 +24,8 @@ fn find_delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     let reference = schedule(workload, Order::Shared);
     let mut delays = Vec::new();
     let mut compare = |metric: String, limit_percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
-        let (actual, expected) = (measure(ends), measure(&reference));
+        let actual = measure(ends);
+        let expected = measure(&reference);
         // Allow one extra task duration, which any scheduler can lose through unlucky timing.
         if actual > expected * limit_percent / 100 + RUN_MAX_S {
             delays.push(format!("{metric}: {actual} s instead of {expected} s"));

@@ -43,10 +43,11 @@ fn as_table(graph: &[GraphTask], column: &str) -> String {
 
 /// Writes a graph in the JSON workflow format `WfFormat`.
 fn as_wfformat(graph: &[GraphTask]) -> String {
-    let (mut tasks, mut runs) = (Vec::new(), Vec::new());
+    let mut tasks = Vec::new();
+    let mut runs = Vec::new();
     for (n, (seconds, predecessors)) in graph.iter().enumerate() {
-        let (id, parents) =
-            (n.to_string(), Vec::from_iter(predecessors.iter().map(u64::to_string)));
+        let id = n.to_string();
+        let parents = Vec::from_iter(predecessors.iter().map(u64::to_string));
         tasks.push(json!({"id": id, "name": "step", "parents": parents}));
         runs.push(json!({"id": id, "runtimeInSeconds": seconds}));
     }
@@ -57,8 +58,9 @@ fn as_wfformat(graph: &[GraphTask]) -> String {
 #[test]
 fn graph_makespan_is_critical_path_or_serial_time() {
     for seed in 0..12 {
-        let (mut rng, mut graph, mut earliest_ends_s) =
-            (Rng::new(seed), Vec::new(), Vec::<u64>::new());
+        let mut rng = Rng::new(seed);
+        let mut graph = Vec::new();
+        let mut earliest_ends_s = Vec::<u64>::new();
         for n in 0..20 {
             let predecessors = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
             let seconds = rng.between(300, 3_000);
@@ -72,8 +74,8 @@ fn graph_makespan_is_critical_path_or_serial_time() {
             );
             graph.push((seconds, predecessors));
         }
-        let (critical_path, serial_s) =
-            (earliest_ends_s.into_iter().max().unwrap(), graph.iter().map(|step| step.0).sum());
+        let critical_path = earliest_ends_s.into_iter().max().unwrap();
+        let serial_s = graph.iter().map(|step| step.0).sum();
         let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
         for list in [as_table(&graph, "after"), as_table(&graph, "inputs"), as_wfformat(&graph)] {
             // With the scenario's 40 workers, none of the 20 tasks waits for a worker. With the 40

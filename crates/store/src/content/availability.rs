@@ -226,7 +226,8 @@ mod tests {
     #[test]
     fn x10_a_store_opens_with_an_unreadable_segment_and_keeps_it() {
         let (dir, root, [small, large]) = filled_store();
-        let (segment, away) = (root.join("segment-1"), dir.path().join("away"));
+        let segment = root.join("segment-1");
+        let away = dir.path().join("away");
         let store = ContentStore::open_existing(&root, dir.path()).unwrap();
         // Even the superuser cannot open a segment through a symbolic link.
         fs::rename(&segment, &away).unwrap();

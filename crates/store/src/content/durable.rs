@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn x10_a_file_whose_sync_has_failed_is_written_again() {
         let (_dir, store, digest) = store_with_a_file();
-        let (files, before) = (BTreeSet::from([digest]), store.stamp(digest, FileUse::Data));
+        let files = BTreeSet::from([digest]);
+        let before = store.stamp(digest, FileUse::Data);
 
         // Make the first disk operation fail once.
         let (first, _) = fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&files));

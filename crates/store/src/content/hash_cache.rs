@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn a_changed_file_is_hashed_again() {
         let mut cache = HashCache::new(8);
-        let (path, digest) = (Path::new("input"), Digest([7; 32]));
+        let path = Path::new("input");
+        let digest = Digest([7; 32]);
         cache.remember(LATER, path, STAMP, digest);
         assert_eq!(cache.get(path, STAMP), Some(digest));
         for changed_stamp in [

@@ -67,7 +67,8 @@ pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentErro
 }
 
 fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentError> {
-    let (mut read_at, mut write_at) = (range.start, range.start);
+    let mut read_at = range.start;
+    let mut write_at = range.start;
     while read_at < range.end {
         let bytes_left = usize::try_from(range.end - read_at).unwrap_or(usize::MAX);
         match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), bytes_left) {

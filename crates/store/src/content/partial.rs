@@ -391,14 +391,16 @@ fn partial_names(digest: Digest) -> [String; 2] {
 }
 
 pub(super) fn split_pair(pair: [u8; PAIR_BYTES]) -> (Hash, Hash) {
-    let (mut left, mut right) = ([0; 32], [0; 32]);
+    let mut left = [0; 32];
+    let mut right = [0; 32];
     left.copy_from_slice(&pair[..32]);
     right.copy_from_slice(&pair[32..]);
     (Hash::from_bytes(left), Hash::from_bytes(right))
 }
 
 pub(super) fn parent_hash((left, right): &(Hash, Hash), is_root: bool) -> Hash {
-    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let left = left.as_bytes();
+    let right = right.as_bytes();
     if is_root {
         merge_subtrees_root(left, right, Mode::Hash)
     } else {

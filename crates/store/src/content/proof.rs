@@ -254,7 +254,8 @@ impl ReadBatch {
     }
 
     fn fill(&mut self, contents: &File, bytes: &mut [u8]) -> io::Result<()> {
-        let (mut remaining, mut position) = (bytes, 0);
+        let mut remaining = bytes;
+        let mut position = 0;
         let mut slices = Vec::with_capacity(self.buffer_ranges.len());
         for buffer_range in self.buffer_ranges.drain(..) {
             let (_, rest) = remaining.split_at_mut(buffer_range.start - position);
@@ -262,7 +263,8 @@ impl ReadBatch {
             slices.push(IoSliceMut::new(slice));
             (remaining, position) = (rest, buffer_range.end);
         }
-        let (mut offset, mut slices) = (self.start_offset, &mut slices[..]);
+        let mut offset = self.start_offset;
+        let mut slices = &mut slices[..];
         let end = self.start_offset + self.bytes;
         while offset < end {
             let count = rustix::io::preadv(contents, slices, offset)?;

@@ -59,7 +59,8 @@ impl ContentStore {
 /// Reads the next entry. Returns `None` at the end of the segment or at a truncated entry.
 fn read_entry(segment: &mut impl Read) -> io::Result<Option<(Digest, Vec<u8>)>> {
     let mut read = || {
-        let (mut digest, mut length) = ([0; 32], [0; 4]);
+        let mut digest = [0; 32];
+        let mut length = [0; 4];
         segment.read_exact(&mut digest)?;
         segment.read_exact(&mut length)?;
         let length = u64::from(u32::from_le_bytes(length));
@@ -94,8 +95,8 @@ mod tests {
         let full_log = [b"one", b"two"].map(entry).concat();
         for length in 0..=full_log.len() {
             let dir = tempfile::tempdir().unwrap();
-            let (store, path) =
-                (ContentStore::open(dir.path()).unwrap(), dir.path().join("redo-1"));
+            let store = ContentStore::open(dir.path()).unwrap();
+            let path = dir.path().join("redo-1");
             // Cut the log at `length` and add a few zeros. Only its 0, 1 or 2 complete entries
             // count.
             fs::write(&path, [&full_log[..length], &[0; 7]].concat()).unwrap();

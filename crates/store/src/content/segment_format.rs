@@ -78,7 +78,8 @@ pub(super) fn scan(file: &File, segment: u64) -> io::Result<Scanned> {
             error = error.or(result.err().filter(|e| e.kind() != io::ErrorKind::UnexpectedEof));
         }
     }
-    let (mut entries, mut offset) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut offset = 0;
     while offset < bytes.len() {
         if let Some((digest, length)) = decode_entry(&bytes[offset..]) {
             let location = EntryLocation { segment, offset: offset as u32, length };
@@ -94,7 +95,8 @@ pub(super) fn scan(file: &File, segment: u64) -> io::Result<Scanned> {
 fn decode_entry(bytes: &[u8]) -> Option<(Digest, u32)> {
     let (length, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (digest, rest) = rest.split_first_chunk()?;
-    let (digest, length) = (Digest(*digest), u32::from_le_bytes(*length));
+    let digest = Digest(*digest);
+    let length = u32::from_le_bytes(*length);
     let is_intact = u64::from(length) <= SMALL_FILE_BYTES_MAX
         && digest_of(rest.get(..length as usize)?) == digest;
     is_intact.then_some((digest, length))

@@ -100,7 +100,8 @@ impl Segments {
 
     /// Reads and verifies the segments that are not loaded yet. This needs no free space.
     pub(super) fn load_all(&self) -> io::Result<()> {
-        let (mut appender, numbers) = (lock(&self.appender), list_segments(&self.root)?);
+        let mut appender = lock(&self.appender);
+        let numbers = list_segments(&self.root)?;
         appender.number = appender.number.max(numbers.last().copied().unwrap_or(0));
         appender.file = None;
         for (number, segment) in &mut lock(&self.index).segments {
@@ -209,7 +210,8 @@ impl Segments {
     /// stored.
     pub(super) fn append(&self, files: &[(Digest, &[u8])]) -> io::Result<()> {
         let mut appender = lock(&self.appender);
-        let (mut new_files, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut new_files = Vec::new();
+        let mut seen = BTreeSet::new();
         for file in files {
             // Skip an object that is already stored intact. A journal record may rely on the
             // existing entry being synced, and a new entry would not be synced yet.
@@ -260,9 +262,11 @@ impl Segments {
             }
             Some(_) | None => self.create_segment(appender)?,
         };
-        let (segment, start) =
-            (appender.number, self.with_segment(appender.number, |segment| segment.bytes));
-        let (mut buffer, mut locations, mut end) = (Vec::new(), Vec::new(), start);
+        let segment = appender.number;
+        let start = self.with_segment(segment, |segment| segment.bytes);
+        let mut buffer = Vec::new();
+        let mut locations = Vec::new();
+        let mut end = start;
         let mut write = || {
             for (digest, contents) in files {
                 if end >= SEGMENT_BYTES {

@@ -45,7 +45,8 @@ impl ContentStore {
         &self,
         source: &SourceFile,
     ) -> Result<Option<Digest>, ContentError> {
-        let (mut slot, bytes) = (lock(&self.slot_files), source.stamp.size);
+        let mut slot = lock(&self.slot_files);
+        let bytes = source.stamp.size;
         if bytes > SMALL_FILE_BYTES_MAX || bytes >= slot.free_bytes {
             return Ok(None);
         }

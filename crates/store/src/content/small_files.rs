@@ -60,7 +60,8 @@ impl ContentStore {
     /// # Errors
     /// Fails on an IO error or a full disk. Some files may have been stored.
     pub fn store_all(&self, files: &[(Digest, Vec<u8>)]) -> Result<Vec<bool>, ContentError> {
-        let (mut segment_entries, mut matches) = (Vec::new(), Vec::new());
+        let mut segment_entries = Vec::new();
+        let mut matches = Vec::new();
         for (digest, contents) in files {
             if self.belongs_in_segment(contents.len() as u64) {
                 let is_intact = digest_of(contents) == *digest;

@@ -241,8 +241,9 @@ fn listing_skips_unrelated_files() {
 #[test]
 fn corrupt_contents_are_found_removed_and_counted() {
     let fixture = TestStore::new();
-    let (intact, corrupt, truncated) =
-        (fixture.put(b"sound").0, fixture.put(b"rotten").0, fixture.put(b"short").0);
+    let intact = fixture.put(b"sound").0;
+    let corrupt = fixture.put(b"rotten").0;
+    let truncated = fixture.put(b"short").0;
     fixture.overwrite(corrupt, b"rottem");
     fixture.overwrite(truncated, b"");
     assert!(fixture.store.verify(intact).unwrap());

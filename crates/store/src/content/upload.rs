@@ -51,8 +51,9 @@ impl Upload {
             .directory
             .open_or_create(&guard.store.partial_dir())?
             .open_private(&file_name(expected.digest))?;
-        let (mut hasher, mut chunk, mut received_bytes) =
-            (TreeHasher::new(expected.bytes), Vec::new(), 0);
+        let mut hasher = TreeHasher::new(expected.bytes);
+        let mut chunk = Vec::new();
+        let mut received_bytes = 0;
         let mut received_data = (&file).take(expected.bytes);
         while (&mut received_data).take(READ_BYTES as u64).read_to_end(&mut chunk)? > 0 {
             hasher.update(&chunk);
@@ -92,8 +93,8 @@ impl Upload {
     /// Fails if the bytes exceed the file's length, or if the disk fails. The upload is then
     /// removed.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
-        let (bytes_max, end) =
-            (self.guard.expected.bytes, self.received_bytes + bytes.len() as u64);
+        let bytes_max = self.guard.expected.bytes;
+        let end = self.received_bytes + bytes.len() as u64;
         let write = || {
             if end > bytes_max {
                 return Err(ContentError::TooLong { bytes_max });
@@ -118,9 +119,10 @@ impl Upload {
     /// # Errors
     /// Fails if the bytes do not match the digest, or if the disk fails. The upload is then removed.
     pub fn finish(self) -> Result<(), ContentError> {
-        let (store, expected) = (&self.guard.store, self.guard.expected.digest);
-        let (temp, tree_hash) =
-            (TempFile::from_moved(self.file, self.guard.path()), self.hasher.finish());
+        let store = &self.guard.store;
+        let expected = self.guard.expected.digest;
+        let temp = TempFile::from_moved(self.file, self.guard.path());
+        let tree_hash = self.hasher.finish();
         if tree_hash.digest != expected || temp.file.metadata()?.len() != self.received_bytes {
             return Err(ContentError::WrongDigest { wanted: expected, found: tree_hash.digest });
         }

@@ -148,7 +148,8 @@ impl SegmentReader {
     /// Returns the offset of the last non-zero byte at or after `from`.
     fn find_last_nonzero_byte(&self, from: u64) -> io::Result<Option<u64>> {
         let mut piece = vec![0; READ_BYTES];
-        let (mut offset, mut last) = (from, None);
+        let mut offset = from;
+        let mut last = None;
         while offset < self.file_bytes {
             let count = self.read_available(&mut piece, offset)?;
             if count == 0 {
@@ -179,7 +180,8 @@ impl SegmentReader {
         while offset <= end {
             let count = self.read_available(&mut piece, offset)?;
             for (i, header) in piece[..count].windows(FRAME_HEADER_BYTES).enumerate() {
-                let (offset, frame) = (offset + i as u64, Frame::decode(header));
+                let offset = offset + i as u64;
+                let frame = Frame::decode(header);
                 let is_plausible = frame.len <= RECORD_BYTES_MAX
                     && frame.lsn > expected_lsn
                     && frame.lsn.0 <= lsn_max
@@ -199,7 +201,8 @@ impl SegmentReader {
     }
 
     fn is_intact(&self, offset: u64, frame: Frame) -> io::Result<bool> {
-        let (mut offset, end) = (offset + FRAME_HEADER_BYTES as u64, offset + frame.bytes());
+        let end = offset + frame.bytes();
+        let mut offset = offset + FRAME_HEADER_BYTES as u64;
         if end > self.file_bytes {
             return Ok(false);
         }

@@ -50,7 +50,8 @@ impl SegmentWriter {
     /// as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
         let SegmentReader { path, next_offset: end_offset, .. } = &replay.segment;
-        let (mut from, end_offset) = (replay.batch_offset, *end_offset);
+        let mut from = replay.batch_offset;
+        let end_offset = *end_offset;
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if replay.torn.is_some() {
             disk::set_len(&file, end_offset)?;

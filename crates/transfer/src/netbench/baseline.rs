@@ -49,13 +49,15 @@ pub fn measure_quic(
     };
     measure_between(conditions, bytes, serve_link, async |link, _| {
         let (sender, mut finished_segments) = tokio::sync::mpsc::channel(1);
-        let (mut streams, mut requested) = (Tasks::new(), 0);
+        let mut streams = Tasks::new();
+        let mut requested = 0;
         for received in 0..segments {
             // Keep at least one segment in flight, and more while the window has space.
             while requested < segments && (requested == received || link.window().free_bytes() > 0)
             {
-                let (link, credit, sender) =
-                    (link.clone(), link.window().reserve_receive(segment_bytes), sender.clone());
+                let credit = link.window().reserve_receive(segment_bytes);
+                let link = link.clone();
+                let sender = sender.clone();
                 requested += 1;
                 streams.spawn("bare stream", async move {
                     let bytes = receive_segment(&link).await;

@@ -81,7 +81,9 @@ async fn fetch_segments(
 ) -> Result<SegmentOutcome, ReceiveError> {
     let mut missing = VecDeque::from(destination.incoming.partial.missing());
     let (sender, mut finished_segments) = mpsc::channel(1);
-    let (mut tasks, mut in_flight, mut result) = (Tasks::new(), 0, Ok(SegmentOutcome::Received));
+    let mut tasks = Tasks::new();
+    let mut in_flight = 0;
+    let mut result = Ok(SegmentOutcome::Received);
     loop {
         while !missing.is_empty()
             && let Some(link) = choose_link(link, kind, in_flight)
@@ -90,8 +92,8 @@ async fn fetch_segments(
                 StreamKind::Quic => link.runtime(),
                 StreamKind::Tcp => next_runtime(),
             };
-            let (segment, sender) =
-                (Segment::take(&mut missing, link, kind, destination), sender.clone());
+            let segment = Segment::take(&mut missing, link, kind, destination);
+            let sender = sender.clone();
             in_flight += 1;
             tasks.spawn_on(&runtime, "segment", async move {
                 sender.send(segment.fetch(kind).await).await.ok();
@@ -156,7 +158,8 @@ impl Segment {
             StreamKind::Quic => 2 * SEGMENT_BYTES,
         };
         let groups_max = bytes_max / GROUP_BYTES;
-        let (mut groups, mut group_count) = (Vec::new(), 0);
+        let mut groups = Vec::new();
+        let mut group_count = 0;
         while group_count < groups_max
             && groups.len() < PARTS_PER_REQUEST_MAX
             && let Some(range) = missing.pop_front()
@@ -218,7 +221,8 @@ impl Segment {
         let mut chunk = Vec::new();
         let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
-            let (bytes, mut next_chunk) = (chunk.len(), Vec::new());
+            let bytes = chunk.len();
+            let mut next_chunk = Vec::new();
             self.link.rate_limiter().wait_after_receive(bytes).await;
             // Write the chunk even if the read failed, because the bytes that did arrive are
             // usable.

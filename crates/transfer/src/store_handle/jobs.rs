@@ -28,7 +28,8 @@ pub(super) enum Job {
 }
 
 pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
-    let (mut batch, mut deferred_writes) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut deferred_writes = Vec::new();
     while jobs.blocking_recv_many(&mut batch, JOBS_MAX) > 0 {
         // Errors from `answer.send` are ignored below, because the requester may have gone away.
         for job in batch.drain(..) {

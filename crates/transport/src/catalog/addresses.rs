@@ -128,9 +128,11 @@ pub async fn first_that_answers(
     if addresses.len() <= 1 {
         return addresses.first().copied();
     }
-    let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
+    let (sender, mut answers) = mpsc::channel(1);
+    let mut tasks = Tasks::new();
     for (&address, index) in addresses.iter().take(ADDRESSES_MAX).zip(0..) {
-        let (sender, credentials) = (sender.clone(), credentials.clone());
+        let sender = sender.clone();
+        let credentials = credentials.clone();
         tasks.spawn("probe", async move {
             sleep(STAGGER * index).await;
             if let Ok(link) = dial(address, &credentials, LinkKind::Certificates, roles).await {

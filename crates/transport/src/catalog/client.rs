@@ -268,7 +268,9 @@ impl CatalogClient {
         time_limit: Duration,
     ) -> Result<(Vec<NamedItem>, Revision), CatalogError> {
         let deadline = self.deadline_after(time_limit);
-        let (mut items, mut after, mut first_revision) = (Vec::new(), None, None);
+        let mut items = Vec::new();
+        let mut after = None;
+        let mut first_revision = None;
         loop {
             let query = Query::List {
                 filter: filter.clone(),

@@ -161,8 +161,8 @@ impl ClientConnection {
         requests: mpsc::Receiver<PendingRequest>,
         info: Arc<ConnectionInfo>,
     ) -> ClientConnection {
-        let (saved, route) =
-            (KnownReplicas::of(&credentials, &replicas), SshRoute::of_credentials(&credentials));
+        let saved = KnownReplicas::of(&credentials, &replicas);
+        let route = SshRoute::of_credentials(&credentials);
         if let (Some(route), ClientScope::Catalog) = (&route, scope) {
             route.prepend(Destination::Catalog, &mut replicas);
         }
@@ -285,7 +285,8 @@ impl ClientConnection {
         time_limit: Duration,
     ) -> Option<NewConnection> {
         for PlannedDial { replica, delay, address } in dials {
-            let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
+            let sender = self.dials.sender.clone();
+            let credentials = Arc::clone(&self.credentials);
             self.last_error = format!("no answer from {address}");
             self.dials.in_flight += 1;
             self.dials.tasks.spawn("catalog client dial", async move {

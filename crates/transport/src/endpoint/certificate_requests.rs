@@ -37,12 +37,15 @@ pub(crate) async fn ask_any(
         untried.extend((!untried.contains(address)).then_some(*address));
     }
     let (sender, mut replies) = mpsc::channel(untried.len().max(1));
-    let (mut untried, mut requests) = (untried.into_iter(), Tasks::new());
-    let (mut fallback, mut in_flight) = (Err("no address is known".to_owned()), 0);
+    let mut untried = untried.into_iter();
+    let mut requests = Tasks::new();
+    let mut fallback = Err("no address is known".to_owned());
+    let mut in_flight = 0;
     loop {
         if let Some(address) = untried.next() {
-            let (credentials, bytes, sender) =
-                (credentials.clone(), request.encode(), sender.clone());
+            let credentials = credentials.clone();
+            let bytes = request.encode();
+            let sender = sender.clone();
             requests.spawn("certificate request", async move {
                 sender.send(send_request(address, &credentials, &bytes).await).await.ok();
             });

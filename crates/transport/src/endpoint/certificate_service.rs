@@ -177,8 +177,8 @@ impl CertificateService {
     ) -> Option<CertificateReply> {
         let uses_token = is_applicant(&request.signer.clone().into());
         let pools_dir = self.credentials.pools_dir().filter(|_| uses_token)?;
-        let (request, peer_certificate) =
-            (request.clone(), peer_chain(connection).first()?.clone());
+        let request = request.clone();
+        let peer_certificate = peer_chain(connection).first()?.clone();
         self.threads
             .run(move || worker_tokens::redeem(&pools_dir, &request, &peer_certificate))
             .await

@@ -72,7 +72,8 @@ impl Controller for AdaptiveController {
         let Some(rate_model) = &mut self.rate_model else {
             return self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         };
-        let (now, sent) = (now - self.started_at, sent - self.started_at);
+        let now = now - self.started_at;
+        let sent = sent - self.started_at;
         match lost_bytes {
             _ if is_persistent => rate_model.on_outage(now),
             // No bytes were lost, so this is an ECN mark from a router.

@@ -167,7 +167,8 @@ pub(super) async fn dial_once(
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
-        let (proxy, started_at) = (ssh_tunnel.or_else(|| Proxy::for_peer(address)), Instant::now());
+        let proxy = ssh_tunnel.or_else(|| Proxy::for_peer(address));
+        let started_at = Instant::now();
         let tunnel = target.open_tunnel(proxy, timeouts.answer).await?;
         // TCP works, so the peer is up. Probe UDP again, because the peer may have started only
         // after the first UDP packets were sent.
@@ -262,8 +263,8 @@ impl Target<'_> {
         if route::is_tunnelled(self.address) {
             return Err(DialError::NoAnswer { address: self.address });
         }
-        let (local, mut config) =
-            (local_address_for(self.address), quinn::EndpointConfig::default());
+        let local = local_address_for(self.address);
+        let mut config = quinn::EndpointConfig::default();
         if Route::to(self.address) == Route::Loopback
             || self.transfer_runtime.is_some() && tuning::has_jumbo_frames(local, self.address)
         {
@@ -335,7 +336,8 @@ impl Target<'_> {
     ) -> Result<Link, DialError> {
         let Target { address, credentials, kind, expected_roles, transfer_runtime } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
-        let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
+        let role = credentials.peer().role;
+        let streams = tuning::streams_from_listener(kind);
         // Auxiliary links carry files or certificates, or connect a client to the catalog. A daemon
         // gives them the `Quiet` profile, which sends keep-alives less often.
         let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)

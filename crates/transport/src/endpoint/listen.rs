@@ -61,7 +61,8 @@ pub fn listen(
     };
     // The kind of a connection is known only after its handshake. Start with the low stream limits
     // of a control connection; `handshake` raises them for a file transfer connection.
-    let (role, streams) = (credentials.peer().role, tuning::streams_from_dialer(LinkKind::Control));
+    let role = credentials.peer().role;
+    let streams = tuning::streams_from_dialer(LinkKind::Control);
     let routes = [Route::General, Route::Loopback];
     let configs = routes
         .map(|route| Profile::ALL.map(|profile| config(profile.transport(role, route, streams))));

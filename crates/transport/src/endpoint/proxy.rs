@@ -236,7 +236,8 @@ fn matches_ip(entry: &str, ip: IpAddr) -> bool {
     let Ok(network) = network.parse::<IpAddr>() else {
         return entry == "*";
     };
-    let ((network_bits, length), (ip_bits, _)) = (to_bits(network), to_bits(ip));
+    let (network_bits, length) = to_bits(network);
+    let (ip_bits, _) = to_bits(ip);
     let prefix_length: u32 = prefix_length.unwrap_or(length).min(length);
     let differing = (network_bits ^ ip_bits).checked_shr(128 - prefix_length).unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0

@@ -92,7 +92,8 @@ impl Link {
             return None;
         }
         let permit = OPEN_STREAMS.try_acquire().ok()?;
-        let (mut token, id) = (Token::default(), u64::from(send_stream.id()));
+        let mut token = Token::default();
+        let id = u64::from(send_stream.id());
         self.connection.export_keying_material(&mut token, ALPN, &id.to_le_bytes()).ok()?;
         let connect = async {
             if let Some(credentials) = &self.tcp.dialer_credentials {
@@ -148,8 +149,8 @@ impl Link {
             }
         };
         let socket = connect_tcp(address, proxy, connect_timeout).await?;
-        let (connecting, started_at) =
-            (tls::connect(credentials, LinkKind::Bulk, ALPN, socket), Instant::now());
+        let connecting = tls::connect(credentials, LinkKind::Bulk, ALPN, socket);
+        let started_at = Instant::now();
         let mut stream =
             Box::new(timeout(tls_timeout, connecting.map_err(io::Error::other)?).await??.into());
         if !has_key(&stream, &self.keys) {
@@ -358,7 +359,8 @@ mod tests {
     async fn a_stream_needs_the_token_and_the_key_of_its_link() {
         let authority = Authority::ephemeral().unwrap();
         let [master, worker, other] = [Role::Master, Role::Worker, Role::User].map(|role| {
-            let (site, name) = ("campus".to_owned(), role.to_string());
+            let site = "campus".to_owned();
+            let name = role.to_string();
             authority.issue(&Peer { role, site, name }).unwrap()
         });
         let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Worker]).unwrap();

@@ -24,7 +24,8 @@ pub fn transfer_threads() -> usize {
 /// # Panics
 /// Panics if `work` does.
 pub async fn on_transfer_thread<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
-    let (mut task, (sender, result)) = (Tasks::new(), tokio::sync::oneshot::channel());
+    let mut task = Tasks::new();
+    let (sender, result) = tokio::sync::oneshot::channel();
     task.spawn_on(&next_runtime(), "transfer", async move {
         sender.send(work.await).ok();
     });
@@ -50,7 +51,8 @@ pub fn next_runtime() -> Handle {
 fn start_thread() -> Option<Handle> {
     crate::memory::reuse_transfer_buffers();
     let runtime = Runtime::for_daemon().ok()?;
-    let (handle, (sender, receiver)) = (runtime.handle().clone(), mpsc::sync_channel::<Runtime>(1));
+    let handle = runtime.handle().clone();
+    let (sender, receiver) = mpsc::sync_channel::<Runtime>(1);
     let run = move || receiver.recv().map(|runtime| runtime.block_on(std::future::pending::<()>()));
     if let Err(error) = thread::Builder::new().name("transfer".to_owned()).spawn(run) {
         limits::warn_limit_reached(&error);

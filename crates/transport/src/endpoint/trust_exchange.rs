@@ -133,7 +133,8 @@ pub(super) async fn answer_query(
     query: TrustQuery,
     list_permits: &Semaphore,
 ) -> Option<Duration> {
-    let (trusted, certificate) = (credentials.trusted(), query.certificate.into());
+    let trusted = credentials.trusted();
+    let certificate = query.certificate.into();
     let on_disk = Arc::clone(trusted);
     key_files::run_briefly(move || on_disk.reread()).await;
     // The handshake was anonymous, so the peer's real certificate comes in the query. The peer

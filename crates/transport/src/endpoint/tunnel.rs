@@ -123,7 +123,8 @@ impl Tunnel {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> usize {
-        let (mut consumed, mut count) = (0, 0);
+        let mut consumed = 0;
+        let mut count = 0;
         for (buffer, meta) in buffers.iter_mut().zip(meta) {
             let rest = self.received.get(consumed..).unwrap_or_default();
             let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>() else {

@@ -84,7 +84,8 @@ impl PathWindow {
     /// A third of that amount keeps the path full, another third lets the sender double its rate,
     /// and the rest covers queues and retransmissions.
     pub fn bytes(&self) -> u64 {
-        let (rtt, mut state) = (self.connection.min_rtt(), self.state());
+        let rtt = self.connection.min_rtt();
+        let mut state = self.state();
         let elapsed = state.measured_at.elapsed();
         if rtt >= LONG_RTT_MIN && elapsed >= (rtt / 2).max(MEASURED_TIME_MIN) {
             let received = self.connection.stats().udp_rx.bytes;

@@ -171,8 +171,8 @@ fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
     let slots = parse_count(&variable("JOB_ID").and(variable("NSLOTS"))?)?;
     // `NSLOTS` counts the slots on all hosts, so read this host's share from the host file, whose
     // lines are `HOST SLOTS QUEUE`.
-    let (hosts, this_host) =
-        (read_named_file(variable, "PE_HOSTFILE"), variable("HOSTNAME").unwrap_or_default());
+    let hosts = read_named_file(variable, "PE_HOSTFILE");
+    let this_host = variable("HOSTNAME").unwrap_or_default();
     let lines = hosts.lines().filter_map(|line| line.split_once(' '));
     let lines = lines.filter(|(host, _)| host.split('.').next() == this_host.split('.').next());
     let local_slots = lines.filter_map(|(_, rest)| parse_count(rest)).reduce(u32::saturating_add);
@@ -206,7 +206,8 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
     }
     // Without an answer from the PBS server, only a lower bound on the cores is known. `NCPUS`
     // counts the threads of one MPI rank, and the node file has a line for each rank.
-    let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
+    let hosts = read_named_file(variable, "PBS_NODEFILE");
+    let mut seen = BTreeSet::new();
     // This host is entry `host_index` among the distinct hosts in the node file.
     let this_host = hosts.lines().filter(|host| seen.insert(*host)).nth(host_index);
     let ranks = hosts.lines().filter(|host| Some(*host) == this_host).count() as u32;

@@ -61,7 +61,8 @@ impl Authority {
                 path.display()
             )));
         }
-        let (dir, _lock) = (self.dir()?, self.begin_change()?);
+        let dir = self.dir()?;
+        let _lock = self.begin_change()?;
         let mut backup = Backup {
             schema: SCHEMA.to_owned(),
             key: key_files::read(&dir.join(KEY_FILE))?.unwrap_or_default(),

@@ -29,7 +29,8 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
     let Some(dir) = credentials.authority_dir() else {
         return;
     };
-    let (host, at_ms) = (host.to_canonical(), wall_ms());
+    let host = host.to_canonical();
+    let at_ms = wall_ms();
     let mut recorded = LAST_CONTACTS.lock().unwrap_or_else(PoisonError::into_inner);
     if recorded.get(&key).is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS) {
         return;

@@ -177,7 +177,8 @@ impl Credentials {
 
     /// Returns whether the certificate currently needs renewal or replacement.
     pub fn renewal_need(&self) -> Need {
-        let (current, trusted) = (self.current_certificate(), &self.inner.trusted);
+        let current = self.current_certificate();
+        let trusted = &self.inner.trusted;
         let expected_host_key = self.with_sources(|sources| sources.host_key());
         let requesting_host_key = current.keys.get(1).copied();
         let standing = if trusted.revocation(&current.keys).is_some()
@@ -194,7 +195,8 @@ impl Credentials {
         } else {
             Standing::Current
         };
-        let (begins_ms, ends_ms) = (current.valid_from_ms, current.valid_until_ms);
+        let begins_ms = current.valid_from_ms;
+        let ends_ms = current.valid_until_ms;
         HeldCertificate { begins_ms, ends_ms, standing }.need(wall_ms())
     }
 

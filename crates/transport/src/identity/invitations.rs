@@ -334,7 +334,8 @@ impl Authority {
     /// Cancels the remaining uses of the tokens that the member with `key` has redeemed. Otherwise
     /// the member could use a saved token to join again.
     pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
-        let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));
+        let dir = self.invitations_dir()?;
+        let suffix = format!(".for-{key}");
         let name =
             |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let ids = Vec::from_iter(

@@ -55,7 +55,8 @@ pub(super) fn write_atomically(
             fs::hard_link(&temp, path).or_else(ignore_existing).or_else(|_| {
                 // Fall back to `RENAME_NOREPLACE` on a file system without hard links. File
                 // systems without that flag, such as NFS, do support hard links.
-                let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
+                let cwd = rustix::fs::CWD;
+                let flags = rustix::fs::RenameFlags::NOREPLACE;
                 rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
                     .map_err(io::Error::from)
                     .or_else(ignore_existing)

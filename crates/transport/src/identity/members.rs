@@ -150,7 +150,8 @@ pub(crate) fn confirm(
     key: &Digest,
     number: u64,
 ) -> Result<(), IdentityError> {
-    let (path, text) = (confirmation_path(dir, key), format!("{number}\n"));
+    let path = confirmation_path(dir, key);
+    let text = format!("{number}\n");
     if key_files::read(&path)?.as_ref() == Some(&text) {
         return Ok(());
     }

@@ -170,8 +170,8 @@ impl Credentials {
     /// Records a renewal attempt. `remaining_need` is what the certificate still needs afterwards.
     /// Logs each new error once.
     pub(crate) fn record_attempt(&self, remaining_need: Need, error: Option<&IdentityError>) {
-        let (trust_list_number, failure) =
-            (self.trusted().number(), error.map(ToString::to_string));
+        let trust_list_number = self.trusted().number();
+        let failure = error.map(ToString::to_string);
         self.with_sources(|sources| {
             sources.attempts.note(wall_ms(), remaining_need, trust_list_number);
             if let Some(error) = failure.as_ref().filter(|_| failure != sources.last_error) {
@@ -196,7 +196,8 @@ impl Credentials {
 
     /// Returns the state of the certificates that this process is responsible for renewing.
     pub fn report(&self) -> RenewalReport {
-        let (own_expiry_ms, now_ms) = (self.expires_ms(), wall_ms());
+        let own_expiry_ms = self.expires_ms();
+        let now_ms = wall_ms();
         self.with_sources(|sources| {
             let expires_ms = own_expiry_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
             let failure = sources.last_error.as_ref();
@@ -217,7 +218,8 @@ impl Credentials {
 /// Returns a warning if a certificate expires soon or its renewal has failed.
 fn expiry_warning(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option<NoteKind> {
     let left_ms = expires_ms.saturating_sub(now_ms);
-    let (left, failure) = (Span(left_ms.saturating_mul(1_000)), failure.cloned());
+    let left = Span(left_ms.saturating_mul(1_000));
+    let failure = failure.cloned();
     if left_ms <= WARNING_MS {
         Some(NoteKind::CertificateExpires { left, failure })
     } else {

@@ -48,7 +48,8 @@ fn same_secret_derives_the_same_authority() {
     let from_secret = |name: &str, secret: u8| {
         Authority::from_secret(&home.path().join(name), &[secret; 32]).unwrap()
     };
-    let (first, same_secret) = (from_secret("one", 7), from_secret("other", 7));
+    let first = from_secret("one", 7);
+    let same_secret = from_secret("other", 7);
     assert_eq!(first.federation(), same_secret.federation());
     let key =
         |authority: &Authority| super::credentials::public_key_of(&authority.certificate).unwrap();
@@ -108,10 +109,10 @@ fn concurrent_creation_yields_one_authority() {
 #[test]
 fn damaged_key_is_refused_and_missing_certificate_is_recreated() {
     let fixture = TempAuthority::new();
-    let (key, certificate_path) =
-        (fixture.dir().join("authority.key"), fixture.dir().join("authority.pem"));
-    let (key_text, certificate_text) =
-        (fs::read_to_string(&key).unwrap(), fs::read_to_string(&certificate_path).unwrap());
+    let key = fixture.dir().join("authority.key");
+    let certificate_path = fixture.dir().join("authority.pem");
+    let key_text = fs::read_to_string(&key).unwrap();
+    let certificate_text = fs::read_to_string(&certificate_path).unwrap();
     let other = TempAuthority::new();
     let other_text = fs::read_to_string(other.dir().join("authority.key")).unwrap();
     let other_key = &other_text[..other_text.find("-----BEGIN CERTIFICATE").unwrap()];

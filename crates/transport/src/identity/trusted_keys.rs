@@ -107,7 +107,8 @@ impl TrustedKeys {
     pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
         let ends_ms = validity_ms(leaf).ok()?.ends_ms;
         // Verify as of one second before the expiry, so that an expired certificate also passes.
-        let (current, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
+        let current = self.known();
+        let at_ms = ends_ms.saturating_sub(1_000);
         let has_issued = |authority: &&CertificateDer<'static>| match current.authorities.len() {
             1 => current.has_issued(leaf, at_ms),
             _ => TrustSnapshot::new(vec![(*authority).clone()])

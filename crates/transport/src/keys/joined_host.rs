@@ -128,7 +128,8 @@ impl JoinedHost {
     /// Fails if a file cannot be written.
     pub fn add_addresses(&self, all: &[String], replicas: &[String]) -> Result<(), IdentityError> {
         for (file, new) in [(ADDRESSES_FILE, all), (CATALOG_FILE, replicas)] {
-            let (path, mut lines) = (root_of(&self.dir).join(file), new.to_vec());
+            let path = root_of(&self.dir).join(file);
+            let mut lines = new.to_vec();
             lines
                 .extend(read_lines(&path).into_iter().flatten().filter(|line| !new.contains(line)));
             write_lines(&path, &lines)?;
@@ -167,10 +168,12 @@ impl JoinedHost {
         let mut peers: Vec<(String, Option<Peer>)> =
             texts.into_iter().map(|text| (text, None)).collect();
         let probe_all = async {
-            let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
+            let (sender, mut answers) = mpsc::channel(1);
+            let mut tasks = Tasks::new();
             for (index, (text, _)) in peers.iter().enumerate() {
                 for address in resolve(std::slice::from_ref(text)) {
-                    let (credentials, sender) = (self.credentials.clone(), sender.clone());
+                    let credentials = self.credentials.clone();
+                    let sender = sender.clone();
                     tasks.spawn("probe", async move {
                         sender.send((index, peer_at(&credentials, address).await.ok())).await.ok();
                     });
@@ -329,7 +332,8 @@ impl JoinedHost {
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
-        let (is_usable, parents) = (command_need(&stored).is_usable(), self.addresses());
+        let is_usable = command_need(&stored).is_usable();
+        let parents = self.addresses();
         if !is_usable || attempts.is_due(wall_ms(), need(&stored), host.trusted().number()) {
             let renewal = async {
                 if let Some(stored) = &mut stored {
@@ -421,7 +425,8 @@ impl KnownReplicas {
     /// reachable from more networks.
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
-        let (known, token_addresses) = (read(CATALOG_FILE), read(ADDRESSES_FILE));
+        let known = read(CATALOG_FILE);
+        let token_addresses = read(ADDRESSES_FILE);
         let mut replicas = Vec::from_iter(
             known.iter().filter(|address| token_addresses.contains(address)).cloned(),
         );
@@ -429,7 +434,8 @@ impl KnownReplicas {
             replicas.extend((!replicas.contains(&address)).then_some(address));
         }
         if replicas != known && !replicas.is_empty() {
-            let (dir, replicas) = (self.dir.clone(), replicas.clone());
+            let dir = self.dir.clone();
+            let replicas = replicas.clone();
             // Ignore errors, because the next process learns the replicas again.
             key_files::save(move || KnownReplicas::write(&dir, &replicas)).ok();
         }

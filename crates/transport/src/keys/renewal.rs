@@ -35,7 +35,8 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     let dirs =
         Vec::from_iter(credentials.trusted().dirs().into_iter().map(|dir| (Disk::of(&dir), dir)));
     Box::pin(async move {
-        let (mut polls, mut changes) = (Tasks::new(), credentials.trusted().changes());
+        let mut polls = Tasks::new();
+        let mut changes = credentials.trusted().changes();
         for (disk, dir) in dirs {
             let trusted = Arc::clone(credentials.trusted());
             polls.spawn(
@@ -148,7 +149,8 @@ impl HostCredentials {
             return None;
         }
         host.configure_renewal(process);
-        let (role, site) = (process.peer().role, &process.peer().site);
+        let role = process.peer().role;
+        let site = &process.peer().site;
         let renews_host = role != Role::Worker || host.credentials.peer().role == Role::Worker;
         let is_daemon = renews_host && !role.is_person();
         let commands = host.stored_for_commands().filter(|_| is_daemon);

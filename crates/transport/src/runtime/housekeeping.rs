@@ -86,7 +86,8 @@ impl Drop for Poller {
 
 impl Schedule {
     fn run(&self) {
-        let (clock, mut polls) = (Clock::start(), Vec::<ScheduledPoll>::new());
+        let clock = Clock::start();
+        let mut polls = Vec::<ScheduledPoll>::new();
         loop {
             let next_due =
                 polls.iter().map(|poll| poll.due).min().unwrap_or(clock.now() + INTERVAL);

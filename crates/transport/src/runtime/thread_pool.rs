@@ -135,7 +135,8 @@ impl ThreadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> BlockingTask<T> {
-        let ((sender, result), runtime) = (oneshot::channel(), Handle::try_current());
+        let (sender, result) = oneshot::channel();
+        let runtime = Handle::try_current();
         let has_thread = self.shared().push(Box::new(move || {
             let _entered = runtime.as_ref().map(Handle::enter);
             sender.send(work()).ok();
@@ -292,12 +293,15 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_pool_is_bounded_and_does_not_delay_another() {
-        let (stalled, healthy) = (ThreadPool::new("stalled", 2), ThreadPool::new("healthy", 2));
+        let stalled = ThreadPool::new("stalled", 2);
+        let healthy = ThreadPool::new("healthy", 2);
         // The channel simulates a stalled disk: each job blocks on it until `resume` is dropped.
         let (resume, disk) = std::sync::mpsc::channel::<()>();
-        let (disk, ended) = (Arc::new(Mutex::new(disk)), Arc::new(RwLock::new(0)));
+        let disk = Arc::new(Mutex::new(disk));
+        let ended = Arc::new(RwLock::new(0));
         let queue = |_: &usize| {
-            let (disk, ended) = (Arc::clone(&disk), Arc::clone(&ended));
+            let disk = Arc::clone(&disk);
+            let ended = Arc::clone(&ended);
             stalled.try_spawn(move || {
                 lock(&disk).recv().ok();
                 *ended.write().unwrap() += 1;

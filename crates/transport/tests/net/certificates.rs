@@ -384,14 +384,16 @@ async fn a_copy_of_the_old_key_cannot_undo_a_rotation() {
 async fn an_expired_invitation_frees_its_name() {
     let federation = TestFederation::new();
     for (name, expires_ms) in [("alex", wall_ms() - 1), ("kim", wall_ms() + 60_000)] {
-        let (role, site, name) = (Role::Submitter, "people".to_owned(), Some(name.to_owned()));
+        let role = Role::Submitter;
+        let site = "people".to_owned();
+        let name = Some(name.to_owned());
         federation
             .authority
             .invite(&Invitation { role, site, name, expires_ms }, 1, &[], &[])
             .unwrap();
     }
-    let (token, address) =
-        (federation.invite(Role::Submitter, "people", 60_000), [federation.address()]);
+    let token = federation.invite(Role::Submitter, "people", 60_000);
+    let address = [federation.address()];
 
     assert!(expect_refusal(join(&token, &address, None, "kim").await).is_name_taken());
     join(&token, &address, None, "alex").await.unwrap();

@@ -98,8 +98,8 @@ fn applicant() -> CertificateAndKey {
 }
 
 fn bad_names(world: &World) -> Vec<Case> {
-    let (alien_reason, wrong_role_reason) =
-        (CloseReason::Closed(CloseCode::Alien), CloseReason::Closed(CloseCode::WrongRole));
+    let alien_reason = CloseReason::Closed(CloseCode::Alien);
+    let wrong_role_reason = CloseReason::Closed(CloseCode::WrongRole);
     let uris_of = |rest: &[&str]| rest.iter().map(|rest| world.uri(rest)).collect::<Vec<_>>();
     let foreign_uri = vec!["muster://0123456789abcdef/cern/worker/w1".to_owned()];
     [
@@ -170,7 +170,8 @@ pub(super) async fn dial_with_case(address: SocketAddr, world: &World, case: &Ca
 /// finish it.
 pub(super) async fn capture_initial_packet(world: &World) -> Vec<u8> {
     let sink = UdpSocket::bind(LOOPBACK).await.unwrap();
-    let (address, credentials) = (sink.local_addr().unwrap(), world.credentials(&worker()));
+    let address = sink.local_addr().unwrap();
+    let credentials = world.credentials(&worker());
     let mut packet = vec![0; 2048];
     tokio::select! {
         dialed = dial(address, &credentials, LinkKind::Control, &[Role::Foreman]) => panic!("no peer may reply: {dialed:?}"),

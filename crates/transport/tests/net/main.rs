@@ -140,7 +140,8 @@ async fn the_dialer_refuses_a_server_of_the_wrong_role() {
     let (mut log, _guard) = Log::start();
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
-    let (address, credentials) = (listener.local_address(), world.credentials(&worker()));
+    let address = listener.local_address();
+    let credentials = world.credentials(&worker());
     let dialing = dial(address, &credentials, LinkKind::Control, &[Role::Master, Role::Catalog]);
     let (dialed, accepted) = tokio::join!(dialing, listener.accept());
     let error = dialed.unwrap_err();
@@ -157,7 +158,8 @@ async fn the_dialer_refuses_a_server_of_the_wrong_role() {
 #[tokio::test]
 async fn the_dialer_refuses_a_server_of_another_authority() {
     let (mut log, _guard) = Log::start();
-    let (world, other_world) = (World::new(), World::new());
+    let world = World::new();
+    let other_world = World::new();
     let listener = other_world.listen(&foreman(), &[Role::Worker]);
     let address = listener.local_address();
     let error = dial(address, &world.credentials(&worker()), LinkKind::Control, &[Role::Foreman])
@@ -213,9 +215,11 @@ async fn bulk_link_carries_streams_opened_by_either_side() {
         (0..8_u32 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     echo(&client, &server, &contents).await;
     echo(&server, &client, &contents).await;
-    let (server_stats, client_stats) = (server.statistics(), client.statistics());
+    let server_stats = server.statistics();
+    let client_stats = client.statistics();
     for (statistics, side) in [(server_stats, "listener"), (client_stats, "dialer")] {
-        let (sent, received) = (statistics.sent_bytes, statistics.received_bytes);
+        let sent = statistics.sent_bytes;
+        let received = statistics.received_bytes;
         assert!(sent.min(received) > 2 * contents.len() as u64, "{side}: {statistics:?}");
         assert!(!statistics.rtt.is_zero(), "{side}: {statistics:?}");
     }
@@ -270,8 +274,8 @@ async fn many_simultaneous_dialers_are_all_served() {
     let (done, mut dialed) = mpsc::channel(64);
     let mut dialers = Tasks::new();
     for n in 0..64 {
-        let (done, credentials) =
-            (done.clone(), world.credentials(&peer(Role::Worker, "cern", &format!("w{n}"))));
+        let done = done.clone();
+        let credentials = world.credentials(&peer(Role::Worker, "cern", &format!("w{n}")));
         dialers.spawn("dialer", async move {
             done.send(
                 dial(address, &credentials, LinkKind::Control, &[Role::Foreman]).await.unwrap(),

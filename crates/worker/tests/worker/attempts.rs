@@ -143,7 +143,8 @@ fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
     // Task 1 is running, task 2 is waiting, and task 9 is unknown.
-    let (master, attempts) = (MASTER, vec![first(1), first(2), first(9)]);
+    let master = MASTER;
+    let attempts = vec![first(1), first(2), first(9)];
     harness.receive(link, Stop { master, attempts });
     harness.tick();
     assert_eq!((&*harness.stopped, &*harness.killed), (&[RunId(1)][..], &[][..]));

@@ -255,7 +255,8 @@ pub fn template(cores: u32, files: &[u8]) -> Template {
 /// Returns the attempts that the frames report: finished attempts with their results, and lost
 /// attempts.
 pub fn summarize_reports(frames: &[Frame]) -> (Vec<FinishedAttempt>, Vec<(TaskAttempt, Loss)>) {
-    let (mut ran, mut lost) = (Vec::new(), Vec::new());
+    let mut ran = Vec::new();
+    let mut lost = Vec::new();
     for frame in frames {
         if let Frame::Reports(frame) = frame {
             for AttemptReport { task, attempt_no, end } in &frame.reports {

@@ -12,7 +12,8 @@ use crate::harness::{Harness, MASTER, first, summarize_reports, template};
 
 #[test]
 fn a_result_is_held_for_as_long_as_the_task_ran_and_at_most_a_second() {
-    let (killed, failed) = (Err(Failure::Signal(15)), Err(Failure::Exit(1)));
+    let killed = Err(Failure::Signal(15));
+    let failed = Err(Failure::Exit(1));
     // Whether the worker is in a job, the result, the run time and the hold in milliseconds.
     for (is_in_job, result, run_ms, hold_ms) in [
         (true, Ok(()), 300, 300),

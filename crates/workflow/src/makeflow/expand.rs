@@ -103,7 +103,8 @@ impl<'a> Part<'a> {
     pub fn expand(self, scope: Scope<'_>) -> Result<String, SyntaxError> {
         let mut expanded = String::with_capacity(self.end - self.start);
         // The kind of the open quote, and its offset for the error if it is never closed.
-        let (mut quote, mut quote_offset) = (Quote::None, self.start);
+        let mut quote = Quote::None;
+        let mut quote_offset = self.start;
         let mut position = self.start;
         while let Some(c) = self.text[position..self.end].chars().next() {
             let next = position + c.len_utf8();
@@ -242,7 +243,8 @@ impl Words {
     /// `scope` is `None`, variables are not expanded.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
         // The kind of the open quote, and its offset for the error if it is never closed.
-        let (mut quote, mut quote_offset) = (Quote::None, part.start);
+        let mut quote = Quote::None;
+        let mut quote_offset = part.start;
         let mut position = part.start;
         while let Some(c) = part.text[position..part.end].chars().next() {
             let next = position + c.len_utf8();

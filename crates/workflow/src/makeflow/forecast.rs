@@ -26,7 +26,8 @@ impl<'a> Forecast<'a> {
         let mut schedule =
             Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
         // `running` is a min-heap of (finish time, rule).
-        let (mut running, mut now) = (BinaryHeap::new(), 0);
+        let mut running = BinaryHeap::new();
+        let mut now = 0;
         loop {
             while running.len() < jobs.max(1) {
                 let Some(rule) = schedule.ready().next() else {
@@ -71,7 +72,8 @@ impl<'a> Forecast<'a> {
         let (_, critical_duration) = self.critical_path();
         let is_enough = |jobs| self.duration_us(jobs) <= critical_duration + critical_duration / 20;
         // Double the concurrency until it is enough, and then bisect.
-        let (mut low, mut high) = (0, 1);
+        let mut low = 0;
+        let mut high = 1;
         while high < self.run_times.len() && !is_enough(high) {
             (low, high) = (high, high * 2);
         }

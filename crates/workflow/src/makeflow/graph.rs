@@ -171,7 +171,8 @@ impl Graph {
     /// Returns the rules in the order in which they should start: the longest remaining path first,
     /// so that no chain is left to run alone at the end. Ties keep their place in [`Graph::order`].
     pub fn start_order(&self) -> Vec<u32> {
-        let (mut order, mut remaining) = (self.order(), vec![0_u32; self.successors.len()]);
+        let mut order = self.order();
+        let mut remaining = vec![0_u32; self.successors.len()];
         for rule in order.iter().rev().map(|rule| *rule as usize) {
             let paths = self.successors[rule].iter().map(|next| remaining[*next as usize] + 1);
             remaining[rule] = paths.max().unwrap_or(0);

@@ -153,7 +153,8 @@ impl Evaluator<'_> {
             Expression::Chain(first, operations) => self.evaluate_chain(first, operations),
             Expression::Index(offset, parts) => {
                 let (container, index) = &**parts;
-                let (container, index) = (self.eval(container)?, self.eval(index)?);
+                let container = self.eval(container)?;
+                let index = self.eval(index)?;
                 operators::index(&container, &index).map_err(|message| self.error(*offset, message))
             }
             Expression::Slice(offset, container, ends) => {

@@ -315,7 +315,8 @@ struct Reader {
 
 impl Reader {
     fn read_line(&mut self, line: &str) -> Option<()> {
-        let (fields, logged) = (Vec::from_iter(line.split_ascii_whitespace()), &mut self.logged);
+        let fields = Vec::from_iter(line.split_ascii_whitespace());
+        let logged = &mut self.logged;
         match fields[..] {
             ["#", "MUSTER", _] => {
                 logged.inherited = Inherited { has_muster_line: true, ..Inherited::default() }
@@ -331,8 +332,8 @@ impl Reader {
                 }
             }
             ["#", "OWN", name, levels, kind, ref names @ ..] => {
-                let (name_and_levels, names) =
-                    (parse_hex(&[name, levels])?, parse_hex(names)?.into_iter().collect());
+                let name_and_levels = parse_hex(&[name, levels])?;
+                let names = parse_hex(names)?.into_iter().collect();
                 let owned = Owned {
                     parent_dir_count: name_and_levels[1].try_into().ok()?,
                     owns_only_names: kind != "except",
@@ -342,7 +343,8 @@ impl Reader {
                 logged.owned.insert(name_and_levels[0], owned);
             }
             ["#", "DONE", rule, fingerprint] => {
-                let (rule, fingerprint) = (rule.parse().ok()?, parse_hex(&[fingerprint])?[0]);
+                let rule = rule.parse().ok()?;
+                let fingerprint = parse_hex(&[fingerprint])?[0];
                 logged.done.insert(fingerprint, logged.inherited.complete.remove(&rule)?);
                 logged.finished_tasks.insert(fingerprint);
                 logged.site_tasks.remove(&fingerprint);
@@ -413,7 +415,8 @@ impl Reader {
 
     /// Reads one of Makeflow's file states: 1 expected, 2 present, 3 no longer needed, 4 removed.
     fn read_file_state(&mut self, name: u64, at_us: u64, state: &str) {
-        let (logged, success) = (&mut self.logged, Success { at_us, line: self.line, stamp: None });
+        let logged = &mut self.logged;
+        let success = Success { at_us, line: self.line, stamp: None };
         match state {
             "1" => {
                 logged.start_lines.insert(name, self.line);
@@ -438,7 +441,8 @@ pub fn run_time_line(rule: u32, us: u64) -> String {
 
 /// Returns the run time of each successful rule, in microseconds.
 pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
-    let (mut started, mut times) = (BTreeMap::new(), BTreeMap::new());
+    let mut started = BTreeMap::new();
+    let mut times = BTreeMap::new();
     for line in text.lines() {
         if let Some((rule, us)) = line.strip_prefix("# RAN ").and_then(|rest| rest.split_once(' '))
             && let (Ok(rule), Ok(us)) = (rule.parse::<u32>(), us.parse::<u64>())

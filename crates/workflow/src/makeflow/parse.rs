@@ -255,7 +255,8 @@ impl<'a> Parser<'a> {
     fn read_directive(&mut self, part: Part<'a>) -> Result<(), SyntaxError> {
         let text = part.expand(self.scope(None))?;
         let mut words = text.split_whitespace();
-        let (name, value) = (words.next().unwrap_or_default(), words.next());
+        let name = words.next().unwrap_or_default();
+        let value = words.next();
         let Some(value) = value else {
             return Err(self.error(part.start, format!("the directive {name} needs a value")));
         };

@@ -143,7 +143,9 @@ impl Schedule {
             .map(|rule| outputs(rule).map(|output| size(output.file)).sum())
             .collect();
         // Find the peak storage by simulating the rules one at a time.
-        let (mut uses, mut current_bytes, mut needed) = (uses_of_files(makeflow, graph), 0, 0);
+        let mut uses = uses_of_files(makeflow, graph);
+        let mut current_bytes = 0;
+        let mut needed = 0;
         for rule in &self.order {
             current_bytes += self.output_bytes[*rule as usize];
             needed = current_bytes.max(needed);

@@ -217,8 +217,8 @@ fn five_chains_of_six_steps_take_eight_rounds_on_four_slots() {
         parse_workflow(&String::from_iter((0..30).map(rule))).expect("the workflow is valid");
     let graph = Graph::of(&makeflow).expect("the dependency graph is valid");
     for (collection, expected_rounds) in [(Collection::None, 8), (Collection::AtCount(1), 12)] {
-        let (mut schedule, mut rounds) =
-            (Schedule::new(&makeflow, &graph, &[false; 30], collection), 0);
+        let mut schedule = Schedule::new(&makeflow, &graph, &[false; 30], collection);
+        let mut rounds = 0;
         while let round @ [_, ..] = &Vec::from_iter(schedule.ready().take(4))[..] {
             for rule in round {
                 schedule.start(*rule);

@@ -138,7 +138,8 @@ pub fn up_to_date(
 
 /// Returns a rule's last success, whether Muster or the original Makeflow logged it.
 pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option<Success> {
-    let (rule, inherited) = (&makeflow.rules[number as usize], &logged.inherited);
+    let rule = &makeflow.rules[number as usize];
+    let inherited = &logged.inherited;
     // Rule numbers shift when rules are added, so match by output name if the log has names.
     let from_makeflow = if inherited.files.is_empty() || rule.outputs.is_empty() {
         inherited.complete.get(&number).copied()
@@ -184,7 +185,8 @@ fn has_same_outputs(
     success: &Success,
     files: &mut dyn Files,
 ) -> bool {
-    let (mut has_removed, mut are_older) = (false, true);
+    let mut has_removed = false;
+    let mut are_older = true;
     for name in rule.outputs.iter().map(|output| makeflow.name(output)) {
         match files.state(name) {
             Some(state) => are_older &= state.is_directory || state.is_older_than(success.at_us),

@@ -59,7 +59,8 @@ fn check_swap_rate(temperatures: &[f64], pair: &SwapStats, cold: usize) -> Optio
         (tried, accepted) if tried == accepted => "were always accepted",
         (_, _) => return None,
     };
-    let (cold, hot) = (temperatures[cold], temperatures[cold + 1]);
+    let hot = temperatures[cold + 1];
+    let cold = temperatures[cold];
     Some(format!(
         "swaps between temperatures {cold:.4} and {hot:.4} {verdict} ({} of {})",
         pair.accepted, pair.tried

@@ -18,8 +18,8 @@ fn acceptance_rate_matches_theory() {
         // Each pair is tried in every second one of the 19,900 counted rounds.
         assert_eq!(pair.tried, 9_950);
         // The temperature ratio is 1.5, so theory predicts 2 / 2.5 = 0.8.
-        let (observed, expected) =
-            (pair.acceptance().unwrap(), pair.acceptance_expected().unwrap());
+        let observed = pair.acceptance().unwrap();
+        let expected = pair.acceptance_expected().unwrap();
         assert!((observed - 0.8).abs() < 0.02, "{observed}");
         assert!((expected - 0.8).abs() < 0.01, "{expected}");
     }
@@ -33,8 +33,8 @@ fn swaps_preserve_each_rungs_energy_distribution() {
     for (temperature, energy) in
         exchange.plan().ladder.temperatures().iter().zip(exchange.energies())
     {
-        let (mean, spread) =
-            (energy.mean() / temperature, energy.standard_deviation() / temperature);
+        let mean = energy.mean() / temperature;
+        let spread = energy.standard_deviation() / temperature;
         assert!((mean - 1.0).abs() < 0.05, "mean {mean} at {temperature}");
         assert!((spread - 1.0).abs() < 0.05, "spread {spread} at {temperature}");
     }

@@ -37,7 +37,8 @@ pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
     let folder = workload.scratch.join("taskvine");
     recreate_dir(&folder)?;
     let namespace = NetworkNamespace::new()?;
-    let (tasks, program) = (workload.tasks.to_string(), program.to_string_lossy());
+    let tasks = workload.tasks.to_string();
+    let program = program.to_string_lossy();
     let mut manager = namespace.start(&folder, &["python3", "-c", SCRIPT, &tasks, &program])?;
     let port = manager.wait_for_output("manager port ")?;
     let cores = format!("--cores={}", workload.workers);

@@ -117,7 +117,8 @@ impl PackageGraph {
         let mut graph = Self::default();
         let mut names = BTreeMap::new();
         for package in list(&metadata["packages"]) {
-            let (id, name) = (text(&package["id"]), text(&package["name"]));
+            let id = text(&package["id"]);
+            let name = text(&package["name"]);
             names.insert(id.clone(), name.clone());
             if !member_ids.contains(&id) {
                 continue;
@@ -284,7 +285,9 @@ mod tests {
     /// are workspace members.
     fn parse_graph(lines: &str) -> PackageGraph {
         let is_member = |name: &str| name == "muster" || name.starts_with("muster-");
-        let (mut packages, mut nodes, mut members) = (Vec::new(), Vec::new(), Vec::new());
+        let mut packages = Vec::new();
+        let mut nodes = Vec::new();
+        let mut members = Vec::new();
         for line in lines.lines() {
             let (name, targets) = line.trim().split_once(" ->").unwrap();
             let targets: Vec<(&str, Value)> =

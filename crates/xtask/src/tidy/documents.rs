@@ -37,7 +37,8 @@ fn check_paths(files: &[File]) -> Vec<Finding> {
     for document in files.iter().filter(|file| file.path.ends_with(".md")) {
         let is_architecture = document.path == ARCHITECTURE;
         // The `src/` directory and the parent directory of the last full path.
-        let (mut source_root, mut folder) = ("", "");
+        let mut source_root = "";
+        let mut folder = "";
         for (number, line) in document.lines() {
             // Visit the texts between backticks.
             for name in line.split('`').skip(1).step_by(2) {

@@ -17,7 +17,8 @@ pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
     let documents = files.iter().filter(|file| file.path.ends_with(".md"));
     let pages: BTreeMap<&str, (&File, Page)> =
         documents.map(|file| (file.path.as_str(), (file, Page::read(&file.text)))).collect();
-    let (mut findings, mut pages_in_summary) = (Vec::new(), BTreeSet::from([SUMMARY.to_owned()]));
+    let mut findings = Vec::new();
+    let mut pages_in_summary = BTreeSet::from([SUMMARY.to_owned()]);
     for (file, page) in pages.values() {
         // A link with a colon is a URL, which is not checked.
         for (line, link) in page.links.iter().filter(|(_, link)| !link.contains(':')) {
@@ -51,7 +52,8 @@ struct Page {
 
 impl Page {
     fn read(text: &str) -> Page {
-        let (mut page, mut heading) = (Page::default(), String::new());
+        let mut page = Page::default();
+        let mut heading = String::new();
         for (event, range) in Parser::new_ext(text, Options::ENABLE_TABLES).into_offset_iter() {
             if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = &event {
                 let line = text[..range.start].matches('\n').count() + 1;

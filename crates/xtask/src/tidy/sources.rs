@@ -36,6 +36,7 @@ pub fn check(file: &File) -> Vec<Finding> {
         findings.extend(check_file_layout(file));
         findings.extend(find_forbidden_text(file));
         findings.extend(find_tuple_parameters(file));
+        findings.extend(find_fused_declarations(file));
     }
     if is_pure(&file.path) {
         findings.extend(find_io_names(file));
@@ -91,6 +92,34 @@ fn find_tuple_parameters(file: &File) -> Vec<Finding> {
         is_signature &= !line.ends_with(['{', '}', ';']);
     }
     findings
+}
+
+/// Finds `let (a, b) = (x, y);`, which hides which value belongs to which name.
+fn find_fused_declarations(file: &File) -> Vec<Finding> {
+    let is_fused = |rest: &str| {
+        let value = after_parentheses(rest.trim_start().strip_prefix("let ")?)?;
+        let value = value.trim_start().strip_prefix('=')?.trim_start();
+        after_parentheses(value)?.starts_with(';').then_some(())
+    };
+    let mut rest = file.text.as_str();
+    let mut findings = Vec::new();
+    for (index, line) in file.text.split_inclusive('\n').enumerate() {
+        let advice = "declare each name in a statement of its own.";
+        findings.extend(is_fused(rest).map(|()| Finding::at_line(file, index + 1, advice)));
+        rest = &rest[line.len()..];
+    }
+    findings
+}
+
+/// Returns what follows the pair of parentheses with which `text` begins.
+fn after_parentheses(text: &str) -> Option<&str> {
+    let inner = text.strip_prefix('(')?;
+    let mut depth = 1;
+    let end = inner.find(|letter| {
+        depth += i32::from(letter == '(') - i32::from(letter == ')');
+        depth == 0
+    })?;
+    Some(&inner[end + 1..])
 }
 
 fn begins_function(line: &str) -> bool {
@@ -185,6 +214,15 @@ mod tests {
             let found = findings_for("tests/src/a.rs", &format!("fn a() {{\n    {word}\n}}\n"));
             assert_eq!(found, [format!("tests/src/a.rs:2: `{word}` may not stand here: {advice}")]);
         }
+    }
+
+    #[test]
+    fn fused_declarations_are_found_across_lines() {
+        let text = "let (a, b) =\n    (f(x), y);\nlet (c, d) = (x + y).split();\nlet (e, f) = g();";
+        assert_eq!(
+            findings_for("tests/src/a.rs", text),
+            ["tests/src/a.rs:1: declare each name in a statement of its own."]
+        );
     }
 
     #[test]

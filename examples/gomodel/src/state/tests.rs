@@ -25,7 +25,8 @@ fn state_round_trips_exactly() {
     let bits = |state: &State| {
         state.beads.iter().chain(&state.velocities).flatten().map(|x| x.to_bits()).collect()
     };
-    let (written_bits, read_bits): (Vec<u64>, Vec<u64>) = (bits(&state), bits(&read));
+    let written_bits: Vec<u64> = bits(&state);
+    let read_bits: Vec<u64> = bits(&read);
     assert_eq!(written_bits, read_bits);
     assert_eq!(read, state);
     assert_eq!(read.text(), state.text());

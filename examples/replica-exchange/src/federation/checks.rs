@@ -35,8 +35,10 @@ fn outcomes(evidence: &Evidence) -> Result<String, String> {
         if let Some(failure) = project.failures.first() {
             return Err(format!("in {name}, {failure} (failures: {})", project.failures.len()));
         }
-        let (submitted, received) = (project.submitted, project.tasks.len() as u64);
-        let (known, ended) = (project.counts.submitted, project.counts.accounted);
+        let submitted = project.submitted;
+        let received = project.tasks.len() as u64;
+        let known = project.counts.submitted;
+        let ended = project.counts.accounted;
         if submitted == 0 || [received, known, ended] != [submitted; 3] {
             return Err(format!(
                 "{name} submitted {submitted} tasks and received {received} results; its master \
@@ -44,12 +46,14 @@ fn outcomes(evidence: &Evidence) -> Result<String, String> {
             ));
         }
     }
-    let (exchange, scan) = (evidence.exchange.submitted, evidence.scan.submitted);
+    let exchange = evidence.exchange.submitted;
+    let scan = evidence.scan.submitted;
     Ok(format!("{exchange} of {EXCHANGE} and {scan} of {SCAN}, all successful"))
 }
 
 fn energies(evidence: &Evidence) -> Result<String, String> {
-    let (seen, expected) = (&evidence.energies, &evidence.undisturbed_energies);
+    let seen = &evidence.energies;
+    let expected = &evidence.undisturbed_energies;
     if let Some(n) = seen.iter().zip(expected).position(|(a, b)| a.to_bits() != b.to_bits()) {
         let round = n / TEMPERATURES;
         return Err(format!("a task of round {round} returned {}, not {}", seen[n], expected[n]));
@@ -73,7 +77,9 @@ fn transfers(evidence: &Evidence) -> Result<String, String> {
 /// The scan competes for a site only from its first start there, because until then its tasks wait
 /// for their input and not for a worker.
 fn shares(evidence: &Evidence) -> Result<String, String> {
-    let (mut contended_s, mut exchange_use, mut total_use) = (0.0, 0, 0);
+    let mut contended_s = 0.0;
+    let mut exchange_use = 0;
+    let mut total_use = 0;
     let times = (0..).map(|n| f64::from(n) * SAMPLE_S).take_while(|time| *time < evidence.end);
     let first_starts = SITES.map(|site| (site, evidence.scan.first_start_at(site)));
     for time in times.filter(|time| !evidence.outage.contains(time)) {
@@ -105,7 +111,8 @@ fn shares(evidence: &Evidence) -> Result<String, String> {
 
 fn lookups(evidence: &Evidence) -> Result<String, String> {
     let lookups = evidence.lookups.as_ref().ok_or("the leader was not killed")?;
-    let (correct, count) = (lookups.correct_count, lookups.count);
+    let correct = lookups.correct_count;
+    let count = lookups.count;
     let sentence = format!("{correct} of {count} found their master");
     if correct < count {
         return Err(sentence);

@@ -19,7 +19,8 @@ use crate::rounds::{Answer, Rounds};
 use crate::tasks::{self, DemoTasks};
 
 pub async fn run(demo: &Demo<'_>) -> Result<(), CommandError> {
-    let (client, dir) = (&demo.exchange_client, demo.options.work_dir);
+    let client = &demo.exchange_client;
+    let dir = demo.options.work_dir;
     let files = DemoTasks::new(dir)?;
     client.put_files(files.files()).await?;
     let mut template = files.template().clone();

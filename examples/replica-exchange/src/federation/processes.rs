@@ -58,7 +58,8 @@ impl Processes {
             let address = process.address().await?;
             daemons.insert(name, Daemon { process, address });
         }
-        let (dir, workers) = (dir.to_owned(), BTreeMap::new());
+        let dir = dir.to_owned();
+        let workers = BTreeMap::new();
         Ok(Processes { dir, credentials, catalog, daemons, workers, started_workers: 0 })
     }
 

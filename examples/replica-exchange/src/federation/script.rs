@@ -93,7 +93,9 @@ async fn kill_catalog_leader(
     };
     demo.narrate("2", &format!("the catalog's leader, {killed_leader}, is killed"));
     processes.catalog.replica(&killed_leader).into_iter().for_each(ChildProcess::kill);
-    let (killed_at, mut delay, mut correct_count) = (demo.clock.now(), None, 0);
+    let killed_at = demo.clock.now();
+    let mut delay = None;
+    let mut correct_count = 0;
     for project in [EXCHANGE, SCAN].into_iter().cycle().take(LOOKUPS as usize) {
         // A lookup that fails has already waited for an election, so the next would fail too.
         let Ok(found) = find_project(&catalog, project, PATIENCE).await else { break };

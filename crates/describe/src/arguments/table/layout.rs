@@ -188,7 +188,8 @@ impl Layout {
     }
 
     fn describe_titles(&self) -> Option<TableAmbiguity> {
-        let (first, header) = (self.titles.first()?, self.first_line());
+        let first = self.titles.first()?;
+        let header = self.first_line();
         let title: String = first.text(0).chars().take(TITLE_CHARS_MAX).collect();
         Some(TableAmbiguity::new(
             first.line,
@@ -201,7 +202,8 @@ impl Layout {
     /// Returns a warning unless the decision is clear.
     fn decide_on_header(&mut self) -> Option<TableAmbiguity> {
         let first = self.header.as_ref()?;
-        let (line, votes) = (first.line, HeaderVotes::count(first, &self.rows));
+        let line = first.line;
+        let votes = HeaderVotes::count(first, &self.rows);
         let is_all_numbers =
             (first.fields.iter()).all(|field| ValueKind::of(&field.text) == ValueKind::Number);
         let matches_column =
@@ -237,8 +239,8 @@ impl HeaderVotes {
     fn count(row: &Record, below: &[Record]) -> HeaderVotes {
         let mut votes = HeaderVotes::default();
         for index in 0..row.fields.len() {
-            let (cell_kind, kind_below) =
-                (ValueKind::of(row.text(index)), column_kind(below, index));
+            let cell_kind = ValueKind::of(row.text(index));
+            let kind_below = column_kind(below, index);
             // Ignore an empty first cell, because the index column of an exported data frame has no
             // name.
             let is_index = index == 0 && row.text(index).is_empty();

@@ -99,7 +99,8 @@ impl<'a> Reader<'a> {
             self.rest = self.rest.trim_start_matches(BLANKS);
         }
         self.find_line_end();
-        let (line, mut fields) = (self.line, Vec::new());
+        let line = self.line;
+        let mut fields = Vec::new();
         loop {
             let quoted = self.read_quoted()?;
             let next = self.separator.find(&self.rest[..self.line_bytes_left]);

@@ -32,7 +32,8 @@ impl Client {
             return Ok(calls);
         }
         // Calls belong to no run. Leaving out the runs saves a request for each of them.
-        let (index, numbering) = (SubmittedTasks::read(self.master_id())?, self.known_numbering());
+        let index = SubmittedTasks::read(self.master_id())?;
+        let numbering = self.known_numbering();
         let mut unknown = TaskSet::of(
             tasks.tasks().filter(|task| index.place_in_run(&numbering, *task).is_none()),
         );

@@ -76,7 +76,8 @@ async fn connect_to_known(
     options: &ClientOptions,
     master: &MasterAddress,
 ) -> Result<Connection, ClientError> {
-    let (address, clock) = (master.get(), Clock::start());
+    let address = master.get();
+    let clock = Clock::start();
     let started = clock.now();
     let mut backoff = Backoff::default();
     loop {

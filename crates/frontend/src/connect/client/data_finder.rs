@@ -52,7 +52,8 @@ impl super::Client {
         &self,
         place: DataPlace,
     ) -> Result<Result<FileRef, DataUnavailable>, ClientError> {
-        let (request_id, DataPlace { site, path }) = (RandomState::new().hash_one(0), place);
+        let request_id = RandomState::new().hash_one(0);
+        let DataPlace { site, path } = place;
         let frame = FindData { ask: request_id, master: None, site, path, person: None };
         self.request(frame.into(), |reply| ReplySender::Data(request_id, reply)).await
     }
@@ -64,8 +65,8 @@ impl super::Client {
         destinations: &[SiteDestination],
     ) -> Result<(), ClientError> {
         for SiteDestination { place, .. } in destinations {
-            let (mut writable, storage) =
-                (self.writable_storage.lock().await, format!("{}:{}", place.site, place.storage()));
+            let mut writable = self.writable_storage.lock().await;
+            let storage = format!("{}:{}", place.site, place.storage());
             // Skip the check for an older master, where the submit itself fails later.
             if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
                 continue;

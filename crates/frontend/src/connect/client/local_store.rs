@@ -36,16 +36,19 @@ impl LocalStore {
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)], sent_bytes: &Arc<AtomicU64>) {
         let store = Arc::clone(&self.0);
         blocking(move || store.remove_leftovers().map_err(io::Error::other)).await.ok();
-        let (mut copies, in_flight_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
+        let mut copies = VecDeque::new();
+        let in_flight_bytes = Arc::new(AtomicU64::new(0));
         for (digest, path) in files {
             if copies.len() == copy_thread_count()
                 && let Some(oldest) = copies.pop_front()
             {
                 join_copy(oldest).await;
             }
-            let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
-            let (sent_bytes, in_flight_bytes) =
-                (Arc::clone(sent_bytes), Arc::clone(&in_flight_bytes));
+            let store = Arc::clone(&self.0);
+            let digest = *digest;
+            let path = path.clone();
+            let sent_bytes = Arc::clone(sent_bytes);
+            let in_flight_bytes = Arc::clone(&in_flight_bytes);
             copies.push_back(spawn_blocking(move || {
                 if let Err(why) =
                     copy_to_store(&store, digest, &path, &sent_bytes, &in_flight_bytes)
@@ -66,7 +69,9 @@ impl LocalStore {
     /// Copies `targets` from the store to `root`, stopping at the first failure. Returns the number
     /// of files copied.
     pub(super) async fn get(&self, root: &Arc<DownloadDir>, targets: &[ResultFile]) -> usize {
-        let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
+        let store = Arc::clone(&self.0);
+        let root = Arc::clone(root);
+        let targets = targets.to_vec();
         let copy_all = blocking(move || {
             // Copy one batch at a time to temporary files, verify their digests, and then publish
             // them under their final names.

@@ -35,7 +35,8 @@ impl OutcomeDigests {
         if outputs.is_empty() {
             return;
         }
-        let (digest, mut digests) = (short_digest(&outputs), self.lock());
+        let digest = short_digest(&outputs);
+        let mut digests = self.lock();
         if digests.by_task.insert(outcome.task, digest).is_some_and(|previous| previous != digest) {
             digests.changed.insert(outcome.task);
             digests.diverged.insert(outcome.task);

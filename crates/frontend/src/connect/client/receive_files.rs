@@ -49,7 +49,8 @@ impl<'a> Download<'a> {
         targets: &'a [ResultFile],
         durability: Durability,
     ) -> Result<Download<'a>, ClientError> {
-        let (path, places) = (root.to_owned(), Arc::clone(places));
+        let path = root.to_owned();
+        let places = Arc::clone(places);
         let root_dir = blocking(move || DownloadDir::open(&path, &places, durability)).await;
         Ok(Download {
             root: Arc::new(root_dir.map_err(file_error(root))?),
@@ -102,7 +103,8 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         // Yields one result per file: `Ok(true)` if it was moved, or `Ok(false)` if it is lost.
         let move_batch = move || {
-            let (mut temp_files, mut failure) = (Vec::new(), None);
+            let mut temp_files = Vec::new();
+            let mut failure = None;
             root.prefetch_names(batch.iter().map(|(file, _)| file));
             for move_result in parallel_files::map(&batch, |(file, source)| {
                 root.take_direct(file, source)?.map(|file| root.flush_early(file)).transpose()
@@ -179,7 +181,8 @@ impl<'a> Download<'a> {
         }
         let mut response = match pack {
             [single_file] if is_sent_in_ranges(link, single_file.bytes()) => {
-                let (digest, bytes) = (single_file.digest(), single_file.bytes());
+                let digest = single_file.digest();
+                let bytes = single_file.bytes();
                 FileResponse::Ranges(Box::new(RangeReader::new(link, FileRef { digest, bytes })))
             }
             _ => {
@@ -198,12 +201,13 @@ impl<'a> Download<'a> {
     /// Resumes a partial download of the next file. Returns false if the file must be downloaded
     /// from the start.
     async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
-        let (root, next) = (Arc::clone(&self.root), &self.remaining[..1]);
+        let root = Arc::clone(&self.root);
+        let next = &self.remaining[..1];
         if !link.supports_ranges_and_parallel() {
             self.discard_partial();
         } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
-            let (file, path) =
-                (next[0].clone(), self.root_path.join(path_of(&next[0].target.name)));
+            let file = next[0].clone();
+            let path = self.root_path.join(path_of(&next[0].target.name));
             self.partial_file =
                 Some(blocking(move || root.resume_file(&file)).await.map_err(file_error(&path))?);
         }
@@ -235,8 +239,10 @@ impl<'a> Download<'a> {
         link: &Link,
         file: &ResultFile,
     ) -> Option<Result<(), TransferFailure>> {
-        let (link, batch) = (link.clone(), [file.clone()]);
-        let (root, root_path) = (Arc::clone(&self.root), self.root_path.clone());
+        let link = link.clone();
+        let batch = [file.clone()];
+        let root = Arc::clone(&self.root);
+        let root_path = self.root_path.clone();
         let request = BulkRequest::Get(vec![file.digest()]);
         let partial = self.partial_file.take();
         let (receive_result, partial) = on_transfer_thread(Box::pin(async move {
@@ -270,7 +276,8 @@ impl<'a> Download<'a> {
         response: &mut FileResponse,
         batch: &[ResultFile],
     ) -> Result<(), TransferFailure> {
-        let (mut received_files, mut receive_result) = (Vec::new(), Ok(()));
+        let mut received_files = Vec::new();
+        let mut receive_result = Ok(());
         for target in batch {
             receive_result = self
                 .receive_file(response, target)
@@ -310,7 +317,8 @@ impl<'a> Download<'a> {
                 let is_intact = *blake3::hash(&first_chunk).as_bytes() == expected.digest().0;
                 return check_intact(ReceivedFile::InMemory(first_chunk), is_intact);
             }
-            let (root, expected) = (Arc::clone(&self.root), expected.clone());
+            let root = Arc::clone(&self.root);
+            let expected = expected.clone();
             blocking(move || write(root.create_file(&expected)?, &first_chunk))
                 .await
                 .map_err(file_error(&path))?

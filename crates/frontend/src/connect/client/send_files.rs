@@ -60,7 +60,8 @@ pub(super) async fn send_missing(
     files: &[(Digest, PathBuf)],
     uploads: &Uploads,
 ) -> Result<(), TransferFailure> {
-    let (missing, sent_bytes) = (find_missing(link, files).await?, &uploads.sent_bytes);
+    let missing = find_missing(link, files).await?;
+    let sent_bytes = &uploads.sent_bytes;
     let mut outgoing =
         map_in_parallel(missing, |(digest, path)| OutgoingFile::from_path(*digest, path)).await?;
     // A file of up to `SMALL_FILE_BYTES_MAX` cannot be copied into a local store. The store appends
@@ -188,7 +189,9 @@ async fn send_over_tcp(
     file: &OutgoingFile,
     sent_bytes: &Arc<AtomicU64>,
 ) -> Option<Result<(), TransferFailure>> {
-    let (link, file, sent_bytes) = (link.clone(), file.clone(), Arc::clone(sent_bytes));
+    let link = link.clone();
+    let file = file.clone();
+    let sent_bytes = Arc::clone(sent_bytes);
     on_transfer_thread(Box::pin(async move {
         let streams =
             Streams::request_over_tcp(&link, &BulkRequest::Put(vec![file.digest])).await?;
@@ -281,7 +284,8 @@ async fn send_ranges(
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
     // `credit` reserves space for this file in the connection's send window.
-    let (file_ref, credit) = (reader.file.file_ref(), link.window().reserve_send(reader.remaining));
+    let file_ref = reader.file.file_ref();
+    let credit = link.window().reserve_send(reader.remaining);
     let send = async {
         while reader.remaining > 0 {
             let (mut sending, bytes) =
@@ -351,10 +355,12 @@ impl<'a> InputReader<'a> {
 
     async fn read(&mut self, bytes: u64) -> Result<Vec<u8>, ClientError> {
         self.remaining -= bytes;
-        let (handle, mut hasher) = (Arc::clone(&self.handle), std::mem::take(&mut self.hasher));
+        let handle = Arc::clone(&self.handle);
+        let mut hasher = std::mem::take(&mut self.hasher);
         // Check for changes only when reading the last chunk.
         let path_to_check = (self.remaining == 0).then(|| self.file.path.clone());
-        let (expected, stamp) = (self.file.file_ref(), self.stamp);
+        let expected = self.file.file_ref();
+        let stamp = self.stamp;
         let read = blocking(move || {
             let mut chunk = Vec::with_capacity(bytes as usize);
             (&*handle).take(bytes).read_to_end(&mut chunk)?;

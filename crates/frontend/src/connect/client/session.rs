@@ -164,8 +164,10 @@ impl Session {
     }
 
     async fn keep_connected(&mut self, connected: oneshot::Sender<()>) -> Result<(), ClientError> {
-        let (mut connected, files) = (Some(connected), Arc::clone(&self.files));
-        let (mut first_attempt, mut has_moved) = (FirstAttempt::Known, false);
+        let mut connected = Some(connected);
+        let files = Arc::clone(&self.files);
+        let mut first_attempt = FirstAttempt::Known;
+        let mut has_moved = false;
         loop {
             let connection = connect(&self.options, &files.address, first_attempt).await?;
             let Connection { address, link, sending, frames } = connection;

@@ -240,7 +240,8 @@ impl Client {
         // The lock keeps the frames of a session in order, as the master requires.
         let mut submits = self.submits.lock().await;
         submits.sequence += 1;
-        let (session, sequence) = (submits.session, submits.sequence);
+        let session = submits.session;
+        let sequence = submits.sequence;
         let frame = Submit { session, sequence, ..frame };
         let inputs = frame.files();
         let uploaded_digests = self.files.unsubmitted_among(inputs.map(|input| input.file.digest));
@@ -263,7 +264,8 @@ fn split_into_frames(
     let mut bytes = template_bytes + tasks.begins.as_ref().map_or(0, Vec::len);
     let first = tasks.begins.map(|note| Submit { begins: Some(note), ..new_frame() });
     let mut frames = Vec::from_iter(first);
-    let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
+    let mut rows = tasks.rows.into_iter();
+    let mut amends = tasks.amends.into_iter();
     for task in tasks.bodies {
         let task_bytes = task.weight();
         check_weighed(template, &task, template_bytes + task_bytes)?;

@@ -95,7 +95,8 @@ impl Client {
         }
         let mut states = Vec::new();
         let mut add_states = |range, state| {
-            let (is_undelivered, is_own) = (false, true);
+            let is_undelivered = false;
+            let is_own = true;
             for range in tasks.present_in(range) {
                 StateRange {
                     range,
@@ -158,7 +159,8 @@ impl Client {
         &self,
         tasks: &TaskSet,
     ) -> Result<BTreeMap<TaskId, TaskId>, ClientError> {
-        let (mut links, mut unexamined) = (BTreeMap::new(), tasks.clone());
+        let mut links = BTreeMap::new();
+        let mut unexamined = tasks.clone();
         while !unexamined.is_empty() {
             let mut retries = TaskSet::default();
             let add = |record: TaskRecord| {

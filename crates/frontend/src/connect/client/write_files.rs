@@ -511,7 +511,8 @@ mod tests {
     }
 
     fn result(name: &str, executable: bool) -> ResultFile {
-        let (digest, bytes) = (digest(b""), 0);
+        let digest = digest(b"");
+        let bytes = 0;
         ResultFile::plain(&DownloadTarget {
             name: RelPath::new(name).expect("a name"),
             file: FileRef { digest, bytes },
@@ -570,7 +571,8 @@ mod tests {
     #[test]
     fn user_symlinks_are_followed_and_preserved() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (root, scratch) = (dir.path().join("root"), dir.path().join("scratch"));
+        let root = dir.path().join("root");
+        let scratch = dir.path().join("scratch");
         fs::create_dir_all(&root).expect("a directory");
         fs::create_dir_all(&scratch).expect("a directory");
         symlink("../scratch/file", root.join("file")).expect("a link");

@@ -25,7 +25,8 @@ impl MissingProgram {
         task: &dyn TaskFacts,
     ) -> Option<MissingProgram> {
         if run_result.result == Err(Failure::NotFound) {
-            let (name, is_whole_failure) = (task.program(), true);
+            let name = task.program();
+            let is_whole_failure = true;
             return (!name.is_empty()).then_some(MissingProgram { name, is_whole_failure });
         }
         // Otherwise parse stderr, because a shell or `env` reports a missing program only with a

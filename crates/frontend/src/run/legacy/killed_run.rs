@@ -48,8 +48,8 @@ pub(crate) async fn find_open_tasks(
     if unmatched.is_empty() {
         return Ok(KilledRunTasks { matched, unmatched });
     }
-    let (mut files, ensemble) =
-        (InputFiles::with_hash_cache().with_site_data(client.data_finder()), Arc::clone(ensemble));
+    let mut files = InputFiles::with_hash_cache().with_site_data(client.data_finder());
+    let ensemble = Arc::clone(ensemble);
     let compare = move || {
         let template = ensemble.template(&mut files)?.value;
         let shared_digests = TaskDigests::of(&template);
@@ -85,7 +85,8 @@ fn submit_key(job_log: &Path) -> Option<SubmitKey> {
         return None;
     }
     let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let (mut hasher, mut key) = (blake3::Hasher::new(), [0; 16]);
+    let mut hasher = blake3::Hasher::new();
+    let mut key = [0; 16];
     hasher.update(job_log.as_os_str().as_encoded_bytes());
     hasher.update(&metadata.ino().to_le_bytes());
     hasher.update(&created.unwrap_or_default().as_nanos().to_le_bytes());

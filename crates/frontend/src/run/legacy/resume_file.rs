@@ -97,7 +97,8 @@ impl ResumeFile {
         let mut incarnation = None;
         let file = fs::File::open(&self.path).into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines());
-        let (mut numbers_by_task, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
+        let mut numbers_by_task = BTreeMap::new();
+        let mut tasks_by_number = BTreeMap::new();
         // Stop at the first invalid line, because the last line may be truncated.
         for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {

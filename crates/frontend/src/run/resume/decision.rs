@@ -104,7 +104,8 @@ struct Decision<'a> {
 impl<'a> Decision<'a> {
     /// Decides what to do with the task at `position`, and returns whether its earlier outcome is kept.
     fn is_kept(&mut self, position: u64, logged: &LoggedEnds) -> bool {
-        let (resume, number) = (self.resume, self.plan.ensemble.number_of(position));
+        let resume = self.resume;
+        let number = self.plan.ensemble.number_of(position);
         let identity = resume.planned_identities.get(&position);
         let history = identity.map(|identity| &self.earlier.tasks[identity]);
         if let Some(state) = self.adopt_pending(position) {
@@ -227,8 +228,10 @@ impl<'a> Decision<'a> {
         last: &Try,
         submitted: &Submitted,
     ) -> EarlierTask {
-        let (resume, ensemble) = (self.resume, &self.plan.ensemble);
-        let (number, master_state) = (ensemble.number_of(position), last.state);
+        let resume = self.resume;
+        let ensemble = &self.plan.ensemble;
+        let number = ensemble.number_of(position);
+        let master_state = last.state;
         let can_update = master_state == KnownState::Open
             && resume.fixed_options.is_some()
             && resume.fixed_options == self.earlier.runs[submitted.run].start.fixed_options;
@@ -278,8 +281,8 @@ impl<'a> Decision<'a> {
 
     fn note_reused(&mut self, number: u64, submitted: &Submitted, end: Option<&TaskEntry>) {
         if self.plan.start.is_map() {
-            let (run, planned) =
-                (self.earlier.runs[submitted.run].number, (*submitted.planned).clone());
+            let run = self.earlier.runs[submitted.run].number;
+            let planned = (*submitted.planned).clone();
             self.adoption.reused.insert(number, ReusedTask { run, planned, end: end.cloned() });
         }
     }
@@ -294,7 +297,8 @@ impl<'a> Decision<'a> {
     /// Marks a task as recoverable if a local run may have left its result on this host. Either the
     /// task has no outcome yet, or its outputs were never written to their destinations.
     fn recover(&mut self, position: u64, history: &TaskHistory) {
-        let (runs, start) = (&self.earlier.runs, &self.plan.start);
+        let runs = &self.earlier.runs;
+        let start = &self.plan.start;
         let unwritten = history
             .end
             .as_ref()
@@ -353,7 +357,8 @@ impl<'a> Decision<'a> {
         history: Option<&TaskHistory>,
         logged: &LoggedEnds,
     ) -> (EarlierTask, Vec<String>) {
-        let (resume, plan) = (self.resume, self.plan);
+        let resume = self.resume;
+        let plan = self.plan;
         let logged_success = logged.ends.get(&position).copied();
         // `None` if the task has no record, and `Some(None)` if its record has no outcome.
         let recorded = history.map(|history| history.end.as_ref());
@@ -414,7 +419,8 @@ impl<'a> Decision<'a> {
     /// results. A leftover task belongs to a killed `muster run` with the same job log, and is not
     /// in the new plan.
     fn mark_leftovers_outdated(&mut self) {
-        let (resume, job_log) = (self.resume, &self.plan.start.job_log);
+        let resume = self.resume;
+        let job_log = &self.plan.start.job_log;
         let planned_identities = BTreeSet::from_iter(resume.planned_identities.values());
         for row in resume.study.rows.iter().filter(|_| !job_log.is_empty()) {
             if let Some((task, last)) = pending_try(row)
@@ -434,7 +440,8 @@ impl<'a> Decision<'a> {
     fn pass_on_rows(&mut self, skipped: &BTreeSet<u64>) -> Result<Vec<RunUpdate>, FileError> {
         let adopted =
             HashSet::<u64>::from_iter(self.adoption.to_adopt.iter().map(|task| task.number));
-        let (mut updates, mut reader) = (BTreeMap::new(), EntryReader::default());
+        let mut updates = BTreeMap::new();
+        let mut reader = EntryReader::default();
         for &position in self.resume.planned_identities.keys() {
             let (Some(row), number) =
                 (self.row_at(position), self.plan.ensemble.number_of(position))
@@ -455,11 +462,13 @@ impl<'a> Decision<'a> {
     /// Returns what `muster update` has changed for a row's last try. As for an adopted task, an
     /// option that differs from the previous command takes precedence.
     fn inherited_update(&self, position: u64, row: &Row) -> Option<EncodedChanges> {
-        let (run, ensemble) = (&self.earlier.runs[row.last().run], &self.plan.ensemble);
+        let run = &self.earlier.runs[row.last().run];
+        let ensemble = &self.plan.ensemble;
         // A local run has other workers, for which the update was not meant.
         let updates =
             run.updates_of(row.last().number).filter(|_| !self.plan.start.master.is_empty())?;
-        let (options, previous) = (ensemble.common_options(), run.start.options.as_ref());
+        let options = ensemble.common_options();
+        let previous = run.start.options.as_ref();
         let has_other_options = || {
             let planned = self.earlier.tasks[&row.identity].last.as_ref();
             let digest = planned.and_then(|last| last.planned.options);
@@ -513,7 +522,8 @@ impl<'a> Decision<'a> {
         else {
             return Ok(Some(planned));
         };
-        let (last, run) = (row.last(), &self.earlier.runs[row.last().run]);
+        let last = row.last();
+        let run = &self.earlier.runs[row.last().run];
         let earlier = EntryReader::default().planned(run, offset)?;
         self.adoption.inherited.push(row.identity);
         let reused_count = skipped_count + self.adoption.to_adopt.len() as u64;
@@ -541,7 +551,8 @@ impl<'a> Decision<'a> {
         let tries = self.resume.planned_rows().flat_map(|row| &row.tries);
         let runs_with_tries = HashSet::<usize>::from_iter(tries.map(|one| one.run));
         self.resume.study.rows.iter().rfind(|row| {
-            let (last, inherited) = (row.last(), &self.earlier.runs[row.last().run].inherited);
+            let last = row.last();
+            let inherited = &self.earlier.runs[row.last().run].inherited;
             last.is_on_done
                 && (runs_with_tries.contains(&last.run)
                     || inherited.iter().any(|identity| planned.contains(identity)))

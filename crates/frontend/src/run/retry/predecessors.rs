@@ -40,7 +40,8 @@ impl Predecessors {
         load_standings(standings, client, tasks, History::Whole).await?;
         let mut changed = find_unsuccessful(client, tasks).await?;
         changed.extend(standings.superseded.intersection(tasks).ranges());
-        let (retries, mut found) = (client.find_retries(&changed).await?, Predecessors::default());
+        let retries = client.find_retries(&changed).await?;
+        let mut found = Predecessors::default();
         let mut latest_tasks = Vec::new();
         for task in changed.tasks() {
             let retry = retries.get(&task).copied();

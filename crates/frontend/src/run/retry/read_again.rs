@@ -57,7 +57,8 @@ impl Retry<'_> {
         tasks: &[&EndedTask],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
-        let (previous_dir, directory) = (env::current_dir(), local_path(&submit.directory));
+        let previous_dir = env::current_dir();
+        let directory = local_path(&submit.directory);
         env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
         let sent = self.read_in_current_dir(submit, tasks, reading);
         // Ignore errors: if the previous directory is gone, nothing that follows needs it.
@@ -79,7 +80,8 @@ impl Retry<'_> {
         if let Reading::Tasks { changes, .. } = reading {
             self.keep_same_tasks(&mut plan, submit, &mut tasks, changes, &mut records)?;
         }
-        let (arguments_digest, ensemble) = (plan.start.table, plan.ensemble_mut());
+        let arguments_digest = plan.start.table;
+        let ensemble = plan.ensemble_mut();
         if let Reading::Tasks { replaced, .. } = reading {
             // Make the new tasks depend on the latest retries of their predecessors.
             let latest = redirect(
@@ -136,7 +138,9 @@ impl Retry<'_> {
         changes: OptionChanges,
         records: &mut RecordedTasks,
     ) -> Result<(), CommandError> {
-        let (mut updates, mut same, mut other_run) = (BTreeMap::new(), Vec::new(), None);
+        let mut updates = BTreeMap::new();
+        let mut same = Vec::new();
+        let mut other_run = None;
         for record in tasks.drain(..) {
             let Some(found) = records.find(&self.client.known_numbering(), record.task)? else {
                 same.push(record);
@@ -214,7 +218,8 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried_count: usize) -> Op
     if run.start.is_single || run.start.tasks <= retried_count as u64 && !run.start.is_resume {
         return None;
     }
-    let (original, current) = (run.shared_files(None)?, run.shared_files(part.read_at)?);
+    let original = run.shared_files(None)?;
+    let current = run.shared_files(part.read_at)?;
     let (_, changed) = original.inputs.iter().find(|(name, old)| {
         // Ignore directories, which the tasks' own results may have changed.
         !run.files.directories.contains_key(&old.fingerprint)
@@ -271,7 +276,9 @@ fn select_rows(
     let arguments_changed =
         (submit.is_run || submit.table.is_some()) && submit.table != arguments_digest;
     let values = ensemble.parse_placeholders("{}");
-    let (mut selected_tasks, mut rows, mut has_reported_missing) = (Vec::new(), Vec::new(), false);
+    let mut selected_tasks = Vec::new();
+    let mut rows = Vec::new();
+    let mut has_reported_missing = false;
     let mut files = InputFiles::with_hash_cache();
     for record in tasks {
         let matches_task = |row: &u64| {
@@ -330,8 +337,8 @@ fn find_missing_input<'a>(
     // An option may supply another file under the same name, so an input is not missing if the
     // rebuilt task or its `template` has it. Read errors are ignored here, because submitting the
     // task reports them.
-    let (template, tasks) =
-        (ensemble.template(files).ok()?, ensemble.tasks(files, row..row + 1).ok()?);
+    let template = ensemble.template(files).ok()?;
+    let tasks = ensemble.tasks(files, row..row + 1).ok()?;
     let rebuilt_inputs =
         tasks.value.iter().flat_map(|task| &task.inputs).chain(&template.value.inputs);
     missing.find(|name| !rebuilt_inputs.clone().any(|input| input.name.to_string() == **name))

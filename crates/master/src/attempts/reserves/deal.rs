@@ -81,7 +81,8 @@ impl Attempts {
         tasks: &[TaskId],
         out: &mut Vec<Effect>,
     ) {
-        let (leases, variants) = (&mut self.leases, &self.queues.variants);
+        let leases = &mut self.leases;
+        let variants = &self.queues.variants;
         let Some((child, link)) = leases.children.find(foreman).filter(|_| !tasks.is_empty())
         else {
             return;
@@ -276,7 +277,8 @@ fn failure_counts(journal: &MasterJournal) -> Vec<(FailureLimit, u64)> {
 
 /// Sends a reserve update, keeping it in order with the assignments.
 fn send_update(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut Vec<Effect>) {
-    let (master, epoch) = (journal.state().master, journal.state().epoch);
+    let master = journal.state().master;
+    let epoch = journal.state().epoch;
     out.push(send_after(
         journal.position().assign_after(),
         link,

@@ -233,7 +233,8 @@ impl<'a> Planner<'a> {
 
     /// Deals the queued tasks to the sites, in the order of service. Returns those that got a site.
     fn deal_queue(&mut self) -> Vec<TaskId> {
-        let (mut dealt, mut kept_for_jobs) = (Vec::new(), Vec::new());
+        let mut dealt = Vec::new();
+        let mut kept_for_jobs = Vec::new();
         let mut walk = QueueWalk::new(&self.leases.sched);
         while let Some((key, class)) = walk.next().filter(|_| self.may_examine()) {
             let Some(holder) = self.holder_of(key.task) else {
@@ -293,7 +294,9 @@ impl<'a> Planner<'a> {
 
     /// Returns the slots on which the tasks of `class` may run while the master is unreachable.
     fn eligible_sites(&mut self, class: ClassId) -> Rc<[ClassAtSite]> {
-        let (sched, sites, pools) = (&self.leases.sched, &self.sites, self.pools);
+        let sched = &self.leases.sched;
+        let sites = &self.sites;
+        let pools = self.pools;
         let find = || {
             let (mut eligible, Some(needs)) = (Vec::new(), sched.describe_reservable(class)) else {
                 return Rc::from([]);
@@ -313,7 +316,8 @@ impl<'a> Planner<'a> {
                     site.recent_cores_milli / u64::from(needs.resources.cores_milli.max(1));
                 let running =
                     if is_unsuited { 0 } else { recent_slots.clamp(slots.workers, all_slots) };
-                let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
+                let measured = sched.reserve_run_time(class, site.child);
+                let span = site.offer.span;
                 // Cap the run time at the reserve's duration, so that each slot gets one task even
                 // if the task runs longer.
                 let run_time = measured

@@ -86,7 +86,8 @@ impl Leases {
         child: ChildId,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (state, task) = (journal.state(), attempt.key.task);
+        let state = journal.state();
+        let task = attempt.key.task;
         if self.tasks.is_leased_ahead(attempt, child) {
             return false;
         }
@@ -120,7 +121,8 @@ impl Leases {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) {
-        let (state, task) = (journal.state(), attempt.key.task);
+        let state = journal.state();
+        let task = attempt.key.task;
         if attempt.key.master != state.master
             || !state.open.contains_key(&task)
             || !self.tasks.is_plausible(state, attempt)

@@ -71,7 +71,8 @@ impl Diagnostic for BadSnapshot {
 /// from different revisions of the catalog.
 pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
     let snapshot = args.client.with_client(async |client: &CatalogClient, time_limit| {
-        let (mut items, mut latest_revision) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut latest_revision = 0;
         for kind in [KeyKind::Setting, KeyKind::Weight, KeyKind::Revocation, KeyKind::Token] {
             let filter = Filter { kind, names: Pattern::All };
             let (entries, revision) =

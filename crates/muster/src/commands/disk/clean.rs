@@ -16,7 +16,8 @@ use super::places::{DiskPlace, DiskPurpose, entries};
 
 /// Cleans every directory in `places`, and returns the errors.
 pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
-    let (mut errors, mut requests) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut requests = Vec::new();
     for place in places.iter().filter(|place| place.path.exists()) {
         match clean_place(place) {
             Ok(request) => requests.extend(request),

@@ -66,7 +66,8 @@ impl DiskPurpose {
 /// Finds Muster's directories below the state directory, the scratch and temporary directories, and
 /// every directory that was passed to `--state-dir`.
 pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
-    let (state_dir, mut places) = (dirs::state()?, Places::default());
+    let state_dir = dirs::state()?;
+    let mut places = Places::default();
     // `state-dirs` has a symbolic link to each custom directory that a daemon has used.
     let custom_dirs = Vec::from_iter(
         entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),

@@ -44,7 +44,8 @@ impl StreamPaths {
         };
         let mut paths = vec![stdin];
         let mut relays = Vec::new();
-        let (stdout, stderr) = (io::stdout(), io::stderr());
+        let stdout = io::stdout();
+        let stderr = io::stderr();
         let outputs = [stdout.as_fd(), stderr.as_fd()];
         for (stream, fd) in outputs.into_iter().zip([1, 2]) {
             let kind = rustix::fs::fstat(stream).map_or(0, |stat| stat.st_mode);

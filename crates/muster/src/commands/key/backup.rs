@@ -66,7 +66,8 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
 }
 
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
-    let (dir, mut text) = (args.keys.dir()?, String::new());
+    let dir = args.keys.dir()?;
+    let mut text = String::new();
     let read = File::open(&args.file)
         .and_then(|file| file.take(BACKUP_BYTES_MAX).read_to_string(&mut text));
     read.map_err(|source| FileError::new(&args.file, source))?;

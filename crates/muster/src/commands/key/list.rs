@@ -27,7 +27,8 @@ pub struct ListArgs {
 
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let authority = args.keys.authority()?;
-    let (members, invitations) = (authority.members()?, authority.invitations()?);
+    let members = authority.members()?;
+    let invitations = authority.invitations()?;
     let is_rotating = authority.is_rotating();
     if args.json {
         let members = members.iter().map(|member| {

@@ -126,7 +126,8 @@ async fn offer_to_cancel(
         );
         return Ok(());
     }
-    let (client, mut cancelled) = (location.connect(CONNECT_TIMEOUT).await?, 0);
+    let client = location.connect(CONNECT_TIMEOUT).await?;
+    let mut cancelled = 0;
     for ranges in tasks.chunks(RANGES_MAX) {
         cancelled += client.cancel(ranges.to_vec()).await?;
     }

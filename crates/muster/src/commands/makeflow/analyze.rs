@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn bundling_damages_no_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, bundle) = (dir.path().join("data"), dir.path().join("bundle"));
+        let file = dir.path().join("data");
+        let bundle = dir.path().join("bundle");
         fs::write(&file, "contents").expect("a file");
 
         copy_into_bundle(&file, &bundle).expect("a copy");

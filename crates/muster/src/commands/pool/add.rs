@@ -48,7 +48,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let system = args.system()?;
     let name = args.name.as_deref().unwrap_or(system.name());
     let definition = args.pool.definition(name, system, &site.parent()?.keys)?;
-    let (name, max_workers) = (&definition.name, definition.max_workers);
+    let name = &definition.name;
+    let max_workers = definition.max_workers;
     let dir = PoolDir::new(&site.pools_dir(), name);
     if dir.exists() {
         return Err(PoolError::Exists(name.clone()).into());

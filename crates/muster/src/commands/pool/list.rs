@@ -103,7 +103,8 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
         let mut table = TextTable::new([Left; 4]);
         table.row([&"job", &"number", &"state", &"note"]);
         for (number, job) in &pool.jobs {
-            let (name, id) = (definition.job_name(*number), job.id.clone().unwrap_or_default());
+            let name = definition.job_name(*number);
+            let id = job.id.clone().unwrap_or_default();
             table.row([&name, &id, &state_of(job), &escape_control(note_of(job))]);
         }
         output += &table.to_string();

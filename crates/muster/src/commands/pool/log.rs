@@ -42,7 +42,8 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         table.row([&"job", &"number", &"host", &"state", &"note"]);
         for (number, job, state) in jobs {
             let name = definition.job_name(number);
-            let (id, host) = (job.id.as_deref().unwrap_or(""), job.host.as_deref().unwrap_or(""));
+            let id = job.id.as_deref().unwrap_or("");
+            let host = job.host.as_deref().unwrap_or("");
             table.row([&name, &id, &host, &state, &escape_control(note_of(job))]);
         }
         return print(&table.to_string());

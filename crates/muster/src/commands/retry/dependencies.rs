@@ -76,7 +76,8 @@ impl Dependencies {
         let has_any = |ranges: &[TaskRange], tasks: &TaskSet| {
             ranges.iter().any(|range| tasks.present_in(*range).next().is_some())
         };
-        let (mut dropped, mut causes) = (TaskSet::default(), TaskSet::default());
+        let mut dropped = TaskSet::default();
+        let mut causes = TaskSet::default();
         loop {
             let is_repaired = |latest: TaskId| selection.tasks.contains_key(&latest);
             let stuck =

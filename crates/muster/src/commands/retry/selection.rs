@@ -71,7 +71,8 @@ impl RetrySelection {
         let without_task = study.states().without_task.into_keys();
         let numbers =
             without_task.filter(|(_, state)| *state != KnownState::Open).map(|(run, _)| run);
-        let (numbers, mut runs) = (BTreeSet::from_iter(numbers), Vec::new());
+        let numbers = BTreeSet::from_iter(numbers);
+        let mut runs = Vec::new();
         for run in study.runs.iter().filter(|run| numbers.contains(&run.number)) {
             let is_of_run =
                 |row: &Row| is_without_task(row) && study.run_of(row.last()).number == run.number;
@@ -182,8 +183,8 @@ impl RetrySelection {
         of_others: &TaskSet,
         filter: &TaskFilter,
     ) -> Result<(), CommandError> {
-        let (mut without_record, mut skipped_others) =
-            (candidates.difference(of_others), TaskSet::default());
+        let mut without_record = candidates.difference(of_others);
+        let mut skipped_others = TaskSet::default();
         let add = |record: TaskRecord| {
             // A partial record lacks details such as the category, so it counts as missing when the
             // user filters by category.
@@ -222,8 +223,9 @@ impl RetrySelection {
         let linked = self.tasks.values().filter(|record| record.retried_as.is_some());
         let mut later_tries =
             client.find_retries(&TaskSet::of(linked.map(|record| record.task))).await?;
-        let (selected, mut obsolete, mut running) =
-            (self.to_set(), TaskSet::default(), TaskSet::default());
+        let selected = self.to_set();
+        let mut obsolete = TaskSet::default();
+        let mut running = TaskSet::default();
         for task in selected.tasks() {
             let successor = self.standings.successor(task);
             let same_row = successor.filter(|successor| !successor.is_other_row);
@@ -305,7 +307,8 @@ impl RetrySelection {
         }
         for (run, tasks) in by_run {
             let directory = records.start_of(run)?.map(|start| escape_control(&start.directory));
-            let (directory, numbers) = (directory.unwrap_or_default(), tasks.to_selector());
+            let directory = directory.unwrap_or_default();
+            let numbers = tasks.to_selector();
             print_task_note(
                 &tasks,
                 &format!(

@@ -38,7 +38,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     submit_command: SubmitCommand,
 ) -> Result<ExitCode, CommandError> {
     let record = name.open(&dirs::state()?)?;
-    let (number, start) = (record.number, &record.start);
+    let number = record.number;
+    let start = &record.start;
     print_command(&format!("run {number}"), &start.directory, &start.words);
     if start.is_in_place && !start.master.is_empty() {
         // Ignore connection errors here. A complete run does not need the master, and an incomplete
@@ -53,7 +54,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     }
     run.check_repeatable()?;
     // `locate` resolves a path against the run's directory, so `""` gives that directory itself.
-    let (directory, arguments) = (start.locate(""), &start.arguments());
+    let directory = start.locate("");
+    let arguments = &start.arguments();
     env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
     if start.words[0] != "submit" {
         drop(study);
@@ -136,7 +138,8 @@ fn prepare_replay(
     run: UnfinishedRun,
     master: &MasterAddressArgs,
 ) -> Result<Replay, CommandError> {
-    let (mut dependencies, mut replaced) = (run.start.dependencies.clone(), TaskSet::default());
+    let mut dependencies = run.start.dependencies.clone();
+    let mut replaced = TaskSet::default();
     if !dependencies.is_empty() {
         dependencies = master.with_client(async |client| {
             let mut records = RecordedTasks::open(client.numbering().await?.master)?;

@@ -50,7 +50,8 @@ impl NodeWorkers {
         dir: PathBuf,
         pinning: Pinning,
     ) -> Result<(EmbeddedFederation, NodeWorkers), CommandError> {
-        let (log, ip) = (dir.join("nodes.log"), wildcard_address(0).ip());
+        let log = dir.join("nodes.log");
+        let ip = wildcard_address(0).ip();
         let plan = FederationPlan {
             sites: 1,
             workers: 0,
@@ -122,7 +123,8 @@ impl NodeWorkers {
                 self.check_capacity(ensemble)?;
                 return Ok(connected);
             } else if connected > 0 && waited > LATE_TIMEOUT {
-                let (nodes, log) = (self.nodes, self.describe_log());
+                let nodes = self.nodes;
+                let log = self.describe_log();
                 print_warnings([format!(
                     "only {connected} of {nodes} nodes have a worker so far. {}",
                     log.replace('\n', " ")

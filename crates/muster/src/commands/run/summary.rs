@@ -19,7 +19,9 @@ pub(super) fn print_summary(
     if args.quiet {
         return;
     }
-    let (tally, notes, elapsed) = (&printer.tally, &printer.notes, printer.progress.elapsed());
+    let tally = &printer.tally;
+    let notes = &printer.notes;
+    let elapsed = printer.progress.elapsed();
     let needs_missing_file_hint =
         !args.tasks.in_place && !args.tasks.sends_whole_directory() && !notes.names_unsent_file();
     if let Some(missing) = tally.missing().filter(|_| needs_missing_file_hint) {
@@ -28,7 +30,8 @@ pub(super) fn print_summary(
     if tally.failed > 0 && args.tasks.keep_failed.is_some() {
         eprintln!(" `muster shell TASK` opens the directory of a failed task");
     }
-    let (ended, total) = (tally.ok + tally.failed, tally.total);
+    let ended = tally.ok + tally.failed;
+    let total = tally.total;
     let stop_reason = match completion {
         Completion::Complete => String::new(),
         Completion::FailureLimit => {

@@ -125,8 +125,8 @@ impl<'a> Supervisor<'a> {
             None => 0,
         };
         self.run.submit(plan, &mut self.output).await?;
-        let (mut tick, mut slots_tick) =
-            (interval(self.output.printer.progress.interval()), interval(SLOTS_INTERVAL));
+        let mut tick = interval(self.output.printer.progress.interval());
+        let mut slots_tick = interval(SLOTS_INTERVAL);
         slots_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut problem_watcher = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;

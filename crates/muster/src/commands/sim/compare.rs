@@ -83,7 +83,8 @@ enum SideSource {
 
 /// Builds one side from each source, simulating the scenarios among them.
 fn build_sides(sources: Vec<SideSource>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
-    let (mut sides, mut simulations) = (Vec::new(), Vec::new());
+    let mut sides = Vec::new();
+    let mut simulations = Vec::new();
     for source in sources {
         match source {
             SideSource::Saved { name, runs } => sides.push(Side { name, runs }),

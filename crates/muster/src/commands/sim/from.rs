@@ -32,7 +32,8 @@ pub fn run(args: &FromArgs) -> Result<ExitCode, CommandError> {
 
 /// Reads an event log.
 pub fn read_log(path: &Path) -> Result<LoggedRun, FileError> {
-    let (mut run, to_file_error) = (LoggedRun::default(), |source| FileError::new(path, source));
+    let mut run = LoggedRun::default();
+    let to_file_error = |source| FileError::new(path, source);
     for line in BufReader::new(File::open(path).map_err(to_file_error)?).split(b'\n') {
         run.add_line(&line.map_err(to_file_error)?);
     }

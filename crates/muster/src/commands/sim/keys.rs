@@ -63,7 +63,9 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
 fn read_keys(manual: &str) -> Vec<Key> {
     let keys = manual.split("\n## Keys\n").nth(1).unwrap_or_default();
     let keys = keys.split("\n## ").next().unwrap_or_default();
-    let (mut toml_table, mut columns, mut parsed_keys) = (String::new(), Vec::new(), Vec::new());
+    let mut toml_table = String::new();
+    let mut columns = Vec::new();
+    let mut parsed_keys = Vec::new();
     for line in keys.lines() {
         if let Some(heading) = line.strip_prefix("### ") {
             toml_table = heading.split(": ").next().unwrap_or_default().replace('`', "");

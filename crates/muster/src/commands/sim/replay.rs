@@ -59,8 +59,8 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
     let settings = overrides_per_simulation(args)?;
     let (logged, journaled) = read_run(&args.journal)?;
     let choice = WorkerChoice { workers_per_site: args.workers_per_site, cores: args.cores };
-    let (scenario, statistics) =
-        (scenario_of(&logged, &args.journal, choice)?, RunStatistics::of(&journaled));
+    let scenario = scenario_of(&logged, &args.journal, choice)?;
+    let statistics = RunStatistics::of(&journaled);
     print(&if args.json {
         let line = json!({"schema": "muster.sim.replay/1", "master": journaled.master.0, "facts": statistics, "real_seconds": scenario.makespan_s});
         format!("{line}\n")

@@ -123,8 +123,8 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     }
     for case in SiteCase::ALL.iter().filter(|case| is_chosen(case.name)) {
         eprintln!("muster: {}: {}", case.name, case.description);
-        let (scenario_toml, dir) =
-            (case.to_toml(args.tasks, args.seed), scratch.path().join(case.name));
+        let scenario_toml = case.to_toml(args.tasks, args.seed);
+        let dir = scratch.path().join(case.name);
         let real = runtime.block_on(site_run::run(&parse(case.name, &scenario_toml)?, &dir));
         report(compare(
             args,

@@ -76,8 +76,9 @@ pub struct AddArgs {
 
 /// Sets up a site, and waits until its foreman has connected to the master.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let (site, mut record, mut master) =
-        (&args.site, SiteRecord::read(&args.site)?, args.master.clone());
+    let site = &args.site;
+    let mut record = SiteRecord::read(&args.site)?;
+    let mut master = args.master.clone();
     let host = super::ssh_host(args.ssh.as_ref(), &record)?;
     if let Some(previous_host) = record.ssh.as_ref().filter(|previous_host| **previous_host != host)
     {
@@ -104,7 +105,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     if args.replica || args.standby {
         start_first_replica(&master)?;
     }
-    let (record_path, earlier_record) = (SiteRecord::path(site)?, record.clone());
+    let record_path = SiteRecord::path(site)?;
+    let earlier_record = record.clone();
     (record.ssh, record.project) = (Some(host.clone()), Some(project));
     if !args.addresses.is_empty() {
         record.addresses.clone_from(&args.addresses);
@@ -205,7 +207,8 @@ fn set_up(
         )
         .into());
     }
-    let (mut tokens, mut tokens_by_role) = (Vec::new(), Vec::new());
+    let mut tokens = Vec::new();
+    let mut tokens_by_role = Vec::new();
     for invitation in invitations(args) {
         let token = authority.invite(&invitation, 1, &replica_addresses, &other_addresses)?;
         tokens_by_role
@@ -224,7 +227,8 @@ fn wait_until_complete(
     authority: &Authority,
     master: &MasterAddressArgs,
 ) -> Result<(), CommandError> {
-    let (site, location) = (&args.site, master.location());
+    let site = &args.site;
+    let location = master.location();
     let setup_error = |text: &str| {
         SiteError::Failed(format!(
             "{text}. `muster net check --all`, here or on that host, names the step that fails"

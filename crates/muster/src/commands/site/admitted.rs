@@ -31,7 +31,8 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
             .map(|(account, _)| account.person.clone()),
     );
 
-    let (people_rules, budgets) = (&rules.site.people, &rules.site.budgets);
+    let people_rules = &rules.site.people;
+    let budgets = &rules.site.budgets;
     let mut lines = vec![
         describe_admission("projects", &projects, |project| rules.projects.allow_project(project)),
         describe_admission("people", &people, |person| people_rules.allow_person(Some(person))),

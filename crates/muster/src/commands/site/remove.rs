@@ -57,9 +57,10 @@ pub struct RemoveArgs {
 }
 
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
-    let (site, master) = (&args.site, &args.master);
-    let (authority, record) =
-        (KeysArgs { keys: master.keys.clone() }.authority()?, SiteRecord::read(site)?);
+    let site = &args.site;
+    let master = &args.master;
+    let authority = KeysArgs { keys: master.keys.clone() }.authority()?;
+    let record = SiteRecord::read(site)?;
     let mut members = authority.members()?;
     members.retain(|member| belongs_to_site(&member.peer, site) && member.revoked.is_none());
     if members.is_empty() && record.ssh.is_none() {
@@ -121,7 +122,8 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
 /// Logs in at the site. If the site uses an ssh tunnel, reopens it so that results can still be
 /// collected.
 fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandError> {
-    let (site, host) = (&args.site, super::ssh_host(args.ssh.as_ref(), record)?);
+    let site = &args.site;
+    let host = super::ssh_host(args.ssh.as_ref(), record)?;
     let Some(service) = tunnel::find(site) else {
         return Session::open(&Ssh::plain(&host), site);
     };

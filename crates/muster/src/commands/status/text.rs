@@ -75,7 +75,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
 }
 
 fn headline(live: &LiveProject) -> String {
-    let (name, tasks) = (&live.name, &live.status.tasks);
+    let name = &live.name;
+    let tasks = &live.status.tasks;
     if live.status.epoch == 0 {
         format!("{name}: a foreman")
     } else if tasks.submitted == 0 {
@@ -223,7 +224,8 @@ fn describe_protection(status: &StatusReply) -> Vec<String> {
 /// Warns if tasks are queued while at least half the capacity is idle. Capacity means GPUs if any
 /// are in use, and cores otherwise.
 fn warn_of_idle(status: &StatusReply) -> Option<String> {
-    let (sites, phases) = (&status.activity.as_ref()?.sites, status.phases());
+    let sites = &status.activity.as_ref()?.sites;
+    let phases = status.phases();
     let sum = |field: fn(&SiteActivity) -> u64| {
         sites
             .iter()
@@ -384,7 +386,8 @@ mod tests {
 
     fn queue(first: u64, tasks: u64, cause: WaitCause) -> WaitingQueue {
         let is_blocked = !cause.is_turn();
-        let (task, state) = (TaskId(first), CurrentState::Waiting(cause.into()));
+        let task = TaskId(first);
+        let state = CurrentState::Waiting(cause.into());
         WaitingQueue {
             tasks,
             last: TaskId(first + tasks - 1),

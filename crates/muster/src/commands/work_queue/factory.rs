@@ -249,7 +249,8 @@ async fn run_control_loop(
     system: &BatchSystem,
     pool: &mut Option<FactoryPool>,
 ) -> Result<(), CommandError> {
-    let (clock, mut reported_problems) = (Clock::start(), Vec::new());
+    let clock = Clock::start();
+    let mut reported_problems = Vec::new();
     let mut last_busy_at = clock.now();
     while args.sizes.factory_timeout.is_none_or(|timeout| {
         timeout == 0.0 || clock.now().since(last_busy_at).as_secs_f64() < timeout

@@ -46,8 +46,8 @@ fn set_option(
         (number.fract() == 0.0).then_some(number as u64).ok_or("a whole number")
     });
     let optional = if value.as_i64() == Some(-1) { Ok(None) } else { integer.map(Some) };
-    let (text, sizes) =
-        (value.as_str().map(str::to_owned).ok_or("a quoted string"), &mut args.sizes);
+    let text = value.as_str().map(str::to_owned).ok_or("a quoted string");
+    let sizes = &mut args.sizes;
     match name {
         "min-workers" => sizes.min_workers = integer?,
         "max-workers" => sizes.max_workers = integer?,

@@ -93,8 +93,8 @@ impl FactoryPool {
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.save_definition(&definition)?;
         let should_stop = Arc::new(AtomicBool::new(false));
-        let (lock, stop_flag) =
-            (lock.transpose().map_err(to_file_error)?, Arc::clone(&should_stop));
+        let lock = lock.transpose().map_err(to_file_error)?;
+        let stop_flag = Arc::clone(&should_stop);
         spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || stop_flag.load(Ordering::Relaxed))
         });
@@ -157,7 +157,8 @@ async fn with_program_server(
     system: &BatchSystem,
     manager: SocketAddr,
 ) -> Result<(BatchSystem, Tasks), CommandError> {
-    let (mut system, mut server) = (system.clone(), Tasks::new());
+    let mut system = system.clone();
+    let mut server = Tasks::new();
     if let BatchSystem::Kubernetes(settings) = &mut system
         && settings.program.is_none()
     {

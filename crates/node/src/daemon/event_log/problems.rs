@@ -44,7 +44,8 @@ impl ProblemTracker {
             tracked.seen_count += 1;
             tracked.missed_count = 0;
         }
-        let (mut events, at_ms) = (Vec::new(), Some(now_ms));
+        let mut events = Vec::new();
+        let at_ms = Some(now_ms);
         self.0.retain(|_, tracked| {
             let problem = || tracked.problem.clone();
             if tracked.missed_count >= MISSED_MAX {
@@ -84,7 +85,8 @@ mod tests {
     fn a_lasting_problem_is_logged_once_and_so_is_its_end() {
         let problem =
             |kind: &str| LoggedProblem { kind: kind.to_owned(), ..LoggedProblem::default() };
-        let (mut tracker, mut log) = (ProblemTracker::default(), Vec::new());
+        let mut tracker = ProblemTracker::default();
+        let mut log = Vec::new();
         for minute in 0..40 {
             // The long problem is missing from one status, and the master restarts during it.
             let long = (minute < 30 && minute != 5).then(|| problem("long"));
@@ -97,7 +99,8 @@ mod tests {
             log.extend(tracker.update(minute * 60_000, &problems));
         }
 
-        let (lasted, ended) = (Some(600_000), Some(31 * 60_000));
+        let lasted = Some(600_000);
+        let ended = Some(31 * 60_000);
         let expected = [
             Event::ProblemLasted { problem: problem("long"), at_ms: lasted },
             Event::ProblemEnded { problem: problem("long"), at_ms: ended },

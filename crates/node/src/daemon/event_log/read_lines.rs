@@ -57,7 +57,8 @@ impl EventLog {
             return Ok(Some(position));
         }
         // The line is no longer at its old offset, so search the whole file.
-        let (mut reader, mut offset) = (BufReader::new(File::open(&self.path)?), 0);
+        let mut reader = BufReader::new(File::open(&self.path)?);
+        let mut offset = 0;
         line.clear();
         while reader.read_until(b'\n', &mut line)? > 0 {
             if line.len() == position.line_bytes as usize {

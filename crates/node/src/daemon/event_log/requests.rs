@@ -48,7 +48,8 @@ impl EventLogHandle {
     ) -> io::Result<(EventLogHandle, JoinHandle<()>)> {
         let (requests, receiver) = mpsc::channel(QUEUED_MAX);
         let thread = thread::Builder::new().name("event log".to_owned());
-        let (thread_replies, thread_disk) = (replies.clone(), disk.clone());
+        let thread_replies = replies.clone();
+        let thread_disk = disk.clone();
         let thread = thread.spawn(move || run(log, &thread_disk, receiver, &thread_replies))?;
         let held = VecDeque::new();
         Ok((EventLogHandle { requests, held, replies, disk }, thread))
@@ -202,7 +203,8 @@ fn merge(
     finished: Vec<TaskRecord>,
 ) -> Vec<String> {
     for record in finished {
-        let (retried_as, has_checkpoints) = (record.retried_as, record.has_checkpoints);
+        let retried_as = record.retried_as;
+        let has_checkpoints = record.has_checkpoints;
         let merged = logged.entry(record.task).or_insert(record);
         merged.retried_as = retried_as.or(merged.retried_as);
         merged.has_checkpoints = has_checkpoints;

@@ -33,7 +33,8 @@ impl Summary {
 
     /// Returns the load samples that end after `after_ms`, limited to what fits into one frame.
     pub fn samples_after(&self, after_ms: u64) -> Vec<LoadSample> {
-        let (samples, mut bytes) = (self.history.samples().iter(), 0);
+        let samples = self.history.samples().iter();
+        let mut bytes = 0;
         let newer_samples = samples.skip_while(|sample| sample.at_ms <= after_ms);
         let samples_in_frame = newer_samples.take_while(|sample| {
             // Estimate the encoded size: the fixed fields, plus a name and a number per site.

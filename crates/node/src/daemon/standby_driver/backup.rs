@@ -212,8 +212,9 @@ fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
 }
 
 fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
-    let (mut contents, mut state, mut files) =
-        (BackupContents::default(), DurableState::default(), BTreeSet::new());
+    let mut contents = BackupContents::default();
+    let mut state = DurableState::default();
+    let mut files = BTreeSet::new();
     let mut records = Vec::new();
     loop {
         let (item, payload) = items.next()?;

@@ -87,7 +87,8 @@ impl Follower {
     /// Follows the primary until the task is aborted. Uses the last known addresses while the
     /// catalog is unreachable.
     pub async fn run(self) {
-        let (mut addresses, mut logged_error) = (Vec::new(), String::new());
+        let mut addresses = Vec::new();
+        let mut logged_error = String::new();
         for round in 0.. {
             if let Ok(registered) =
                 find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await

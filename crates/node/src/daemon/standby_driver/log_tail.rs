@@ -78,7 +78,8 @@ impl LogTail {
         };
         file.seek(SeekFrom::Start(*sent_bytes))?;
         let mut reader = BufReader::new(file);
-        let (mut chunk, mut line) = (Vec::new(), Vec::new());
+        let mut chunk = Vec::new();
+        let mut line = Vec::new();
         loop {
             line.clear();
             reader.read_until(b'\n', &mut line)?;

@@ -169,7 +169,9 @@ impl PrimaryTasks {
         setup: PrimarySetup<'_>,
         master: &Master,
     ) -> Result<(PrimaryTasks, Copies), DaemonError> {
-        let (common, clock, config) = (setup.common, setup.clock, setup.config);
+        let common = setup.common;
+        let clock = setup.clock;
+        let config = setup.config;
         let dir = common.state_dir.clone();
         let settings = settings::load(&dir, setup.owner)
             .map_err(|source| DaemonError::State { path: dir.clone(), source })?;
@@ -198,7 +200,8 @@ impl PrimaryTasks {
             role: Mutex::new(setup.role),
             is_handing_over: AtomicBool::new(false),
         });
-        let ((name_lost, refusals), mut tasks) = (mpsc::channel(1), Tasks::new());
+        let (name_lost, refusals) = mpsc::channel(1);
+        let mut tasks = Tasks::new();
         tasks.spawn(
             "successor",
             watch_for_successor(Arc::clone(&feed), refusals, setup.catalog.is_some()),
@@ -349,7 +352,8 @@ impl PrimaryDriver {
     }
 
     async fn run(mut self, mut events: mpsc::Receiver<Event>, is_stopping: watch::Receiver<bool>) {
-        let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
+        let clock = self.context.clock;
+        let feed = Arc::clone(&self.context.feed);
         let mut lsn_at_last_tick = Lsn(0);
         loop {
             // To save wake-ups, a master with no standby and no new records sleeps until the next

@@ -35,7 +35,8 @@ use crate::driver::{MirrorFeed, SuccessorNotice};
 
 /// Starts a task for each connection.
 pub(super) async fn serve_all(context: Arc<PrimaryContext>, mut links: mpsc::Receiver<Link>) {
-    let (mut tasks, mut id) = (Tasks::new(), LinkId(0));
+    let mut tasks = Tasks::new();
+    let mut id = LinkId(0);
     while let Some(link) = links.recv().await {
         id.0 = id.0.wrapping_add(1);
         let connection = Connection { context: Arc::clone(&context), link, id };
@@ -161,7 +162,8 @@ impl Connection {
 
     async fn serve_backup(&self, send_stream: &mut SendStream) -> Result<(), Failure> {
         write_message(send_stream, &Reply::Accepted).await?;
-        let (context, _guard) = (Arc::clone(&self.context), DeletionGuard::new(&self.context.feed));
+        let context = Arc::clone(&self.context);
+        let _guard = DeletionGuard::new(&self.context.feed);
         let (output, send) = pipe::to_stream(send_stream);
         let (read_result, send_result) = tokio::join!(
             async {
@@ -210,10 +212,12 @@ impl Connection {
     ) -> Result<Reply, CopyRefusal> {
         self.check_standby(&host, None).await?;
         let addresses = resolve(addresses).await;
-        let ((sender, mut answers), mut probes) = (mpsc::channel(1), Tasks::new());
+        let (sender, mut answers) = mpsc::channel(1);
+        let mut probes = Tasks::new();
         for &address in addresses.iter().take(ADDRESSES_MAX) {
-            let (sender, context, key) =
-                (sender.clone(), Arc::clone(&self.context), self.link.member_key());
+            let sender = sender.clone();
+            let context = Arc::clone(&self.context);
+            let key = self.link.member_key();
             probes.spawn("probe of a standby", async move {
                 if let Ok(link) =
                     dial(address, &context.credentials, LinkKind::Certificates, &[Role::Master])
@@ -322,7 +326,8 @@ impl Connection {
         send_stream: &mut SendStream,
         recv_stream: &mut RecvStream,
     ) -> Result<(), Failure> {
-        let (context, link) = (&self.context, self.id);
+        let context = &self.context;
+        let link = self.id;
         let (command_sender, mut command_receiver) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events

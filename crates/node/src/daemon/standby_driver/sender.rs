@@ -134,7 +134,8 @@ impl Sender<'_> {
 
     /// Sends the journal records after `last_record`, and their files, until the pipe closes.
     fn send_changes(&mut self, mut cursor: Cursor, mut last_record: Lsn) -> io::Result<()> {
-        let (feed, clock) = (&self.context.feed, self.context.clock);
+        let feed = &self.context.feed;
+        let clock = self.context.clock;
         let mut next_poll = clock.now();
         loop {
             if clock.now() >= next_poll {

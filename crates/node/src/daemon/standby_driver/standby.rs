@@ -33,7 +33,8 @@ use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 pub(in crate::daemon) async fn run_standby(
     context: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
-    let (options, common) = (context.options, &context.options.common);
+    let options = context.options;
+    let common = &context.options.common;
     let discovery = options.discovery.as_ref().ok_or(DaemonError::NeedsCatalog)?;
     let mut dir = MirrorDir::open(&common.state_dir)?;
     dir.set_took_over(options.start == MasterStart::TakeOver)?;
@@ -45,8 +46,9 @@ pub(in crate::daemon) async fn run_standby(
     let address = listener.as_ref().map(Listener::local_address);
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
     context.mark_ready(report_ready(common, &credentials, listener.as_ref())?, address);
-    let (clock, process_number, local_copy) =
-        (Clock::start(), state::random_number(), dir.local_copy());
+    let clock = Clock::start();
+    let process_number = state::random_number();
+    let local_copy = dir.local_copy();
     let machine = Standby::new(
         clock.now(),
         options.project.clone(),
@@ -98,7 +100,8 @@ async fn drive(
     mut events: mpsc::Receiver<FollowerEvent>,
 ) {
     let (answers, mut answer_receiver) = mpsc::channel(1);
-    let (mut calls, mut outputs) = (Tasks::new(), Vec::new());
+    let mut calls = Tasks::new();
+    let mut outputs = Vec::new();
     loop {
         let pause = machine
             .deadline()
@@ -127,7 +130,8 @@ async fn drive(
             let StandbyOutput::Catalog(call) = output else {
                 return;
             };
-            let (catalog, answers) = (catalog.clone(), answers.clone());
+            let catalog = catalog.clone();
+            let answers = answers.clone();
             let master = master.expect("only a standby with a copy calls the catalog");
             calls.spawn("standby's call", async move {
                 answers.send(primary_record::call(&catalog, master, call).await).await.ok();

@@ -34,7 +34,8 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
         let discard_events = async { while self.inputs.events.recv().await.is_some() {} };
         let close = async {
             // Peers that are still receiving their last frames get the rest of the drain time.
-            let (deadline, now) = (self.shutdown.deadline, self.clock.now());
+            let deadline = self.shutdown.deadline;
+            let now = self.clock.now();
             let remaining = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
             timeout(remaining, self.shutdown.open_links.closed()).await.ok();
             timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();

@@ -157,7 +157,8 @@ pub(super) fn name(job_name: &str) -> String {
 /// The further memory is for the worker, and for what a task allocates between two measurements.
 /// The further disk space is for the executable, the cache and the inputs in sandboxes.
 fn pod_limits(shape: &Resources) -> [(&'static str, String); 3] {
-    let (memory_mib, disk_mib) = (shape.memory_bytes >> 20, shape.disk_bytes >> 20);
+    let memory_mib = shape.memory_bytes >> 20;
+    let disk_mib = shape.disk_bytes >> 20;
     [
         ("cpu", (shape.cores_milli / 1_000).max(1).to_string()),
         ("memory", format!("{}Mi", memory_mib + memory_mib / 16 + 256)),

@@ -145,8 +145,10 @@ fn start_trouble(pod: &Value) -> Option<String> {
 }
 
 fn container_trouble(container: &Value) -> Option<String> {
-    let (name, image) = (text(&container["name"]), text(&container["image"]));
-    let (waiting, end) = (&container["state"]["waiting"], &container["state"]["terminated"]);
+    let name = text(&container["name"]);
+    let image = text(&container["image"]);
+    let waiting = &container["state"]["waiting"];
+    let end = &container["state"]["terminated"];
     let option = if name == INIT_CONTAINER { "--init-image" } else { "--image" };
     let summary = match text(&waiting["reason"]) {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {

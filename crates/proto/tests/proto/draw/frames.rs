@@ -332,7 +332,9 @@ impl Draw {
     }
 
     fn frame_of(&mut self, kind: FrameKind) -> Frame {
-        let (master, number, workers) = (MasterId(self.number()), self.number(), self.any_u32());
+        let master = MasterId(self.number());
+        let number = self.number();
+        let workers = self.any_u32();
         match kind {
             FrameKind::Hello => self.hello().into(),
             FrameKind::Offer => self.offer().into(),

@@ -84,7 +84,8 @@ fn draw(federation: &Federation<'_>, notices: &[Notice], canvas: &Canvas) -> Dra
         elements.push(draw_link(layout, [start, corners[to]], &class, running, is_silent));
     }
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
-        let (phases, standby) = (project.phases(), &project.overview.status.standby);
+        let phases = project.phases();
+        let standby = &project.overview.status.standby;
         let state = project.last_error.as_ref().map_or_else(
             || format!("{} running, {} queued", count(phases.running), count(phases.queued)),
             |_| "no answer".to_owned(),
@@ -130,7 +131,8 @@ fn place_sites<'a>(
     for name in federation.sites.keys().copied() {
         trees.entry(root_of(name)).or_default().extend((root_of(name) != name).then_some(name));
     }
-    let (mut corners, mut row) = (BTreeMap::new(), 0);
+    let mut corners = BTreeMap::new();
+    let mut row = 0;
     let corner = |column: f64, row: usize| {
         (layout.left + column * layout.column_width, top + row as f64 * ROW_PX)
     };
@@ -183,10 +185,12 @@ fn draw_link(
     is_silent: bool,
 ) -> Markup {
     let [(from_left, from_top), (to_left, to_top)] = ends;
-    let (x0, y0) = (from_left + layout.box_width, from_top + BOX_HEIGHT_PX / 2.0);
+    let x0 = from_left + layout.box_width;
+    let y0 = from_top + BOX_HEIGHT_PX / 2.0;
     // If both sites are in the last column, connect their right edges.
     let x1 = if from_left < to_left { to_left } else { x0 };
-    let (y1, bend) = (to_top + BOX_HEIGHT_PX / 2.0, (x0 + BEND_PX).max((x0 + x1) / 2.0));
+    let y1 = to_top + BOX_HEIGHT_PX / 2.0;
+    let bend = (x0 + BEND_PX).max((x0 + x1) / 2.0);
     let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
     let silent = if is_silent { " silent" } else { "" };
     tag("path")
@@ -209,7 +213,9 @@ fn draw_site_box(layout: Layout, corner: Corner, site: &Site<'_>, severity: Seve
         Some(_) | None => format!("{}, {used}", counted(count(summary.workers), "worker")),
     };
     let (box_left, box_top) = corner;
-    let (width, mut left, top) = (layout.box_width - 32.0, box_left + 16.0, box_top + 53.0);
+    let width = layout.box_width - 32.0;
+    let mut left = box_left + 16.0;
+    let top = box_top + 53.0;
     let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
     let parts = site.project_loads.iter().map(|project_load| {
@@ -225,7 +231,8 @@ fn draw_site_box(layout: Layout, corner: Corner, site: &Site<'_>, severity: Seve
 /// Draws the catalog replicas from (name, Raft role) pairs. An unreachable replica has no role.
 fn draw_replicas(layout: Layout, replicas: &[(String, Option<&str>)]) -> Markup {
     let boxes = replicas.iter().enumerate().map(|(number, (name, role))| {
-        let (row, column) = (number / layout.replicas_per_row, number % layout.replicas_per_row);
+        let row = number / layout.replicas_per_row;
+        let column = number % layout.replicas_per_row;
         let left = layout.left + column as f64 * (layout.replica_width + 10.0);
         let top = 30.0 + row as f64 * REPLICA_ROW_PX;
         let class = if role.is_some() { "node" } else { "node alert" };

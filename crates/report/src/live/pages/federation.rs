@@ -50,7 +50,8 @@ fn projects(federation: &Federation<'_>) -> Table {
     let columns = ["project"].into_iter().chain(phases.map(Phase::label));
     let mut table = Table::new("Tasks of each project", columns.chain(["owner", "standby"]));
     for (row, project) in federation.projects.iter().enumerate() {
-        let (status, is_reachable) = (&project.overview.status, project.last_error.is_none());
+        let status = &project.overview.status;
+        let is_reachable = project.last_error.is_none();
         let counts = phases.map(|phase| {
             if is_reachable { count(project.phases().get(phase)) } else { "\u{2013}".to_owned() }
         });
@@ -104,7 +105,8 @@ fn shares(federation: &Federation<'_>) -> Markup {
     for (name, site) in &federation.sites {
         let active_loads = site.project_loads.iter().filter(|share| share.load.running > 0);
         for ProjectLoad { project, load, .. } in active_loads {
-            let (row, project) = (table.rows.len(), &federation.projects[*project].name);
+            let row = table.rows.len();
+            let project = &federation.projects[*project].name;
             let due = due_shares.get(&(*name, project.as_str()));
             table.push([
                 (*name).to_owned(),

@@ -58,7 +58,9 @@ fn phases(project: &LiveProject) -> Markup {
 
 /// Renders the worker count, core usage, task rate and estimated time remaining.
 fn key_numbers(project: &LiveProject) -> Markup {
-    let (mut workers, mut cores, mut used) = (0_u64, 0_u64, 0_u64);
+    let mut workers = 0_u64;
+    let mut cores = 0_u64;
+    let mut used = 0_u64;
     for site in project.sites() {
         workers = workers.saturating_add(site.workers);
         cores = cores.saturating_add(site.cores_milli);

@@ -109,7 +109,8 @@ impl TaskListFilter {
 
     /// Returns the URL of the page that has this filter and starts at task `from`.
     fn address(&self, from: u64) -> String {
-        let (fields, from) = (self.fields(), from.to_string());
+        let fields = self.fields();
+        let from = from.to_string();
         let fields = fields.iter().map(|(name, value)| (*name, value.as_str()));
         address("tasks", &Vec::from_iter(fields.chain([("from", from.as_str())])))
     }

@@ -93,7 +93,8 @@ impl LinkRate {
     /// far.
     pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
         let expected = self.time_at_measured_rate(self.pending_bytes, file_bytes).min(TIME_MAX);
-        let (allowed, spent) = (expected + Span(expected.0 / 4), self.busy_time(now));
+        let allowed = expected + Span(expected.0 / 4);
+        let spent = self.busy_time(now);
         if spent < allowed { allowed - spent } else { spent }
     }
 

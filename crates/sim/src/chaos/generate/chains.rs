@@ -28,7 +28,8 @@ impl TopologyBuilder {
         context: &mut SubmitContext,
     ) -> Vec<UserAction> {
         let typical_run_us = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
-        let (chain_count, step_count) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
+        let chain_count = rng.between(1, 4);
+        let step_count = *rng.pick(&[2, 3, 5, 8]);
         let step_count = if typical_run_us < 1_000_000 { 5 * step_count } else { step_count };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
         let mut template = self.draw_steered_template(rng, context, typical_run_us);

@@ -103,7 +103,8 @@ impl TopologyBuilder {
             sites: sites.clone(),
             earlier: Vec::new(),
         };
-        let (mut actions, mut at) = (Vec::new(), Time(0));
+        let mut actions = Vec::new();
+        let mut at = Time(0);
         for request_id in 0..rng.between(1, profile.submits_max) {
             at = at + Span(rng.below(50_000_000));
             // Some submits read a file that is already at a site. The user looks it up first.

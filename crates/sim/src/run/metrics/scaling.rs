@@ -25,7 +25,8 @@ pub(in crate::run) struct WatchedResources {
 
 /// Computes the throughput, loads and bottleneck of a finished simulation.
 pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
-    let (metrics, attempts) = (&world.observer, &world.observer.attempts);
+    let metrics = &world.observer;
+    let attempts = &world.observer.attempts;
     let first_submit = attempts.first_submit.unwrap_or_default();
     let makespan_s = world.now().since(first_submit).max(Span(1)).as_secs_f64();
     let available_core_us =
@@ -111,8 +112,10 @@ fn bottleneck(loads: &[ResourceLoad]) -> &str {
 /// the limit on concurrent tasks.
 fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
-    let (mut last_submit, mut concurrency_bound_s) = (Span::ZERO, 0.0_f64);
-    let (mut linked_jobs, mut category_end_s) = (Vec::new(), BTreeMap::<&String, f64>::new());
+    let mut last_submit = Span::ZERO;
+    let mut concurrency_bound_s = 0.0_f64;
+    let mut linked_jobs = Vec::new();
+    let mut category_end_s = BTreeMap::<&String, f64>::new();
     for work in &scenario.work {
         let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
         last_submit = last_submit.max(work.last_submit().0);
@@ -124,7 +127,8 @@ fn makespan_lower_bounds(scenario: &Scenario, metrics: &RunMetrics) -> [(&'stati
         // Sum the run times. Tasks are either generated or read from a job list. Generated tasks,
         // and listed jobs without a run time, get their category's mean.
         let generated = work.tasks - work.listed().len() as u64;
-        let (mut total_s, kinds) = (generated as f64 * mean_s(&work.category), work.kinds());
+        let mut total_s = generated as f64 * mean_s(&work.category);
+        let kinds = work.kinds();
         for job in work.listed() {
             let run_s = if job.is_untimed {
                 mean_s(&kinds[job.kind].category)

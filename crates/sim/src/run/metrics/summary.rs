@@ -34,7 +34,8 @@ pub(in crate::run) fn make_report(
 ) -> RunReport {
     let cost = masters_cost(&world);
     let inputs_handled = state_machine_input_count(&world);
-    let (events, now) = (world.event_count(), world.now());
+    let events = world.event_count();
+    let now = world.now();
     world.observer.attempts.count_running(now);
     let scaling = super::scaling::measure(scenario, &world);
     let mut metrics = world.into_observer();
@@ -43,7 +44,8 @@ pub(in crate::run) fn make_report(
     let (links, MasterTraffic { messages, bytes }) = metrics.traffic.reports();
     let core_days = core_days(&metrics, now);
 
-    let (sum, squares) = (attempts.run_time_sum, attempts.run_time_squares);
+    let sum = attempts.run_time_sum;
+    let squares = attempts.run_time_squares;
     let execution_minutes = mean_and_sd(sum, squares, attempts.succeeded);
     let first_submit = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;

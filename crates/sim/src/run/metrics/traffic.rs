@@ -104,7 +104,8 @@ impl Traffic {
     /// Returns the traffic between each pair of kinds, and the masters' total.
     /// Traffic with users is excluded.
     pub fn reports(&self) -> (Vec<LinkReport>, MasterTraffic) {
-        let (mut links, mut master_totals) = (Vec::new(), MasterTraffic::default());
+        let mut links = Vec::new();
+        let mut master_totals = MasterTraffic::default();
         for (upper, (upper_name, level)) in self.kinds.iter().enumerate() {
             for (lower, (lower_name, lower_level)) in self.kinds.iter().enumerate().skip(upper) {
                 let pair = &self.pairs[upper * KINDS_MAX + lower];

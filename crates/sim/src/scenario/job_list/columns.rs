@@ -34,7 +34,8 @@ impl Header {
 
     /// Lists the used and the ignored columns, in one line each.
     pub fn describe(&self) -> Vec<String> {
-        let (mut used, mut ignored) = (Vec::new(), Vec::new());
+        let mut used = Vec::new();
+        let mut ignored = Vec::new();
         for (name, meaning) in
             self.names.iter().zip(&self.meanings).filter(|(name, _)| !name.is_empty())
         {

@@ -231,7 +231,9 @@ impl SlurmColumns {
 
 /// Applies a list of trackable resources to `defaults`.
 fn with_resources(list: &str, defaults: &JobKind) -> Option<JobKind> {
-    let (mut kind, mut gpus, mut typed_gpus) = (defaults.clone(), None, None);
+    let mut kind = defaults.clone();
+    let mut gpus = None;
+    let mut typed_gpus = None;
     for entry in list.split(',') {
         match entry.split_once('=')? {
             ("cpu", count) => kind.cores = parse_cores(count)?,

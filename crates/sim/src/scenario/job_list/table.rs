@@ -126,7 +126,8 @@ fn read_plain(
         }
         row
     });
-    let (mut undated, mut dates) = (Vec::new(), Vec::new());
+    let mut undated = Vec::new();
+    let mut dates = Vec::new();
     let mut parsed = ParsedJobs::of_rows(&header.names, rows, |parsed, row| {
         let entry = columns.job(row, defaults)?;
         if (defaults.cores > 1 && entry.kind.cores != defaults.cores)

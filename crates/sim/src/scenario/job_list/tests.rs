@@ -16,7 +16,8 @@ fn describe_jobs(text: &str) -> Vec<String> {
     let list = read("t", text, &default_kind()).expect("the job list is valid");
     let describe = |job: &ListedTask| {
         let kind = &list.kinds[job.kind];
-        let (at, run) = (job.at.as_secs_f64(), job.run_time.as_secs_f64());
+        let at = job.at.as_secs_f64();
+        let run = job.run_time.as_secs_f64();
         let parts = [
             Some(format!(
                 "{} {} {} {}: {at}+{run}",

@@ -106,7 +106,8 @@ impl LoggedTask {
     }
 
     fn job(self, number: u64, defaults: &JobKind) -> Option<ParsedJob> {
-        let (submitted, started) = (self.submitted?, self.started?);
+        let submitted = self.submitted?;
+        let started = self.started?;
         let [input_bytes, output_bytes] = self.file_bytes.map(|bytes| (bytes > 0).then_some(bytes));
         Some(ParsedJob {
             kind: JobKind {

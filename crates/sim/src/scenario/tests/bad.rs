@@ -15,7 +15,8 @@ fn each_error_has_its_message() {
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         let (text, set, message) = match lines[..] {
             [old, new, message] => {
-                let (old, new) = (&old[2..], new.strip_prefix("+ ").unwrap_or_default());
+                let old = &old[2..];
+                let new = new.strip_prefix("+ ").unwrap_or_default();
                 assert!(SMALL.contains(old), "{old:?} is not in the small scenario");
                 (SMALL.replacen(old, new, 1), Vec::new(), message)
             }

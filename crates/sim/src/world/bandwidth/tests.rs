@@ -15,7 +15,8 @@ fn path(channels: &[ChannelId]) -> Path {
 /// Runs the transfers to completion and returns their end times in microseconds.
 fn ends(bandwidth: &mut Bandwidth, planned: &[PlannedTransfer]) -> Vec<u64> {
     let mut ends = vec![0; planned.len()];
-    let (mut started, mut remaining) = (0, planned.len());
+    let mut started = 0;
+    let mut remaining = planned.len();
     let mut now = Time(0);
     while remaining > 0 {
         while let Some((at, bytes, path)) = planned.get(started)

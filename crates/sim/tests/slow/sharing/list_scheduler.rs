@@ -41,8 +41,8 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
     let mut running: Vec<RunningTask> = Vec::new();
     while let Some(now) = event_times_s.pop_first() {
         running.retain(|run| run.end_s > now);
-        let (mut free, mut cores_in_use) =
-            (workers.clone(), vec![[0; PEOPLE]; workload.weights.len()]);
+        let mut free = workers.clone();
+        let mut cores_in_use = vec![[0; PEOPLE]; workload.weights.len()];
         for run in &running {
             let submit = &submits[run.submit];
             occupy(&mut free[run.worker], run.size);
@@ -60,7 +60,8 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                     .then(|| service_order_key(workload, &submits[*submit_index], &cores_in_use))
             })
         {
-            let (submit, task) = (&submits[submit_index], ready[submit_index].pop_front().unwrap());
+            let submit = &submits[submit_index];
+            let task = ready[submit_index].pop_front().unwrap();
             let size = submit.size_of(task);
             let suitable = unreserved.iter().copied().filter(|worker| fits(size, workers[*worker]));
             if let Some(worker) = suitable.clone().find(|worker| fits(size, free[*worker])) {

@@ -86,7 +86,8 @@ impl Workload {
     /// Generates a workload in which each task requests its own memory and time limit. Adds one
     /// site that differs from the others, for example by a slow link.
     pub fn generate_unequal(seed: u64) -> Workload {
-        let (mut workload, mut rng) = (Workload::generate(seed), Rng::new(!seed));
+        let mut workload = Workload::generate(seed);
+        let mut rng = Rng::new(!seed);
         let extra_site =
             [SLOW_SITE, SLOW_WORKER, SLOW_UPLOADS, SLOW_CPUS, SIZED_POOL][seed as usize % 5];
         // `SLOW_WORKER` needs a single project, because a worker without a foreman serves only one.

@@ -82,7 +82,8 @@ impl Segments {
         if appender.number == number {
             appender.file = None;
         }
-        let (file, mut live) = (self.open(number)?, self.live_entries(number));
+        let file = self.open(number)?;
+        let mut live = self.live_entries(number);
         loop {
             // Cut off everything after the last live entry that has not been moved yet.
             let end = live.last().map_or(0, |(_, location)| location.end());
@@ -95,7 +96,8 @@ impl Segments {
             if live.is_empty() {
                 break;
             }
-            let (mut step, mut bytes) = (Vec::new(), 0);
+            let mut step = Vec::new();
+            let mut bytes = 0;
             while bytes < step_bytes
                 && let Some((digest, location)) = live.pop()
             {

@@ -25,8 +25,9 @@ fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
             random.fill(&mut byte);
             byte[0] % bound
         };
-        let (mut store, mut stored, mut durable) =
-            (open(dir.path()), BTreeMap::new(), BTreeSet::new());
+        let mut store = open(dir.path());
+        let mut stored = BTreeMap::new();
+        let mut durable = BTreeSet::new();
         for step in 0..80 {
             let files =
                 Vec::from_iter((0..=random_below(4)).map(|_| sample_file(random_below(24))));
@@ -117,7 +118,8 @@ fn batch_costs_one_write_and_one_sync() {
 #[test]
 fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, digests) = (open(dir.path()), BTreeSet::from([sample_file(1).0]));
+    let store = open(dir.path());
+    let digests = BTreeSet::from([sample_file(1).0]);
     store.store_all(&[sample_file(1)]).unwrap();
 
     assert!(fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&digests)).0.is_err());
@@ -137,7 +139,8 @@ fn slot_finds_an_input_that_compactions_have_moved() {
     let dir = tempfile::tempdir().unwrap();
     // The worker owns the store. A slot is a process that runs the worker's tasks. It is told an
     // input's location only once, before the compactions move the input.
-    let (worker, slot) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
+    let worker = open(dir.path());
+    let slot = ContentStore::open(dir.path()).unwrap();
     worker.store_all(&[1, 2, 3].map(sample_file)).unwrap();
     let (digest, contents) = sample_file(2);
     slot.begin_attempt(&[(digest, worker.locate(digest).unwrap())], 0);
@@ -153,7 +156,8 @@ fn slot_finds_an_input_that_compactions_have_moved() {
 #[test]
 fn owner_finds_small_file_written_by_older_client() {
     let dir = tempfile::tempdir().unwrap();
-    let (master, client) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
+    let master = open(dir.path());
+    let client = ContentStore::open(dir.path()).unwrap();
     let digest = sample_file(1).0;
 
     // The client does not own the store, so it writes a separate file instead of a segment entry.

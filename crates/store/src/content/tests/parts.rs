@@ -27,7 +27,8 @@ const LENGTHS: [usize; 9] = [
 #[test]
 fn out_of_order_parts_complete_files_of_any_length() {
     for length in LENGTHS {
-        let (source, target) = (TestStore::new(), TestStore::new());
+        let source = TestStore::new();
+        let target = TestStore::new();
         let bytes = pattern(length);
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -57,7 +58,8 @@ fn out_of_order_parts_complete_files_of_any_length() {
 #[test]
 fn separately_received_data_and_proofs_complete_the_file() {
     for length in LENGTHS {
-        let (source, target) = (TestStore::new(), TestStore::new());
+        let source = TestStore::new();
+        let target = TestStore::new();
         let bytes = pattern(length);
         let tree = source.store_bytes(&bytes);
         let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -84,7 +86,8 @@ fn separately_received_data_and_proofs_complete_the_file() {
 
 #[test]
 fn contents_whose_proofs_are_missing_are_refused() {
-    let (source, target) = (TestStore::new(), TestStore::new());
+    let source = TestStore::new();
+    let target = TestStore::new();
     let bytes = pattern(3 * GROUP_BYTES as usize);
     let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -95,7 +98,8 @@ fn contents_whose_proofs_are_missing_are_refused() {
 
 #[test]
 fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
-    let (source, target) = (TestStore::new(), TestStore::new());
+    let source = TestStore::new();
+    let target = TestStore::new();
     let tree = source.store_bytes(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut encoded = source.encode_parts(tree, &[0..40]);
@@ -119,7 +123,8 @@ fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
 
 #[test]
 fn interrupted_transfer_resumes_with_the_missing_groups() {
-    let (source, target) = (TestStore::new(), TestStore::new());
+    let source = TestStore::new();
+    let target = TestStore::new();
     let bytes = pattern(100 * GROUP_BYTES as usize + 9);
     let tree = source.store_bytes(&bytes);
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -155,7 +160,8 @@ fn interrupted_transfer_resumes_with_the_missing_groups() {
 
 #[test]
 fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
-    let (source, target) = (TestStore::new(), TestStore::new());
+    let source = TestStore::new();
+    let target = TestStore::new();
     let tree = source.store_bytes(&pattern(10 * GROUP_BYTES as usize));
     let wrong_length = HashTree { bytes: 5, ..tree };
     drop(target.store.open_partial(wrong_length).unwrap());
@@ -179,7 +185,8 @@ fn partial_file_is_replaced_on_length_mismatch_and_removed_when_old() {
 
 #[test]
 fn partial_contents_are_served_before_the_rest_arrives() {
-    let (source, target) = (TestStore::new(), TestStore::new());
+    let source = TestStore::new();
+    let target = TestStore::new();
     let tree = source.store_bytes(&pattern(64 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
     let mut reader = PartsReader::partial(Arc::clone(&partial), &[0..64]);
@@ -219,7 +226,8 @@ fn receive(
 ) -> Result<(), ContentError> {
     let mut writer = partial.writer(ranges);
     let (_, mut progress) = writer.push(&[])?;
-    let (mut remaining, mut length) = (encoded, 1);
+    let mut remaining = encoded;
+    let mut length = 1;
     while !remaining.is_empty() {
         let (piece, rest) = remaining.split_at(length.min(remaining.len()));
         (_, progress) = writer.push(piece)?;

@@ -118,7 +118,8 @@ fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
         // The last batch starts at `batch_offsets[1]`. In the 512-byte sector that contains this
         // offset, zero only the last batch's bytes, because a crash preserves data that was already
         // durable.
-        let (from, end) = (sector * 512, sector * 512 + 512);
+        let from = sector * 512;
+        let end = sector * 512 + 512;
         let from = if from < batch_offsets[1] {
             from.max(if end > batch_offsets[1] { batch_offsets[1] } else { 0 })
         } else {
@@ -212,7 +213,8 @@ fn missing_or_misplaced_file_fails_open() {
     fs::copy(segment_path(dir.path(), 1, 1), segment_path(dir.path(), 1, 2)).unwrap();
     assert!(matches!(expect_open_error(dir.path()), JournalError::Foreign { .. }));
 
-    let (dir, other) = (copy_journal(source.path()), tempfile::tempdir().unwrap());
+    let dir = copy_journal(source.path());
+    let other = tempfile::tempdir().unwrap();
     drop(journal_with_records(other.path(), &["another journal"]));
     fs::copy(segment_path(other.path(), 1, 1), segment_path(dir.path(), 1, 1)).unwrap();
     assert!(matches!(expect_open_error(dir.path()), JournalError::Foreign { .. }));

@@ -208,7 +208,8 @@ impl RateModel {
     /// If other senders have built up a queue, the window is sized for the longer round trip that
     /// results. A window sized for an empty queue would let those senders starve this connection.
     fn enter_probe(&mut self) {
-        let (former_rate, is_second_round) = (self.max_recent_rate(), false);
+        let former_rate = self.max_recent_rate();
+        let is_second_round = false;
         self.phase = Phase::Probe { former_rate, is_second: is_second_round };
         let rtt = self.target_rtt().max(self.last_round.rtt_min.unwrap_or_default());
         self.window = bytes_in(former_rate + former_rate / 4, rtt) + self.window_min();

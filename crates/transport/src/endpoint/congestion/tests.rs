@@ -95,7 +95,8 @@ impl Bottleneck {
     /// Simulates `senders` senders that start three seconds apart.
     fn run_senders(&self, senders: u64) -> RunStats {
         // `packet_us` is the time that the link needs to transmit one packet.
-        let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit_per_s);
+        let rtt_us = self.rtt_ms * 1_000;
+        let packet_us = PACKET_BYTES * 8 / self.mbit_per_s;
         let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
             model: RateModel::new(PACKET_BYTES as u16, 0),
             in_flight: VecDeque::new(),
@@ -103,12 +104,17 @@ impl Bottleneck {
             rtt_us,
             delivered: 0,
         }));
-        let (mut rng, mut link_busy_until_us, mut paused_until_us) = (Rng::new(1), 0, 0);
-        let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
+        let mut rng = Rng::new(1);
+        let mut link_busy_until_us = 0;
+        let mut paused_until_us = 0;
+        let mut sent = 0;
+        let mut dropped = 0;
+        let mut waited_us = 0;
         for now in (0..RUN_US).step_by(1_000) {
             // Start with a random sender in each millisecond, so that no sender is favoured. The
             // range 0..6 divides evenly among one, two or three senders.
-            let (count, first) = (senders.len(), rng.below(6) as usize);
+            let count = senders.len();
+            let first = rng.below(6) as usize;
             for index in first..first + count {
                 let sender = &mut senders[index % count];
                 sender.process_feedback(now);

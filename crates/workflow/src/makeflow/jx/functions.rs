@@ -118,7 +118,8 @@ impl Evaluator<'_> {
         let value = inner.evaluate_document();
         self.usage = inner.usage;
         value.map_err(|error| {
-            let (line, problem) = (error.line, Problem::from(error));
+            let line = error.line;
+            let problem = Problem::from(error);
             // Name only the outermost file in a limit error, because a `fetch` cycle would
             // otherwise repeat its file names 64 times.
             if fetch_depth > 1 && problem.is_over_limit {
@@ -291,7 +292,8 @@ pub(super) fn range_numbers(
         Some([start, stop, step]) => (*start, *stop, *step),
         _ => return Err("range takes one to three integers".into()),
     };
-    let (start, step) = (i128::from(start), i128::from(step));
+    let start = i128::from(start);
+    let step = i128::from(step);
     // Divide the distance by the step and round up, for a step of either sign.
     let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
     JX_ITEMS.check(count)?;
@@ -314,7 +316,8 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
         let length = length.ok_or_else(|| {
             "the format has a % without a conversion letter; write %% for a percent sign".to_owned()
         })?;
-        let (options, letter) = (&after[..length], &after[length..=length]);
+        let options = &after[..length];
+        let letter = &after[length..=length];
         let value = values.next().ok_or("the format has more conversions than arguments")?;
         append_text(&mut text, &format_conversion(options, letter, value, decimals)?)?;
         rest = &after[length + 1..];
@@ -337,7 +340,8 @@ fn format_conversion(
         text => text.parse::<usize>().map_err(|_| format!("unknown conversion %{options}{letter}")),
     };
     let is_left_aligned = width.starts_with('-');
-    let (is_zero_padded, width) = (width.starts_with('0'), number(width.trim_start_matches('-'))?);
+    let is_zero_padded = width.starts_with('0');
+    let width = number(width.trim_start_matches('-'))?;
     let precision = if precision.is_empty() { None } else { Some(number(precision)?) };
     if width.max(precision.unwrap_or(0)) > WIDTH_MAX {
         return Err(format!("width and precision must be at most {WIDTH_MAX}").into());

@@ -35,7 +35,8 @@ pub(super) fn binary(
     decimals: Decimals,
 ) -> Result<Value, Problem> {
     let mismatch = || {
-        let (left, right) = (kind_of(left), kind_of(right));
+        let left = kind_of(left);
+        let right = kind_of(right);
         Err(format!("{operator} cannot take {left} and {right}").into())
     };
     match operator {
@@ -86,7 +87,8 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, Pr
         let result = result.map(Value::from);
         return result.ok_or_else(|| "the result is too large".into());
     }
-    let (left, right) = (left.as_f64().unwrap_or_default(), right.as_f64().unwrap_or_default());
+    let left = left.as_f64().unwrap_or_default();
+    let right = right.as_f64().unwrap_or_default();
     finite_number(match operator {
         "+" => left + right,
         "-" => left - right,
@@ -131,7 +133,8 @@ pub(super) fn index(container: &Value, index: &Value) -> Result<Value, Problem> 
         }
         (Value::Object(fields), Value::String(name)) => fields.field(name),
         _ => {
-            let (container, index) = (kind_of(container), kind_of(index));
+            let container = kind_of(container);
+            let index = kind_of(index);
             return Err(format!("cannot index {container} with {index}").into());
         }
     };

@@ -398,7 +398,8 @@ impl Parser<'_> {
 /// Converts a JX string literal to JSON. Escapes raw newlines and tabs, and drops the backslash of
 /// an unknown escape.
 fn as_json(quoted: &str) -> String {
-    let (mut json, mut is_escaped) = (String::with_capacity(quoted.len()), false);
+    let mut json = String::with_capacity(quoted.len());
+    let mut is_escaped = false;
     for c in quoted.chars() {
         if is_escaped && !"\"\\/bfnrtu".contains(c) {
             json.pop();

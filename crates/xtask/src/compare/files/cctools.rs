@@ -141,7 +141,8 @@ fn start_foremen(
     folder: &Path,
     manager_port: &str,
 ) -> Result<(Vec<ObservedProcess>, Vec<String>)> {
-    let (mut foremen, mut ports) = (Vec::new(), Vec::new());
+    let mut foremen = Vec::new();
+    let mut ports = Vec::new();
     for site in 0..load.sites {
         let home = folder.join(format!("site.{site}"));
         fs::create_dir(&home)?;
@@ -183,7 +184,8 @@ fn makeflow_rules(load: &FileWorkload, startup_delay_s: u64) -> String {
     let mut text =
         format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {startup_delay_s} && echo > ready\n");
     for task in 1..=load.tasks {
-        let (output_name, input_name) = (output(task), input(task));
+        let output_name = output(task);
+        let input_name = input(task);
         let command = load.command(&task.to_string());
         let _ = write!(
             text,

@@ -47,7 +47,8 @@ impl FileWorkload {
     /// Returns a task's shell command, which concatenates the tails of the shared file and of the
     /// task's own input.
     pub fn command(&self, task: &str) -> String {
-        let (half, shared) = (self.own_bytes / 2, Self::SHARED);
+        let half = self.own_bytes / 2;
+        let shared = Self::SHARED;
         format!("tail -q -c {half} {shared} in.{task} > out.{task}")
     }
 

@@ -257,7 +257,8 @@ fn write_result_file(root: &Path, name: &str) -> io::Result<WriteResult> {
 }
 
 fn result(name: &str, executable: bool) -> ResultFile {
-    let (digest, bytes) = (digest(RESULT_CONTENTS), RESULT_CONTENTS.len() as u64);
+    let digest = digest(RESULT_CONTENTS);
+    let bytes = RESULT_CONTENTS.len() as u64;
     ResultFile::plain(&DownloadTarget {
         name: RelPath::new(name).expect("a name"),
         file: FileRef { digest, bytes },

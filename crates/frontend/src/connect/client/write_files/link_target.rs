@@ -23,7 +23,8 @@ pub(super) fn stays_inside(root: &Path, name: &Path, target: &[u8]) -> bool {
     };
     // The parent may itself be a link. After `a -> .`, the link `a/b -> ..` seems to point to
     // `root`, but points above it. So compare where the target seems to lead with where it leads.
-    let (mut apparent, mut actual) = (root.join(ancestor), root.join(parent));
+    let mut apparent = root.join(ancestor);
+    let mut actual = root.join(parent);
     actual.extend(up);
     let mut down = down.iter();
     while !is_same_file(&apparent, &actual) {

@@ -37,7 +37,8 @@ impl Planner<'_> {
         starts: Vec<TaskId>,
         successors: Successors,
     ) -> Vec<TaskId> {
-        let (mut to_visit, mut visited) = (VecDeque::from(starts), Vec::new());
+        let mut to_visit = VecDeque::from(starts);
+        let mut visited = Vec::new();
         let dependents = self.dependents;
         while let Some(predecessor) = to_visit.pop_front() {
             visited.push(predecessor);
@@ -72,14 +73,16 @@ impl Planner<'_> {
 
     /// Adds a task to the plan of its predecessors' site, if it may be there.
     fn add_successor(&mut self, task: TaskId) -> Option<()> {
-        let (state, leases) = (self.state, self.leases);
+        let state = self.state;
+        let leases = self.leases;
         let waits = SiteDependencies::of(state, self.dependents, task)?;
         let mut places = waits.predecessors.iter().map(|predecessor| self.place_of(*predecessor));
         let first = places.next()??;
         let Placed { site, end } = places.try_fold(first, |latest, place| {
             place.filter(|place| place.site == latest.site).map(|place| latest.max(place))
         })?;
-        let (holder, site_plan) = (self.holder_of(task)?, &self.sites[site]);
+        let holder = self.holder_of(task)?;
+        let site_plan = &self.sites[site];
         // A task that would start after the reserve's time is of no use to it.
         let is_in_time = end < site_plan.offer.span
             || holder == Some(site) && end.0 < 2 * site_plan.offer.span.0;
