@@ -10,6 +10,7 @@ use std::time::Duration;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_proto::text::quantity::counted;
+use muster_workflow::makeflow::log::RuleCounts;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use rustix::process::Signal;
@@ -142,11 +143,9 @@ impl Engine<'_> {
         self.master_queue.is_none() || self.makeflow.rules[number as usize].is_local
     }
 
-    /// Returns the numbers of waiting, running, complete, failed and aborted rules, for the log.
-    /// Makeflow's log format has a column for aborted rules, which is always 0 here.
-    pub fn counts(&self) -> [usize; 5] {
+    pub fn counts(&self) -> RuleCounts {
         let [waiting, running, complete, failed] = self.schedule.counts();
-        [waiting, running, complete, failed, 0]
+        RuleCounts { waiting, running, complete, failed }
     }
 
     /// Describes a rule for use in messages.

@@ -117,7 +117,7 @@ impl FileLog {
         rule: u32,
         state: RuleState,
         pid: u64,
-        counts: [usize; 5],
+        counts: log::RuleCounts,
         extra_lines: &str,
     ) -> Result<(), FileError> {
         self.write(&(log::line(now_us(), rule, state, pid, counts) + extra_lines))

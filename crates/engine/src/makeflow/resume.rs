@@ -87,8 +87,9 @@ fn convert_legacy_entries(
                 directories: stamp_of_directories(makeflow, graph, rule, files),
                 read_us: now_us(),
             };
-            // The numbers of waiting, running, complete, failed and aborted rules.
-            let counts = [outdated_count, 0, statuses.len() - outdated_count, 0, 0];
+            let complete = statuses.len() - outdated_count;
+            let counts =
+                log::RuleCounts { waiting: outdated_count, complete, running: 0, failed: 0 };
             lines += &log::line(now_us(), number, RuleState::Complete, 0, counts);
             lines += &stamp.lines(number, fingerprint(makeflow, rule));
         }

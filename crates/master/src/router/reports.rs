@@ -1,14 +1,16 @@
-//! Handles the reports in which children (foremen and workers) say that an attempt has finished or
+//! Handles the reports in which children say that an attempt has finished or
 //! was lost.
 //!
-//! A finished attempt with its result is a *run*. The master judges the run and downloads its
-//! files. Unless the task must run again, the result then becomes the task's final *outcome*.
+//! The master judges a finished attempt and downloads its files. Unless the task must run again,
+//! the result then becomes the task's outcome.
+
+use std::sync::Arc;
 
 use muster_proto::machine::FetchResult;
-use muster_proto::outcome::{AttemptEnd, Loss, Outcome};
+use muster_proto::outcome::{AttemptEnd, Loss, Outcome, RunResult};
 use muster_proto::wire::Reports;
-use muster_proto::{Digest, LinkId, TaskId, Time};
-use muster_sched::ResultFetchEnd;
+use muster_proto::{AttemptId, Digest, LinkId, TaskId, Time};
+use muster_sched::{ChildId, ResultFetchEnd};
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::losses::suspend_for_output;
@@ -16,6 +18,14 @@ use crate::attempts::results::ReportedRun;
 use crate::attempts::verdict::Verdict;
 use crate::chains::recompute::update_inputs;
 use crate::{Effect, Master};
+
+/// The attempt that a report is about, and the child that has sent it.
+#[derive(Clone, Copy)]
+struct ReportSource {
+    link: LinkId,
+    child: ChildId,
+    attempt: AttemptId,
+}
 
 impl Master {
     pub(super) fn accept_reports(
@@ -36,54 +46,71 @@ impl Master {
         // Collect the outcomes, so that the whole frame needs only one journal record.
         let mut outcomes = Vec::new();
         for report in frame.reports {
-            let state = self.state();
-            let task = report.task;
-            let end = report.end;
-            let attempt = state.attempt(task, report.attempt_no);
-            if !state.successors.is_empty() && !state.open_predecessors_of(task).is_empty() {
-                // This task still waits for predecessors, whose results may have come earlier in
-                // this frame. Record those outcomes first.
+            let attempt = self.state().attempt(report.task, report.attempt_no);
+            let source = ReportSource { link, child, attempt };
+            if self.awaits_predecessors(report.task) {
+                // Their results may have come earlier in this frame.
                 self.record_outcomes(now, std::mem::take(&mut outcomes), out);
             }
-            // A task is "leased ahead" if its site received it before its predecessors finished.
-            // Unless the site is returning the task, it has started the task, so convert the lease
-            // to an ordinary one.
-            if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
-                && end != AttemptEnd::Lost(Loss::Returned)
-            {
-                self.attempts.promote_lease_ahead(now, &self.journal, task, out);
+            if report.end != AttemptEnd::Lost(Loss::Returned) {
+                self.on_started(now, source, out);
             }
-            let loss = match end {
-                // Two attempts ran in the user's directory at once, so the files may be corrupt.
-                AttemptEnd::Ran(run_result) if run_result.has_overlapped() => {
+            match report.end {
+                AttemptEnd::Ran(ran) if ran.has_overlapped() => {
                     self.record_outcomes(now, std::mem::take(&mut outcomes), out);
-                    self.note_overlap(now, attempt, out);
-                    self.attempts.leases.outbox.acknowledge(link, attempt);
-                    continue;
+                    self.on_overlap(now, source, out);
                 }
-                AttemptEnd::Ran(mut run_result) => {
-                    if !run_result.stored_at.is_empty() {
-                        // Ignore the child's value, because only the master knows which outputs
-                        // were written to site storage.
-                        std::sync::Arc::make_mut(&mut run_result).stored_at.clear();
-                    }
-                    let run = ReportedRun { link, child, attempt, ran: run_result };
-                    outcomes.extend(self.accept_run(now, run, out));
-                    continue;
-                }
-                AttemptEnd::Lost(loss) => loss,
+                AttemptEnd::Ran(ran) => outcomes.extend(self.on_finished(now, source, ran, out)),
+                AttemptEnd::Lost(loss) => self.on_lost(now, source, loss, out),
                 AttemptEnd::TooLarge(bytes) => {
                     self.attempts.note_too_large(now, child, attempt, bytes);
-                    Loss::DiskFull
+                    self.on_lost(now, source, Loss::DiskFull, out);
                 }
-            };
-            if loss != Loss::Returned {
-                self.attempts.leases.reserves.confirm_loss(link);
             }
-            let outcome = self.attempts.accept_loss(now, &self.journal, child, attempt, loss, out);
-            self.record_outcome_if_any(now, outcome, out);
         }
         self.record_outcomes(now, outcomes, out);
+    }
+
+    fn awaits_predecessors(&self, task: TaskId) -> bool {
+        let state = self.state();
+        !state.successors.is_empty() && !state.open_predecessors_of(task).is_empty()
+    }
+
+    /// Converts a lease ahead to an ordinary lease, because its site has started the task.
+    fn on_started(&mut self, now: Time, source: ReportSource, out: &mut Vec<Effect>) {
+        if self.attempts.leases.tasks().is_leased_ahead(source.attempt, source.child) {
+            self.attempts.promote_lease_ahead(now, &self.journal, source.attempt.key.task, out);
+        }
+    }
+
+    /// Two attempts ran in the user's directory at once, so the files may be corrupt.
+    fn on_overlap(&mut self, now: Time, source: ReportSource, out: &mut Vec<Effect>) {
+        self.note_overlap(now, source.attempt, out);
+        self.attempts.leases.outbox.acknowledge(source.link, source.attempt);
+    }
+
+    fn on_finished(
+        &mut self,
+        now: Time,
+        source: ReportSource,
+        mut ran: Arc<RunResult>,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        if !ran.stored_at.is_empty() {
+            // Only the master knows which outputs were written to site storage.
+            Arc::make_mut(&mut ran).stored_at.clear();
+        }
+        let ReportSource { link, child, attempt } = source;
+        self.accept_run(now, ReportedRun { link, child, attempt, ran }, out)
+    }
+
+    fn on_lost(&mut self, now: Time, source: ReportSource, loss: Loss, out: &mut Vec<Effect>) {
+        let ReportSource { link, child, attempt } = source;
+        if loss != Loss::Returned {
+            self.attempts.leases.reserves.confirm_loss(link);
+        }
+        let outcome = self.attempts.accept_loss(now, &self.journal, child, attempt, loss, out);
+        self.record_outcome_if_any(now, outcome, out);
     }
 
     /// Judges a run and acts on the verdict. Returns the outcome if the task ends immediately.

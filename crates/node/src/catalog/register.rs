@@ -50,17 +50,9 @@ impl Claim {
 /// Retries after every error, for example until the catalog is reachable again or the name is free.
 /// Logs each new error once. If `claim` is given, binds the name to the project as soon as the
 /// catalog supports claims.
-pub async fn keep_claimed(
-    client: CatalogClient,
-    key: Key,
-    claim: Option<Claim>,
-    values: watch::Receiver<Value>,
-) {
-    keep_registered(client, key, claim, values, None).await;
-}
-
-/// Keeps a name registered like [`keep_claimed`]. With `own_addresses`, the value includes the daemon's
-/// current addresses, and address changes are registered within seconds.
+///
+/// With `own_addresses`, the value includes the daemon's current addresses, and address changes are
+/// registered within seconds.
 pub async fn keep_registered(
     client: CatalogClient,
     key: Key,

@@ -82,30 +82,20 @@ impl Platform {
         assumptions: &mut Vec<String>,
     ) -> String {
         let mut estimator = ShapeEstimator::new(tasks, choice);
-        let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
+        let mut text = daemon_table("master", MASTER);
         let mut taken_names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
         for (site, history) in self.histories(&period_ms, &mut estimator) {
-            // The `site = ...` line for this site's pools. It is empty until the `[[site]]` table
-            // is written, and stays empty if the site has no foreman.
-            let mut site_line = String::new();
+            let mut foreman = None;
             for (shape, arrivals) in choice.apply(history.arrivals()) {
                 let name = unique_name(&site.name, &mut taken_names);
-                if site.has_foreman && site_line.is_empty() {
-                    text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
-                    site_line = format!("site = \"{name}\"\n");
+                // A site has the name of its first pool.
+                if site.has_foreman && foreman.is_none() {
+                    text += &daemon_table("site", &name);
+                    foreman = Some(name.clone());
                 }
-                let Resources { gpus, memory_bytes, .. } = shape;
-                let workers = arrivals.len();
-                let cores = shape.cores_milli / 1_000;
-                assumptions.push(format!(
-                    "Workers of {name}: {workers}; cores of each: {cores}; memory: {} MiB; GPUs: {gpus}.",
-                    memory_bytes >> 20
-                ));
-                text += &format!(
-                    "\n[[pool]]\nname = \"{name}\"\n{site_line}machines = {workers}\ncores = {cores}\n\
-                     memory = {memory_bytes}\ngpus = {gpus}\ndisk = \"1TB\"\n{}",
-                    arrivals_toml(&name, &arrivals)
-                );
+                let pool = PoolTable { name, site: foreman.as_deref(), shape, arrivals };
+                assumptions.push(pool.describe());
+                text += &pool.to_toml();
             }
             if history.has_merged_shapes {
                 assumptions.push(format!(
@@ -275,23 +265,59 @@ fn unique_name(site: &str, taken: &mut BTreeSet<String>) -> String {
     name
 }
 
-/// Returns the TOML for a pool's size and start time, followed by events for the workers that
-/// joined later.
-fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
-    let first = arrivals.first().copied().unwrap_or_default();
-    let mut text = format!("total_workers = {}\n", arrivals.len());
-    if first > SIMULTANEOUS_WINDOW {
-        text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
+fn daemon_table(kind: &str, name: &str) -> String {
+    format!("\n[[{kind}]]\nname = \"{name}\"\n{LINK}\n")
+}
+
+/// A scenario's pool of equal workers.
+struct PoolTable<'a> {
+    name: String,
+    /// `None` if the workers connect to the master.
+    site: Option<&'a str>,
+    shape: Resources,
+    /// When each worker connects.
+    arrivals: Vec<Span>,
+}
+
+impl PoolTable<'_> {
+    fn describe(&self) -> String {
+        let PoolTable { name, shape, arrivals, .. } = self;
+        format!(
+            "Workers of {name}: {}; cores of each: {}; memory: {} MiB; GPUs: {}.",
+            arrivals.len(),
+            shape.cores_milli / 1_000,
+            shape.memory_bytes >> 20,
+            shape.gpus
+        )
     }
-    for batch in arrivals.chunk_by(Span::eq).filter(|times| times[0] > first + SIMULTANEOUS_WINDOW)
-    {
-        text += &format!(
-            "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",
-            (SUBMIT_AT + batch[0]).0,
-            batch.len()
-        );
+
+    /// Returns the pool's table, followed by events for the workers that joined later.
+    fn to_toml(&self) -> String {
+        let PoolTable { name, site, shape, arrivals } = self;
+        let first = arrivals.first().copied().unwrap_or_default();
+        let start = Some(first).filter(|first| *first > SIMULTANEOUS_WINDOW);
+        let lines = [
+            Some(format!("\n[[pool]]\nname = \"{name}\"")),
+            site.map(|site| format!("site = \"{site}\"")),
+            Some(format!("machines = {}", arrivals.len())),
+            Some(format!("cores = {}", shape.cores_milli / 1_000)),
+            Some(format!("memory = {}", shape.memory_bytes)),
+            Some(format!("gpus = {}", shape.gpus)),
+            Some("disk = \"1TB\"".to_owned()),
+            Some(format!("total_workers = {}", arrivals.len())),
+            start.map(|start| format!("from = \"{}us\"", (SUBMIT_AT + start).0)),
+        ];
+        let late =
+            arrivals.chunk_by(Span::eq).filter(|times| times[0] > first + SIMULTANEOUS_WINDOW);
+        let events = late.map(|batch| {
+            format!(
+                "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{name}\"\nworkers = {}",
+                (SUBMIT_AT + batch[0]).0,
+                batch.len()
+            )
+        });
+        lines.into_iter().flatten().chain(events).map(|line| line + "\n").collect()
     }
-    text
 }
 
 /// The maximum number of workers in a scenario's pool.

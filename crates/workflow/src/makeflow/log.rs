@@ -270,6 +270,15 @@ impl RuleAtSite {
     }
 }
 
+/// The numbers of rules in each state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RuleCounts {
+    pub waiting: usize,
+    pub running: usize,
+    pub complete: usize,
+    pub failed: usize,
+}
+
 /// The line that cancels all earlier `# TASK` lines.
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
@@ -471,11 +480,12 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
 
 /// Returns the log line for a rule's state change. `counts` holds the numbers of waiting, running,
 /// complete, failed and aborted rules.
-pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: [usize; 5]) -> String {
-    let [waiting, running, complete, failed, aborted] = counts;
-    let total: usize = counts.iter().sum();
+pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: RuleCounts) -> String {
+    let RuleCounts { waiting, running, complete, failed } = counts;
+    let total = waiting + running + complete + failed;
+    // The format has a column for aborted rules, which Muster does not have.
     format!(
-        "{now_us} {rule} {} {job} {waiting} {running} {complete} {failed} {aborted} {total}\n",
+        "{now_us} {rule} {} {job} {waiting} {running} {complete} {failed} 0 {total}\n",
         state as u8
     )
 }
